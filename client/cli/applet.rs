@@ -29,8 +29,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
-        for (argv0, wanted) in [
+    fn applet_is_selected_by_basename() {
+        for (argv0, expected) in [
             ("berth", Applet::Berth),
             ("/usr/bin/etcdctl", Applet::Etcdctl),
             ("etcdctl", Applet::Etcdctl),
@@ -39,7 +39,7 @@ mod tests {
             ("etcd.sh", Applet::Berth),
             ("", Applet::Berth),
         ] {
-            assert_eq!(applet(Some(OsStr::new(argv0))), wanted, "{argv0}");
+            assert_eq!(applet(Some(OsStr::new(argv0))), expected, "{argv0}");
         }
         assert_eq!(applet(None), Applet::Berth);
     }

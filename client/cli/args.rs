@@ -10,31 +10,31 @@ mod compose_more;
 mod compose_run;
 mod containers;
 mod dns;
-mod docker_words;
+mod env_vars;
 pub(crate) mod etcd;
+pub(crate) mod fast_parser;
 mod groups;
 mod hosts;
 mod keys;
 mod machine;
-mod notices;
+mod notify;
 mod operations;
+mod output_flag;
 mod register;
 mod registry;
 mod run;
 mod servers;
 mod sessions;
-pub(crate) mod single;
 mod stats;
 mod template;
 mod tls;
 mod v3;
-mod variables;
 
 use std::net::SocketAddr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub(crate) use ambassador::{AmbassadorArgs, WantedService};
+pub(crate) use ambassador::{AmbassadorArgs, ServiceArg};
 pub(crate) use auth::{
     AccessArgs, AuthArgs, AuthCommand, RoleArgs, RoleChangeArgs, RoleCommand, UserArgs, UserCommand,
 };
@@ -45,7 +45,7 @@ pub(crate) use changes::{
 };
 pub(crate) use compose::{
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs,
-    ComposePsArgs, ComposePullArgs, ConfigArgs, CreateArgs, DownArgs, MakingArgs, ProjectsArgs, UpArgs,
+    ComposePsArgs, ComposePullArgs, ConfigArgs, CreateArgs, CreationArgs, DownArgs, ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
     ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs,
@@ -57,7 +57,7 @@ pub(crate) use containers::{
 };
 pub(crate) use dns::DnsFlags;
 pub(crate) use groups::{
-    ContainerArgs, ContainerCommand, ImageArgs, ImageCommand, InfoArgs, ListArgs, MoreCommand, NamesArgs,
+    ContainerArgs, ContainerCommand, DockerCommand, ImageArgs, ImageCommand, InfoArgs, ListArgs, NamesArgs,
     NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand,
     SystemPruneArgs, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
@@ -65,21 +65,21 @@ pub(crate) use hosts::{
     ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, RebalanceArgs, StrategyName,
 };
 pub(crate) use keys::{
-    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportWords, LockArgs, LookupArgs,
-    LsArgs, MemberArgs, MemberCommand, MkArgs, PortChoice, RmArgs, RmdirArgs, SetArgs, StoreClient, TreeArgs,
-    UpdateArgs, WatchArgs, WhyArgs, duration, port_choice,
+    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, LockArgs,
+    LookupArgs, LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs,
+    StoreClientFlags, TreeArgs, UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
 };
 pub(crate) use machine::{
     DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNames,
     MachineScpArgs, UserShell,
 };
-pub(crate) use notices::{HookUrl, NotifyArgs};
+pub(crate) use notify::{HookUrl, NotifyArgs};
 pub(crate) use operations::{BackupArgs, ProxyArgs, RestoreArgs};
-pub(crate) use register::{Address, Check, RegisterArgs, ServiceFlags};
+pub(crate) use register::{RegisterArgs, ServiceAddress, ServiceCheck, ServiceFlags};
 pub(crate) use registry::{
     HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
-pub(crate) use run::MoreRunArgs;
+pub(crate) use run::ExtraRunArgs;
 pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, StoreArgs, StoreFlags};
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
 pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
@@ -94,19 +94,19 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Begin with `berth demo`, or run `berth dev` and use curl, docker and, with ETCDCTL_API=2, etcdctl on it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
-#[command(mut_args = variables::of_flag, mut_subcommands = variables::of_command)]
+#[command(mut_args = env_vars::prefix_flag, mut_subcommands = env_vars::prefix_command)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub(crate) global: GlobalFlags,
     #[command(flatten)]
-    pub(crate) store: StoreClient,
+    pub(crate) store: StoreClientFlags,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
 /// What every client command takes.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Global {
+pub(crate) struct GlobalFlags {
     /// Members of the store, separated by commas
     #[arg(
         long,
@@ -222,10 +222,10 @@ pub(crate) enum Command {
     Rm(RmArgs),
     Inspect(InspectArgs),
     Images(ImagesArgs),
-    Import(ImportWords),
+    Import(ImportCommandArgs),
     Rmi(RmiArgs),
     #[command(flatten)]
-    More(MoreCommand),
+    More(DockerCommand),
 
     Set(SetArgs),
     Get(GetArgs),
@@ -280,12 +280,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_are_consistent() {
+    fn cli_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     /// Flags that client commands have, too, or that docker names otherwise.
-    const OTHER_VARIABLES: [&str; 11] = [
+    const IRREGULAR_ENV_VARS: [&str; 11] = [
         "ca-file=ETCDCTL_CA_FILE",
         "cert-file=ETCDCTL_CERT_FILE",
         "dial-timeout=BERTH_PROXY_DIAL_TIMEOUT",
@@ -299,33 +299,36 @@ mod tests {
         "write-timeout=BERTH_PROXY_WRITE_TIMEOUT",
     ];
 
-    fn variables(command: &clap::Command, found: &mut std::collections::BTreeSet<String>) {
+    fn collect_irregular_env_vars(
+        command: &clap::Command,
+        irregular: &mut std::collections::BTreeSet<String>,
+    ) {
         for flag in command.get_arguments() {
             let (long, variable) = (flag.get_long().unwrap_or_default(), flag.get_env());
             let Some(variable) = variable.map(|name| name.to_string_lossy()) else {
                 continue;
             };
-            let plain = |text: &str| text.to_ascii_uppercase().replace(['-', '_'], "");
-            if plain(&variable) != plain(&format!("BERTH_{long}")) {
-                found.insert(format!("{long}={variable}"));
+            let normalize = |text: &str| text.to_ascii_uppercase().replace(['-', '_'], "");
+            if normalize(&variable) != normalize(&format!("BERTH_{long}")) {
+                irregular.insert(format!("{long}={variable}"));
             }
         }
         for command in command.get_subcommands() {
-            variables(command, found);
+            collect_irregular_env_vars(command, irregular);
         }
     }
 
     #[test]
-    fn variables_have_the_names_of_their_flags() {
-        let mut found = std::collections::BTreeSet::new();
-        variables(&Cli::command(), &mut found);
-        assert_eq!(found.into_iter().collect::<Vec<_>>(), OTHER_VARIABLES);
+    fn env_vars_are_named_after_their_flags() {
+        let mut irregular = std::collections::BTreeSet::new();
+        collect_irregular_env_vars(&Cli::command(), &mut irregular);
+        assert_eq!(irregular.into_iter().collect::<Vec<_>>(), IRREGULAR_ENV_VARS);
     }
 
     #[test]
-    fn what_follows_the_image_belongs_to_the_container() {
-        let words = "berth run -d --name web -p 8000:80 app httpd -f -p 80 --output json";
-        let cli = Cli::try_parse_from(words.split(' ')).expect("a command line");
+    fn args_after_the_image_go_to_the_container() {
+        let args = "berth run -d --name web -p 8000:80 app httpd -f -p 80 --output json";
+        let cli = Cli::try_parse_from(args.split(' ')).expect("a command line");
         let Command::Run(run) = cli.command else {
             panic!("not run")
         };

@@ -78,11 +78,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_moment_is_waited_for() {
-        let begin = BootTime::now();
-        let end = begin + Duration::from_millis(30);
-        end.reached().await;
-        assert!(BootTime::now() >= end);
-        begin.reached().await;
+    async fn sleeps_until_the_deadline() {
+        let start = BootTime::now();
+        let deadline = start + Duration::from_millis(30);
+        deadline.reached().await;
+        assert!(BootTime::now() >= deadline);
+        start.reached().await;
     }
 }

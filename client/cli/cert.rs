@@ -13,35 +13,35 @@ use rcgen::{
 };
 
 use crate::args::{CertArgs, CertCommand, LeafArgs};
-use crate::config_file::text_of;
+use crate::config_file::read_text_file;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_line;
 
 /// The files of the authority.
-const CA: &str = "ca";
+const CA_FILE_STEM: &str = "ca";
 const CA_NAME: &str = "berth authority";
 const CA_DAYS: u32 = 3_650;
 
 /// What a certificate is for if nothing was said: this machine, for itself.
-const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const DEFAULT_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Clocks differ: a certificate is valid from a little before it was made.
-const SKEW: Duration = Duration::from_secs(300);
+const CLOCK_SKEW: Duration = Duration::from_secs(300);
 
 /// Certificates that a store makes for itself are not renewed by it; nobody checks how old they are, except clients that were
 /// given them by hand.
-const SELF_MADE_DAYS: u32 = 3_650;
+const SELF_SIGNED_DAYS: u32 = 3_650;
 
 /// The longest common name that X.509 allows.
-const LONGEST_NAME: usize = 64;
+const MAX_COMMON_NAME_BYTES: usize = 64;
 
 /// Makes what was asked for and says which files those are.
 pub(crate) fn run(args: CertArgs) -> Outcome {
-    let made = match args.command {
-        CertCommand::Ca(args) => authority(&args.dir, &args.name, args.days),
-        CertCommand::Server(args) => leaf(&args, "server", &[ExtendedKeyUsagePurpose::ServerAuth]),
-        CertCommand::Client(args) => leaf(&args, "client", &[ExtendedKeyUsagePurpose::ClientAuth]),
-        CertCommand::Peer(args) => leaf(
+    let created = match args.command {
+        CertCommand::Ca(args) => create_ca(&args.dir, &args.name, args.days),
+        CertCommand::Server(args) => create_leaf(&args, "server", &[ExtendedKeyUsagePurpose::ServerAuth]),
+        CertCommand::Client(args) => create_leaf(&args, "client", &[ExtendedKeyUsagePurpose::ClientAuth]),
+        CertCommand::Peer(args) => create_leaf(
             &args,
             "peer",
             &[
@@ -50,7 +50,7 @@ pub(crate) fn run(args: CertArgs) -> Outcome {
             ],
         ),
     };
-    let files = made.map_err(|error| Failure::new(crate::exit::FAILED, error))?;
+    let files = created.map_err(|error| Failure::new(crate::exit::FAILED, error))?;
     for file in files {
         print_line(&file.display().to_string())?;
     }
@@ -58,14 +58,14 @@ pub(crate) fn run(args: CertArgs) -> Outcome {
 }
 
 /// A certificate and its key, in files that are named after it.
-struct Pair {
+struct CertFiles {
     cert: PathBuf,
     key: PathBuf,
 }
 
-impl Pair {
-    fn of(dir: &Path, name: &str) -> Pair {
-        Pair {
+impl CertFiles {
+    fn new(dir: &Path, name: &str) -> CertFiles {
+        CertFiles {
             cert: dir.join(format!("{name}.pem")),
             key: dir.join(format!("{name}-key.pem")),
         }
@@ -73,8 +73,8 @@ impl Pair {
 
     /// Writes both files, or none.
     fn write(self, cert: &str, key: &str) -> anyhow::Result<Vec<PathBuf>> {
-        create(&self.key, key)?;
-        if let Err(error) = create(&self.cert, cert) {
+        create_private_file(&self.key, key)?;
+        if let Err(error) = create_private_file(&self.cert, cert) {
             // It was made just now, and is of no use alone.
             drop(fs::remove_file(&self.key));
             return Err(error);
@@ -84,31 +84,31 @@ impl Pair {
 }
 
 /// Makes a file for its owner alone. One that is there is left alone.
-fn create(path: &Path, text: &str) -> anyhow::Result<()> {
-    let made = File::options()
+fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
+    let created = File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path);
-    let mut file = match made {
+    let mut file = match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             bail!("{} is there already, and is not overwritten", path.display())
         }
-        made => made.with_context(|| format!("cannot make {}", path.display()))?,
+        created => created.with_context(|| format!("cannot make {}", path.display()))?,
     };
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn make_dir(dir: &Path) -> anyhow::Result<()> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.with_context(|| format!("cannot make {}", dir.display()))
+fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("cannot make {}", dir.display()))
 }
 
-fn authority(dir: &Path, name: &str, days: u32) -> anyhow::Result<Vec<PathBuf>> {
-    make_dir(dir)?;
+fn create_ca(dir: &Path, name: &str, days: u32) -> anyhow::Result<Vec<PathBuf>> {
+    create_private_dir(dir)?;
     let mut params = CertificateParams::default();
-    describe(&mut params, name, days)?;
+    set_name_and_validity(&mut params, name, days)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![
         KeyUsagePurpose::KeyCertSign,
@@ -117,46 +117,50 @@ fn authority(dir: &Path, name: &str, days: u32) -> anyhow::Result<Vec<PathBuf>> 
     ];
     let key = KeyPair::generate()?;
     let cert = params.self_signed(&key)?;
-    Pair::of(dir, CA).write(&cert.pem(), &key.serialize_pem())
+    CertFiles::new(dir, CA_FILE_STEM).write(&cert.pem(), &key.serialize_pem())
 }
 
 /// The authority of a directory, made if there is none; and the files that were made.
-fn signer(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
-    let Pair { cert, key } = Pair::of(dir, CA);
-    let made = if cert.exists() || key.exists() {
+fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
+    let CertFiles { cert, key } = CertFiles::new(dir, CA_FILE_STEM);
+    let created = if cert.exists() || key.exists() {
         Vec::new()
     } else {
-        authority(dir, CA_NAME, CA_DAYS)?
+        create_ca(dir, CA_NAME, CA_DAYS)?
     };
     let read = |path: &Path| {
-        text_of(path).with_context(|| format!("cannot read the authority's {}", path.display()))
+        read_text_file(path).with_context(|| format!("cannot read the authority's {}", path.display()))
     };
     let pair = KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is no key", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&read(&cert)?, pair);
     let issuer = issuer.with_context(|| format!("{} is no authority", cert.display()))?;
-    Ok((issuer, made))
+    Ok((issuer, created))
 }
 
-fn leaf(args: &LeafArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<Vec<PathBuf>> {
+fn create_leaf(
+    args: &LeafArgs,
+    kind: &str,
+    uses: &[ExtendedKeyUsagePurpose],
+) -> anyhow::Result<Vec<PathBuf>> {
     let name = args.name.as_deref().unwrap_or(kind);
-    if name == CA || name.ends_with("-key") || name.starts_with('.') || name.contains('/') {
+    if name == CA_FILE_STEM || name.ends_with("-key") || name.starts_with('.') || name.contains('/') {
         bail!("--name {name:?}: files cannot be named after it");
     }
     let mut hosts: Vec<String> = args.hosts.iter().map(|host| host.trim().to_owned()).collect();
     hosts.retain(|host| !host.is_empty());
     let for_servers = uses.contains(&ExtendedKeyUsagePurpose::ServerAuth);
     if hosts.is_empty() && for_servers {
-        hosts = OWN_HOSTS.map(str::to_owned).to_vec();
+        hosts = DEFAULT_SANS.map(str::to_owned).to_vec();
     }
     let mut params = params(hosts, uses)?;
-    describe(&mut params, name, args.days)?;
+    set_name_and_validity(&mut params, name, args.days)?;
     params.use_authority_key_identifier_extension = true;
     // What is refused has made no authority.
-    make_dir(&args.dir)?;
-    let (issuer, mut files) = signer(&args.dir)?;
+    create_private_dir(&args.dir)?;
+    let (issuer, mut files) = load_or_create_ca(&args.dir)?;
     let key = KeyPair::generate()?;
     let cert = params.signed_by(&key, &issuer)?;
-    files.extend(Pair::of(&args.dir, name).write(&cert.pem(), &key.serialize_pem())?);
+    files.extend(CertFiles::new(&args.dir, name).write(&cert.pem(), &key.serialize_pem())?);
     Ok(files)
 }
 
@@ -170,32 +174,32 @@ fn params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Resul
 }
 
 /// Its common name, and how long it is valid.
-fn describe(params: &mut CertificateParams, name: &str, days: u32) -> anyhow::Result<()> {
-    if name.is_empty() || name.len() > LONGEST_NAME {
-        bail!("--name {name:?}: it must have 1 to {LONGEST_NAME} bytes");
+fn set_name_and_validity(params: &mut CertificateParams, name: &str, days: u32) -> anyhow::Result<()> {
+    if name.is_empty() || name.len() > MAX_COMMON_NAME_BYTES {
+        bail!("--name {name:?}: it must have 1 to {MAX_COMMON_NAME_BYTES} bytes");
     }
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = date_time_ymd(1970, 1, 1) + now.context("the clock stands before 1970")?;
-    params.not_before = now - SKEW;
+    params.not_before = now - CLOCK_SKEW;
     params.not_after = now + Duration::from_secs(u64::from(days) * 86_400);
     Ok(())
 }
 
 /// The certificate and the key that a store made for itself in this directory, made now if they are missing.
-pub(crate) fn self_made(dir: &Path, hosts: &[String]) -> anyhow::Result<(PathBuf, PathBuf)> {
-    let pair = Pair::of(dir, "cert");
+pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let pair = CertFiles::new(dir, "cert");
     let (cert, key) = (pair.cert, dir.join("key.pem"));
     if !cert.exists() || !key.exists() {
-        make_dir(dir)?;
+        create_private_dir(dir)?;
         let both = [
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         let mut params = params(hosts.to_vec(), &both)?;
-        describe(&mut params, "berth", SELF_MADE_DAYS)?;
-        let fresh = KeyPair::generate()?;
-        let signed = params.self_signed(&fresh)?;
+        set_name_and_validity(&mut params, "berth", SELF_SIGNED_DAYS)?;
+        let key_pair = KeyPair::generate()?;
+        let signed = params.self_signed(&key_pair)?;
         // A start that was cut short may have left one of them.
         for path in [&cert, &key] {
             match fs::remove_file(path) {
@@ -205,8 +209,8 @@ pub(crate) fn self_made(dir: &Path, hosts: &[String]) -> anyhow::Result<(PathBuf
                 Ok(()) | Err(_) => {}
             }
         }
-        create(&key, &fresh.serialize_pem())?;
-        create(&cert, &signed.pem())?;
+        create_private_file(&key, &key_pair.serialize_pem())?;
+        create_private_file(&cert, &signed.pem())?;
     }
     Ok((cert, key))
 }
@@ -225,21 +229,21 @@ mod tests {
     }
 
     #[test]
-    fn names_that_make_no_files_are_refused() {
+    fn rejects_names_unusable_as_file_names() {
         let scratch = berth_harness::Scratch::new();
         let dir = scratch.join("never-made");
         let uses = [ExtendedKeyUsagePurpose::ClientAuth];
         for name in ["ca", "x-key", "../x", ".x", ""] {
             assert!(
-                leaf(&args(&dir, Some(name), &[]), "client", &uses).is_err(),
+                create_leaf(&args(&dir, Some(name), &[]), "client", &uses).is_err(),
                 "{name:?}"
             );
         }
         assert!(!dir.exists(), "what is refused makes nothing");
         let long = "x".repeat(65);
         let mut params = CertificateParams::default();
-        assert!(describe(&mut params, &long, 1).is_err());
-        assert!(describe(&mut params, "x", 1).is_ok());
+        assert!(set_name_and_validity(&mut params, &long, 1).is_err());
+        assert!(set_name_and_validity(&mut params, "x", 1).is_ok());
         assert!(params.not_before < params.not_after);
     }
 }

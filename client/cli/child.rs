@@ -15,10 +15,10 @@
 //! command would have to be given the terminal, and the pager would lose it. What belongs to the command is therefore told by
 //! descent: the guard is a subreaper, the parent of every process below it that loses its own, so that daemons stay below it, too.
 
-mod fate;
 mod guard;
+mod process_tree;
 mod signals;
-mod tree;
+mod termination;
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -41,18 +41,18 @@ use tokio::net::UnixStream;
 use crate::exit::{self, FAILED, Failure};
 use crate::lease::Lease;
 
-pub(crate) use guard::{GUARD, run as guard};
-pub(crate) use signals::{Received, Signals};
+pub(crate) use guard::{GUARD_SUBCOMMAND, run as guard};
+pub(crate) use signals::{ReceivedSignal, Signals};
 
 /// Longest message between the two.
-const LONGEST_MESSAGE: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Pause between two tries to end what a guard has left.
-const PAUSE: Duration = Duration::from_millis(20);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a guard is told.
 #[derive(Debug, Serialize, Deserialize)]
-enum Order {
+enum GuardMessage {
     /// What the command needs is held by this lease.
     Hold(Lease),
     /// The command gets a signal, or has got it already.
@@ -63,15 +63,15 @@ enum Order {
 
 /// What a guard says.
 #[derive(Debug, Serialize, Deserialize)]
-enum News {
+enum GuardReport {
     /// The command could not be started, by the system's number of the error.
     NotStarted(i32),
-    Ended(Ended),
+    Ended(CommandExit),
 }
 
 /// The end of a command with all that had to end with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ended {
+pub(crate) struct CommandExit {
     /// As a shell has it.
     pub(crate) code: u8,
     /// It was ended, as what it needs was not held any more.
@@ -90,7 +90,7 @@ impl Child {
     /// Starts a command with further variables. With a lease it ends in time before that does.
     pub(crate) fn start(
         program: &OsString,
-        words: &[OsString],
+        args: &[OsString],
         variables: &[(&str, String)],
         lease: Option<Lease>,
     ) -> Result<Self, Failure> {
@@ -100,14 +100,14 @@ impl Child {
             SocketFlags::CLOEXEC,
             None,
         )?;
-        give_input(&ours, lease)?;
+        send_stdin_and_lease(&ours, lease)?;
         if lease.is_some() {
             // What is below a guard that somebody kills is found below this process.
             nix::sys::prctl::set_child_subreaper(true)?;
         }
         let variables = variables.iter().map(|(name, value)| (name, value));
         let mut guard = Command::new("/proc/self/exe");
-        guard.arg0("berth").arg(GUARD).arg(program).args(words);
+        guard.arg0("berth").arg(GUARD_SUBCOMMAND).arg(program).args(args);
         let process = guard.envs(variables).stdin(Stdio::from(theirs)).spawn();
         // With it goes our copy of the other end.
         drop(guard);
@@ -126,48 +126,48 @@ impl Child {
     }
 
     /// What the command needs is held longer.
-    pub(crate) fn hold(&self, lease: Lease) {
+    pub(crate) fn set_lease(&self, lease: Lease) {
         self.lease.set(Some(lease));
-        self.tell(&Order::Hold(lease));
+        self.send_to_guard(&GuardMessage::Hold(lease));
     }
 
     /// What the command needs is lost: it has to end soon.
-    pub(crate) fn lose(&self) {
-        self.tell(&Order::Lose);
+    pub(crate) fn notify_lease_lost(&self) {
+        self.send_to_guard(&GuardMessage::Lose);
     }
 
     /// Hands a signal on to the command.
-    pub(crate) fn pass_on(&self, received: Received) {
-        self.tell(&Order::Signal {
+    pub(crate) fn forward_signal(&self, received: ReceivedSignal) {
+        self.send_to_guard(&GuardMessage::Signal {
             number: received.signal as i32,
             is_sent: received.by_terminal,
         });
     }
 
-    fn tell(&self, order: &Order) {
+    fn send_to_guard(&self, message: &GuardMessage) {
         // Numbers and names only: always a document. A guard that has ended needs no orders, and one that is stopped for so long that
         // there is no room has missed the end of the lease.
-        let order = serde_json::to_vec(order).unwrap_or_default();
-        drop(self.guard.try_write(&order));
+        let message = serde_json::to_vec(message).unwrap_or_default();
+        drop(self.guard.try_write(&message));
     }
 
     /// Waits for the end of the command. It may be dropped and called again.
-    pub(crate) async fn ended(&self) -> Result<Ended, Failure> {
-        let news = tokio::select! {
-            news = self.news() => news?,
+    pub(crate) async fn exited(&self) -> Result<CommandExit, Failure> {
+        let guard_report = tokio::select! {
+            guard_report = self.receive_report() => guard_report?,
             () = self.overdue() => None,
         };
-        match news {
-            Some(News::Ended(ended)) => {
-                self.bury();
+        match guard_report {
+            Some(GuardReport::Ended(ended)) => {
+                self.reap_guard();
                 Ok(ended)
             }
-            Some(News::NotStarted(number)) => {
-                self.bury();
-                let error = io::Error::from_raw_os_error(number);
+            Some(GuardReport::NotStarted(errno)) => {
+                self.reap_guard();
+                let error = io::Error::from_raw_os_error(errno);
                 let is_missing = error.kind() == io::ErrorKind::NotFound;
                 let code = if is_missing {
-                    exit::NOT_THERE
+                    exit::COMMAND_NOT_FOUND
                 } else {
                     exit::CANNOT_RUN
                 };
@@ -175,7 +175,7 @@ impl Child {
                 Err(Failure::new(code, anyhow::Error::msg(text)))
             }
             None if self.lease.get().is_some() => {
-                end_all().await;
+                kill_descendants().await;
                 let text =
                     "the process that guards the command has ended, or does not answer: all was killed";
                 Err(Failure::new(FAILED, anyhow::Error::msg(text)))
@@ -188,8 +188,8 @@ impl Child {
     }
 
     /// The next message of the guard; none if it has ended.
-    async fn news(&self) -> io::Result<Option<News>> {
-        let mut message = [0; LONGEST_MESSAGE];
+    async fn receive_report(&self) -> io::Result<Option<GuardReport>> {
+        let mut message = [0; MAX_MESSAGE_BYTES];
         loop {
             self.guard.readable().await?;
             match self.guard.try_read(&mut message) {
@@ -209,7 +209,7 @@ impl Child {
             let Some(lease) = self.lease.get() else {
                 return std::future::pending().await;
             };
-            lease.overdue().reached().await;
+            lease.fallback_kill_deadline().reached().await;
             if self.lease.get() == Some(lease) {
                 return;
             }
@@ -217,7 +217,7 @@ impl Child {
     }
 
     /// The guard is not to stay as a zombie. It ends with its last word, so this takes no time.
-    fn bury(&self) {
+    fn reap_guard(&self) {
         if let Some(mut process) = self.process.take() {
             drop(process.wait());
         }
@@ -225,28 +225,28 @@ impl Child {
 }
 
 /// Begins the talk with a guard: it gets our standard input for the command, for its own is this socket.
-fn give_input(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()> {
+fn send_stdin_and_lease(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()> {
     let input = io::stdin();
     let descriptors = [input.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut rights = SendAncillaryBuffer::new(&mut space);
-    rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
     let first = serde_json::to_vec(&lease)?;
-    sendmsg(guard, &[IoSlice::new(&first)], &mut rights, SendFlags::empty())?;
+    sendmsg(guard, &[IoSlice::new(&first)], &mut ancillary, SendFlags::empty())?;
     Ok(())
 }
 
 /// Kills everything below this process, until nothing is left.
-async fn end_all() {
-    while let Ok(left) = tree::below(std::process::id())
-        && !left.is_empty()
+async fn kill_descendants() {
+    while let Ok(remaining) = process_tree::descendants(std::process::id())
+        && !remaining.is_empty()
     {
-        for process in left {
+        for process in remaining {
             // It may have ended just now.
             let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
         // What has lost its parent is ours, and stays until it is asked for.
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(KILL_RETRY_INTERVAL).await;
     }
 }

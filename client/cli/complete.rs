@@ -15,16 +15,16 @@ use crate::keys::kv::Session;
 use berth_discovery::announce::services_directory;
 
 /// The variable by which a shell asks.
-const VARIABLE: &str = "COMPLETE";
+const COMPLETE_ENV_VAR: &str = "COMPLETE";
 
 /// How long somebody waits who has pressed a key.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a shell that asks, and ends the process then.
-pub(crate) fn answer() {
-    if std::env::var_os(VARIABLE).is_some() {
+pub(crate) fn handle_request() {
+    if std::env::var_os(COMPLETE_ENV_VAR).is_some() {
         clap_complete::CompleteEnv::with_factory(command)
-            .var(VARIABLE)
+            .var(COMPLETE_ENV_VAR)
             .complete();
     }
 }
@@ -34,20 +34,20 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Vec<u8> {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
         // Nothing is written but to memory.
-        drop(completer.write_registration(VARIABLE, "berth", "berth", "berth", &mut script));
+        drop(completer.write_registration(COMPLETE_ENV_VAR, "berth", "berth", "berth", &mut script));
     }
     script
 }
 
 fn command() -> Command {
-    Cli::command().mut_subcommands(with_names)
+    Cli::command().mut_subcommands(with_completers)
 }
 
-fn with_names(command: Command) -> Command {
-    command.mut_args(names_of).mut_subcommands(with_names)
+fn with_completers(command: Command) -> Command {
+    command.mut_args(add_completer).mut_subcommands(with_completers)
 }
 
-fn names_of(argument: Arg) -> Arg {
+fn add_completer(argument: Arg) -> Arg {
     let name = argument.get_value_names().and_then(|names| names.first());
     let name = name.map_or_else(|| argument.get_id().as_str().to_uppercase(), ToString::to_string);
     match name.as_str() {
@@ -66,20 +66,22 @@ fn names_of(argument: Arg) -> Arg {
 }
 
 /// Whoever cannot be asked knows no names.
-fn ask(names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>) -> Vec<CompletionCandidate> {
+fn fetch_candidates(
+    names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>,
+) -> Vec<CompletionCandidate> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // The settings are those of any command: variables and the settings file.
     let cli = Cli::try_parse_from(["berth", "version"]);
     let (Ok(runtime), Ok(cli)) = (runtime, cli) else {
         return Vec::new();
     };
-    let found = runtime.block_on(async { tokio::time::timeout(PATIENCE, names(cli)).await });
+    let found = runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, names(cli)).await });
     let found = found.ok().and_then(Result::ok).unwrap_or_default();
     found.into_iter().map(CompletionCandidate::new).collect()
 }
 
 fn containers() -> Vec<CompletionCandidate> {
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let all = ListOptions {
             all: true,
             ..ListOptions::default()
@@ -110,21 +112,21 @@ fn keys_or_containers(typed: &OsStr) -> Vec<CompletionCandidate> {
 }
 
 fn images() -> Vec<CompletionCandidate> {
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let rows = client(&cli.global)?.images(&[]).await?;
         Ok(rows.into_iter().flat_map(|row| row.repo_tags).collect())
     })
 }
 
 fn volumes() -> Vec<CompletionCandidate> {
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let list = client(&cli.global)?.volumes(&[]).await?;
         Ok(list.into_iter().map(|volume| volume.name).collect())
     })
 }
 
 fn networks() -> Vec<CompletionCandidate> {
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let list = client(&cli.global)?.networks(&[]).await?;
         Ok(list.into_iter().map(|network| network.name).collect())
     })
@@ -137,7 +139,7 @@ fn services() -> Vec<CompletionCandidate> {
         return Vec::new();
     };
     let directory = services_directory(&lookup.prefix);
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let session = Session::open(&cli.global, &cli.store)?;
         let found = session.client().get(&directory, GetOptions::default()).await?;
         let services = found.event.node.nodes.into_iter().filter(|node| node.dir);
@@ -153,7 +155,7 @@ fn keys(typed: &OsStr) -> Vec<CompletionCandidate> {
         .rsplit_once('/')
         .map_or("/", |(directory, _)| directory)
         .to_owned();
-    ask(async |cli| {
+    fetch_candidates(async |cli| {
         let session = Session::open(&cli.global, &cli.store)?;
         let found = session.client().get(&directory, GetOptions::default()).await?;
         let name = |node: &berth_wire::etcd::Node| {

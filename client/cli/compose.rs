@@ -1,8 +1,8 @@
 //! `berth compose`: finds the project, asks `berth-compose` for a plan, and carries it out.
 
-mod calls;
 mod down;
 mod events;
+mod executor;
 mod files;
 mod images;
 mod lists;
@@ -13,28 +13,30 @@ mod up;
 
 use std::collections::BTreeMap;
 
-use berth_compose::{Asked, ComposeError, Found, OnExisting, Plan, Project, names, service_of};
+use berth_compose::{
+    ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_of,
+};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use tokio::task::JoinSet;
 
-use crate::args::{ComposeArgs, ComposeCommand, Global};
+use crate::args::{ComposeArgs, ComposeCommand, GlobalFlags};
 use crate::docker::containers::client;
 use crate::exit::{Failure, Outcome};
-use crate::progress::Look;
-use crate::terminal::{agrees, report};
-use calls::Carrier;
-use files::Here;
+use crate::progress::ProgressMode;
+use crate::terminal::{confirm_removal, report};
+use executor::PlanExecutor;
+use files::LocalEnvironment;
 
 /// The project that a command is about.
-struct Scene {
+struct ProjectContext {
     client: EngineClient,
     name: String,
     /// What its files say; without files the labels of its containers are enough for most commands.
     project: Option<Project>,
 }
 
-pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
-    look(&args).choose();
+pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
+    progress_style(&args).set_global();
     if let ComposeCommand::Version(args) = &args.command {
         return operations::version(args);
     }
@@ -48,38 +50,38 @@ pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
         );
     }
     let client = client(global)?;
-    let asked = asked(&args)?;
+    let load_options = load_options(&args)?;
     match args.command {
-        ComposeCommand::Config(args) => lists::config(global, &project(&asked, &[])?, &args),
+        ComposeCommand::Config(args) => lists::config(global, &project(&load_options, &[])?, &args),
         ComposeCommand::Ls(args) => lists::projects(global, &client, &args).await,
         ComposeCommand::Up(args) => {
-            let project = project(&asked, &args.services)?;
+            let project = project(&load_options, &args.services)?;
             up::up(&client, &project, &args).await
         }
         ComposeCommand::Create(args) => {
-            let project = project(&asked, &args.services)?;
+            let project = project(&load_options, &args.services)?;
             up::create(&client, &project, &args).await
         }
         ComposeCommand::Run(args) => {
-            let project = project(&asked, &[args.service().to_owned()])?;
+            let project = project(&load_options, &[args.service().to_owned()])?;
             sessions::run(&client, &project, &args).await
         }
         ComposeCommand::Build(args) => {
-            let project = project(&asked, &args.services)?;
+            let project = project(&load_options, &args.services)?;
             images::build(&client, &project, &args).await
         }
         ComposeCommand::Pull(args) => {
-            let project = project(&asked, &args.services)?;
+            let project = project(&load_options, &args.services)?;
             images::pull(&client, &project, &args).await
         }
         ComposeCommand::Push(args) => {
-            let project = project(&asked, &args.services)?;
+            let project = project(&load_options, &args.services)?;
             images::push(global, &project, &args).await
         }
         ComposeCommand::Scale(args) => {
             let named = args.services.iter().filter_map(|text| text.split('=').next());
             let named: Vec<String> = named.map(ToOwned::to_owned).collect();
-            let project = project(&asked, &named)?;
+            let project = project(&load_options, &named)?;
             up::scale(&client, &project, named, &args).await
         }
         command @ (ComposeCommand::Down(_)
@@ -100,47 +102,53 @@ pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
         | ComposeCommand::Version(_)
         | ComposeCommand::Top(_)
         | ComposeCommand::Port(_)
-        | ComposeCommand::Events(_)) => on_existing(global, Scene::of(client, &asked)?, command).await,
+        | ComposeCommand::Events(_)) => {
+            on_existing(global, ProjectContext::new(client, &load_options)?, command).await
+        }
     }
 }
 
 /// Commands for what is there already.
-async fn on_existing(global: &Global, scene: Scene, command: ComposeCommand) -> Outcome {
+async fn on_existing(global: &GlobalFlags, context: ProjectContext, command: ComposeCommand) -> Outcome {
     match command {
-        ComposeCommand::Down(args) => down::down(&scene, &args).await,
-        ComposeCommand::Ps(args) => lists::ps(global, &scene, &args).await,
-        ComposeCommand::Logs(args) => logs::logs(&scene, &args).await,
-        ComposeCommand::Exec(args) => sessions::exec(global, &scene, &args).await,
-        ComposeCommand::Start(args) => scene.each(&args.services, OnExisting::Start, None).await,
-        ComposeCommand::Stop(args) => scene.each(&args.services, OnExisting::Stop, args.timeout).await,
-        ComposeCommand::Restart(args) => {
-            scene
-                .each(&args.services, OnExisting::Restart, args.timeout)
+        ComposeCommand::Down(args) => down::down(&context, &args).await,
+        ComposeCommand::Ps(args) => lists::ps(global, &context, &args).await,
+        ComposeCommand::Logs(args) => logs::logs(&context, &args).await,
+        ComposeCommand::Exec(args) => sessions::exec(global, &context, &args).await,
+        ComposeCommand::Start(args) => context.apply(&args.services, ContainerAction::Start, None).await,
+        ComposeCommand::Stop(args) => {
+            context
+                .apply(&args.services, ContainerAction::Stop, args.timeout)
                 .await
         }
-        ComposeCommand::Kill(args) => scene.kill(&args.services, args.signal.as_deref()).await,
+        ComposeCommand::Restart(args) => {
+            context
+                .apply(&args.services, ContainerAction::Restart, args.timeout)
+                .await
+        }
+        ComposeCommand::Kill(args) => context.kill(&args.services, args.signal.as_deref()).await,
         ComposeCommand::Rm(args) => {
-            let (which, name) = (if args.stop { "all" } else { "stopped" }, &scene.name);
+            let (which, name) = (if args.stop { "all" } else { "stopped" }, &context.name);
             let what = format!("WARNING! This will remove {which} containers of {name}\n");
-            if !args.force && !agrees(&what)? {
+            if !args.force && !confirm_removal(&what)? {
                 return Ok(0);
             }
-            let what = OnExisting::Remove {
+            let what = ContainerAction::Remove {
                 volumes: args.volumes,
                 stop: args.stop,
             };
-            scene.each(&args.services, what, None).await
+            context.apply(&args.services, what, None).await
         }
-        ComposeCommand::Pause(args) => operations::pause(&scene, &args.services, true).await,
-        ComposeCommand::Unpause(args) => operations::pause(&scene, &args.services, false).await,
-        ComposeCommand::Wait(args) => operations::wait(&scene, &args).await,
-        ComposeCommand::Cp(args) => operations::copy(global, &scene, &args).await,
-        ComposeCommand::Stats(args) => operations::stats(global, &scene, args).await,
-        ComposeCommand::Images(args) => lists::images(global, &scene, &args).await,
+        ComposeCommand::Pause(args) => operations::pause(&context, &args.services, true).await,
+        ComposeCommand::Unpause(args) => operations::pause(&context, &args.services, false).await,
+        ComposeCommand::Wait(args) => operations::wait(&context, &args).await,
+        ComposeCommand::Cp(args) => operations::copy(global, &context, &args).await,
+        ComposeCommand::Stats(args) => operations::stats(global, &context, args).await,
+        ComposeCommand::Images(args) => lists::images(global, &context, &args).await,
         ComposeCommand::Version(args) => operations::version(&args),
-        ComposeCommand::Top(args) => lists::top(&scene, &args.services).await,
-        ComposeCommand::Port(args) => lists::port(&scene, &args).await,
-        ComposeCommand::Events(args) => events::events(global, &scene, &args).await,
+        ComposeCommand::Top(args) => lists::top(&context, &args.services).await,
+        ComposeCommand::Port(args) => lists::port(&context, &args).await,
+        ComposeCommand::Events(args) => events::events(global, &context, &args).await,
         ComposeCommand::Config(_)
         | ComposeCommand::Ls(_)
         | ComposeCommand::Up(_)
@@ -154,20 +162,20 @@ async fn on_existing(global: &Global, scene: Scene, command: ComposeCommand) -> 
 }
 
 /// How things are shown; `COMPOSE_ANSI` and `COMPOSE_PROGRESS` say it, too.
-fn look(args: &ComposeArgs) -> Look {
-    let said = |flag: &Option<String>, name: &str| flag.clone().or_else(|| std::env::var(name).ok());
-    let ansi = said(&args.ansi, "COMPOSE_ANSI");
-    match said(&args.progress, "COMPOSE_PROGRESS").as_deref() {
-        Some("quiet") => Look::Quiet,
-        Some("plain") => Look::Plain,
-        _ if args.no_ansi || ansi.as_deref() == Some("never") => Look::Plain,
-        _ => Look::Usual,
+fn progress_style(args: &ComposeArgs) -> ProgressMode {
+    let flag_or_env = |flag: &Option<String>, name: &str| flag.clone().or_else(|| std::env::var(name).ok());
+    let ansi = flag_or_env(&args.ansi, "COMPOSE_ANSI");
+    match flag_or_env(&args.progress, "COMPOSE_PROGRESS").as_deref() {
+        Some("quiet") => ProgressMode::Quiet,
+        Some("plain") => ProgressMode::Plain,
+        _ if args.no_ansi || ansi.as_deref() == Some("never") => ProgressMode::Plain,
+        _ => ProgressMode::Auto,
     }
 }
 
-fn asked(args: &ComposeArgs) -> Result<Asked, Failure> {
-    Ok(Asked {
-        current: std::env::current_dir()?,
+fn load_options(args: &ComposeArgs) -> Result<LoadOptions, Failure> {
+    Ok(LoadOptions {
+        current_dir: std::env::current_dir()?,
         files: args.files.clone(),
         directory: args.project_directory.clone(),
         name: args.project_name.clone(),
@@ -179,28 +187,32 @@ fn asked(args: &ComposeArgs) -> Result<Asked, Failure> {
 }
 
 /// Reads the files, and tells what was noticed.
-fn project(asked: &Asked, services: &[String]) -> Result<Project, Failure> {
-    let asked = Asked {
+fn project(load_options: &LoadOptions, services: &[String]) -> Result<Project, Failure> {
+    let load_options = LoadOptions {
         services: services.to_vec(),
-        ..asked.clone()
+        ..load_options.clone()
     };
-    let project = Project::load(&asked, &Here)?;
-    for note in &project.notes {
+    let project = Project::load(&load_options, &LocalEnvironment)?;
+    for note in &project.warnings {
         report(&format!("warning: {note}"));
     }
     Ok(project)
 }
 
-impl Scene {
-    fn of(client: EngineClient, asked: &Asked) -> Result<Self, Failure> {
+impl ProjectContext {
+    fn new(client: EngineClient, load_options: &LoadOptions) -> Result<Self, Failure> {
         // All profiles: what runs is meant, however it was started.
-        let all = Asked {
+        let all = LoadOptions {
             profiles: vec!["*".to_owned()],
-            ..asked.clone()
+            ..load_options.clone()
         };
         let variable = std::env::var("COMPOSE_PROJECT_NAME").ok();
-        let named = asked.name.clone().or(variable).filter(|name| !name.is_empty());
-        let project = match (Project::load(&all, &Here), named) {
+        let named = load_options
+            .name
+            .clone()
+            .or(variable)
+            .filter(|name| !name.is_empty());
+        let project = match (Project::load(&all, &LocalEnvironment), named) {
             (Ok(project), _) => Some(project),
             (Err(ComposeError::NoFile(_)), Some(name)) => {
                 return Ok(Self {
@@ -222,16 +234,16 @@ impl Scene {
         })
     }
 
-    async fn found(&self) -> Result<Found, Failure> {
-        found(&self.client, &self.name, None).await
+    async fn resources(&self) -> Result<ExistingResources, Failure> {
+        fetch_resources(&self.client, &self.name, None).await
     }
 
     /// Refuses names that neither a file nor a container has.
-    fn check(&self, services: &[String], found: &Found) -> Result<(), Failure> {
+    fn check_services(&self, services: &[String], resources: &ExistingResources) -> Result<(), Failure> {
         let is_known = |name: &String| {
             let project = self.project.as_ref();
             project.is_some_and(|project| project.services.contains_key(name))
-                || found
+                || resources
                     .containers
                     .iter()
                     .any(|container| service_of(container) == name)
@@ -242,25 +254,32 @@ impl Scene {
         }
     }
 
-    async fn each(&self, services: &[String], what: OnExisting, grace: Option<i64>) -> Outcome {
-        let found = self.found().await?;
-        self.check(services, &found)?;
-        let plan = Plan::on_existing(&found, self.project.as_ref(), services, what);
-        Carrier::new(&self.client).grace(grace).carry_out(plan).await?;
+    async fn apply(&self, services: &[String], operation: ContainerAction, grace: Option<i64>) -> Outcome {
+        let resources = self.resources().await?;
+        self.check_services(services, &resources)?;
+        let plan = Plan::on_existing(&resources, self.project.as_ref(), services, operation);
+        PlanExecutor::new(&self.client).grace(grace).execute(plan).await?;
         Ok(0)
     }
 
     async fn kill(&self, services: &[String], signal: Option<&str>) -> Outcome {
-        let found = self.found().await?;
-        self.check(services, &found)?;
-        let plan = Plan::on_existing(&found, self.project.as_ref(), services, OnExisting::Kill);
-        Carrier::new(&self.client).signal(signal).carry_out(plan).await?;
+        let resources = self.resources().await?;
+        self.check_services(services, &resources)?;
+        let plan = Plan::on_existing(&resources, self.project.as_ref(), services, ContainerAction::Kill);
+        PlanExecutor::new(&self.client)
+            .signal(signal)
+            .execute(plan)
+            .await?;
         Ok(0)
     }
 }
 
 /// What the engine has of a project, and the ids of the images that it needs.
-async fn found(client: &EngineClient, name: &str, project: Option<&Project>) -> Result<Found, Failure> {
+async fn fetch_resources(
+    client: &EngineClient,
+    name: &str,
+    project: Option<&Project>,
+) -> Result<ExistingResources, Failure> {
     let options = ListOptions {
         all: true,
         filters: vec![("label".to_owned(), format!("{}={name}", names::PROJECT))],
@@ -272,7 +291,7 @@ async fn found(client: &EngineClient, name: &str, project: Option<&Project>) -> 
         client.volumes(&[]),
         image_ids(client, project),
     );
-    Ok(Found {
+    Ok(ExistingResources {
         containers: containers?,
         networks: networks?,
         volumes: volumes?,
@@ -285,21 +304,21 @@ async fn image_ids(
     client: &EngineClient,
     project: Option<&Project>,
 ) -> Result<BTreeMap<String, String>, SdkError> {
-    let mut asking = JoinSet::new();
+    let mut tasks = JoinSet::new();
     let mut ids = BTreeMap::new();
     for service in project.into_iter().flat_map(|project| project.services.values()) {
         if ids.insert(service.image.clone(), String::new()).is_none() {
             let (client, image) = (client.clone(), service.image.clone());
-            asking.spawn(async move {
-                let found = client.inspect_image(&image).await;
-                (image, found)
+            tasks.spawn(async move {
+                let inspected = client.inspect_image(&image).await;
+                (image, inspected)
             });
         }
     }
-    while let Some(asked) = asking.join_next().await {
-        let Ok((image, found)) = asked else { continue };
-        match found {
-            Ok(found) => drop(ids.insert(image, found.id)),
+    while let Some(joined) = tasks.join_next().await {
+        let Ok((image, inspected)) = joined else { continue };
+        match inspected {
+            Ok(inspected) => drop(ids.insert(image, inspected.id)),
             Err(error) if error.engine_status() == Some(404) => drop(ids.remove(&image)),
             Err(error) => return Err(error),
         }

@@ -15,65 +15,65 @@ use toml::de::{DeTable, DeValue};
 use crate::args::{self, Cli};
 
 /// The longest file that is read; one with every flag stays far below.
-pub(crate) const LONGEST_FILE: u64 = 1 << 20;
+pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Flags that make no sense in a file.
-const ONLY_WORDS: [&str; 3] = ["config", "help", "version"];
+const COMMAND_LINE_ONLY_FLAGS: [&str; 3] = ["config", "help", "version"];
 
 /// Why there is nothing to do.
 #[derive(Debug)]
 pub(crate) enum ConfigError {
     /// The words make no sense, or ask for help.
-    Words(clap::Error),
+    Arguments(clap::Error),
     /// The file cannot be used; the text names file, line and key.
     File(String),
 }
 
 impl From<clap::Error> for ConfigError {
     fn from(error: clap::Error) -> Self {
-        Self::Words(error)
+        Self::Arguments(error)
     }
 }
 
 /// Reads the words, the environment and the file that they name.
-pub(crate) fn parse(words: &[OsString]) -> Result<Cli, ConfigError> {
+pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
     // The parser is chosen before the file is read: a pipe can be read only once.
-    let single = || args::single::parser_for(words);
-    match single().try_get_matches_from(words).and_then(with_sources) {
-        Ok(cli) => with_settings(cli, single, words),
+    let single = || args::fast_parser::parser_for(argv);
+    match single().try_get_matches_from(argv).and_then(with_sources) {
+        Ok(cli) => with_settings(cli, single, argv),
         Err(_) => with_settings(
-            with_sources(Cli::command().try_get_matches_from(words)?)?,
+            with_sources(Cli::command().try_get_matches_from(argv)?)?,
             Cli::command,
-            words,
+            argv,
         ),
     }
 }
 
 /// Parses a server's arguments again, with the settings of its file and of etcd's variables as defaults.
-fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, words: &[OsString]) -> Result<Cli, ConfigError> {
-    let Some((server, file)) = named(&cli) else {
+fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, argv: &[OsString]) -> Result<Cli, ConfigError> {
+    let Some((server, file)) = server_and_config_file(&cli) else {
         return Ok(cli);
     };
     let mut command = parser();
-    let mut found = Vec::new();
+    let mut defaults = Vec::new();
     if server == "store" {
         let variable = |name: &str| std::env::var(name).ok();
-        found = etcd_settings(&command, variable).map_err(ConfigError::File)?;
+        defaults = etcd_settings(&command, variable).map_err(ConfigError::File)?;
     }
     if let Some(file) = file {
         let text = read(file).map_err(ConfigError::File)?;
-        found.extend(settings(&command, server, file, &text).map_err(ConfigError::File)?);
+        defaults.extend(settings(&command, server, file, &text).map_err(ConfigError::File)?);
     }
-    if found.is_empty() {
+    if defaults.is_empty() {
         return Ok(cli);
     }
     command = command.mut_subcommand(server, |mut command| {
-        for (id, value) in found {
+        for (id, value) in defaults {
             command = command.mut_arg(id, |arg| with_default(arg, value));
         }
         command
     });
-    Ok(with_sources(command.try_get_matches_from(words)?)?)
+    Ok(with_sources(command.try_get_matches_from(argv)?)?)
 }
 
 /// The words, and whether those that mean two things were typed: a variable for clients moves no server.
@@ -86,7 +86,7 @@ fn with_sources(matches: ArgMatches) -> Result<Cli, clap::Error> {
 }
 
 /// The server that is started, and its file.
-fn named(cli: &Cli) -> Option<(&'static str, Option<&Path>)> {
+fn server_and_config_file(cli: &Cli) -> Option<(&'static str, Option<&Path>)> {
     let (server, file) = if let args::Command::Dev(args) = &cli.command {
         ("dev", &args.config)
     } else if let args::Command::Store(args) = &cli.command {
@@ -104,37 +104,37 @@ fn etcd_settings(
     command: &Command,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<(String, String)>, String> {
-    let mut found = Vec::new();
+    let mut defaults = Vec::new();
     let store = command.find_subcommand("store");
     for arg in store.into_iter().flat_map(Command::get_arguments) {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         let names = arg.get_long().into_iter().chain(aliases);
-        for name in names.filter(|name| !arg.is_hide_set() && !ONLY_WORDS.contains(name)) {
+        for name in names.filter(|name| !arg.is_hide_set() && !COMMAND_LINE_ONLY_FLAGS.contains(name)) {
             let name = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
             if let Some(value) = variable(&name).filter(|value| !value.is_empty()) {
-                check(arg, &value).map_err(|why| format!("{name}: {why}"))?;
-                found.push((arg.get_id().to_string(), value));
+                validate_value(arg, &value).map_err(|reason| format!("{name}: {reason}"))?;
+                defaults.push((arg.get_id().to_string(), value));
             }
         }
     }
-    Ok(found)
+    Ok(defaults)
 }
 
 /// A file of settings as text.
 pub(crate) fn read(file: &Path) -> Result<String, String> {
-    let said = |error: std::io::Error| format!("{}: {error}", file.display());
-    let length = std::fs::metadata(file).map_err(said)?.len();
-    if length > LONGEST_FILE {
+    let with_path = |error: std::io::Error| format!("{}: {error}", file.display());
+    let length = std::fs::metadata(file).map_err(with_path)?.len();
+    if length > MAX_FILE_BYTES {
         return Err(format!(
             "{}: it is longer than any file of settings",
             file.display()
         ));
     }
-    text_of(file).map_err(said)
+    read_text_file(file).map_err(with_path)
 }
 
 /// A file that a person has written.
-pub(crate) fn text_of(file: &Path) -> std::io::Result<String> {
+pub(crate) fn read_text_file(file: &Path) -> std::io::Result<String> {
     let bytes = unmarked(std::fs::read(file)?);
     String::from_utf8(bytes).map_err(|_| std::io::Error::other("it is not text in UTF-8"))
 }
@@ -163,26 +163,26 @@ fn settings(
         at(error.span().unwrap_or_default(), &message)
     })?;
     let server_command = command.find_subcommand(server);
-    let mut found = Vec::new();
+    let mut defaults = Vec::new();
     for (key, value) in table.get_ref() {
         let name: &str = key.get_ref();
         let arg = server_command.and_then(|command| {
             let mut args = command.get_arguments();
             args.find(|arg| arg.get_long() == Some(name) && !arg.is_hide_set())
         });
-        let arg = arg.filter(|_| !ONLY_WORDS.contains(&name));
+        let arg = arg.filter(|_| !COMMAND_LINE_ONLY_FLAGS.contains(&name));
         let arg =
             arg.ok_or_else(|| at(key.span(), &format!("{name}: berth {server} has no such setting")))?;
-        let wrong = |why: &str| at(value.span(), &format!("{name}: {why}"));
-        let value = word(value.get_ref(), arg).map_err(wrong)?;
-        check(arg, &value).map_err(|why| wrong(&why))?;
-        found.push((arg.get_id().to_string(), value));
+        let invalid = |reason: &str| at(value.span(), &format!("{name}: {reason}"));
+        let value = to_flag_value(value.get_ref(), arg).map_err(invalid)?;
+        validate_value(arg, &value).map_err(|reason| invalid(&reason))?;
+        defaults.push((arg.get_id().to_string(), value));
     }
-    Ok(found)
+    Ok(defaults)
 }
 
 /// The value as a flag would have it.
-pub(crate) fn word(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'static str> {
+pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'static str> {
     let switch = matches!(arg.get_action(), ArgAction::SetTrue);
     match value {
         DeValue::Boolean(value) if switch => Ok(value.to_string()),
@@ -190,12 +190,12 @@ pub(crate) fn word(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'static st
         DeValue::String(text) => Ok(text.clone().into_owned()),
         DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().to_owned()),
         DeValue::Array(list) => {
-            let words = list.iter().map(|item| {
+            let items = list.iter().map(|item| {
                 let text = item.get_ref().as_str().filter(|text| !text.contains(','));
                 let text = text.ok_or("it must be a list of texts without commas")?;
                 Ok(text.to_owned())
             });
-            Ok(words.collect::<Result<Vec<_>, &str>>()?.join(","))
+            Ok(items.collect::<Result<Vec<_>, &str>>()?.join(","))
         }
         DeValue::Integer(_)
         | DeValue::Float(_)
@@ -206,13 +206,13 @@ pub(crate) fn word(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'static st
 }
 
 /// What the flag itself says to the value.
-pub(crate) fn check(arg: &Arg, value: &str) -> Result<(), String> {
+pub(crate) fn validate_value(arg: &Arg, value: &str) -> Result<(), String> {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         return Ok(());
     }
-    let alone = Command::new("setting").no_binary_name(true).arg(arg.clone());
-    let word = format!("--{}={value}", arg.get_long().unwrap_or_default());
-    let checked = alone.try_get_matches_from([word]);
+    let parser = Command::new("setting").no_binary_name(true).arg(arg.clone());
+    let argument = format!("--{}={value}", arg.get_long().unwrap_or_default());
+    let checked = parser.try_get_matches_from([argument]);
     checked.map(drop).map_err(|error| {
         let text = error.render().to_string();
         let first = text.lines().next().unwrap_or_default();
@@ -224,9 +224,9 @@ pub(crate) fn check(arg: &Arg, value: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn found(server: &str, text: &str) -> String {
+    fn parsed(server: &str, text: &str) -> String {
         match settings(&Cli::command(), server, Path::new("f"), text) {
-            Ok(found) => found
+            Ok(defaults) => defaults
                 .into_iter()
                 .map(|(id, value)| format!("{id}={value}"))
                 .collect::<Vec<_>>()
@@ -236,19 +236,19 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_the_flags_of_the_server() {
+    fn config_keys_map_to_server_flags() {
         let text = "name = \"a\"\nlisten-client = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\nsnapshot-count = 7\n";
         assert_eq!(
-            found("store", text),
+            parsed("store", text),
             "listen_client=127.0.0.1:1,127.0.0.1:2 name=a snapshot_count=7"
         );
-        assert_eq!(found("engine", "stop-containers = true"), "stop_containers=true");
-        assert_eq!(found("dev", "ttl = 5\nname = \"x\""), "name=x ttl=5");
-        assert_eq!(found("store", "# nothing\n"), "");
+        assert_eq!(parsed("engine", "stop-containers = true"), "stop_containers=true");
+        assert_eq!(parsed("dev", "ttl = 5\nname = \"x\""), "name=x ttl=5");
+        assert_eq!(parsed("store", "# nothing\n"), "");
     }
 
     #[test]
-    fn etcds_variables_are_those_of_its_flags() {
+    fn etcd_env_vars_map_to_flags() {
         let variable = |name: &str| match name {
             "ETCD_INITIAL_CLUSTER_STATE" => Some("existing".to_owned()),
             "ETCD_LISTEN_CLIENT_URLS" => Some("http://127.0.0.1:1".to_owned()),
@@ -263,14 +263,14 @@ mod tests {
                 pair("initial_cluster_state", "existing")
             ])
         );
-        let wrong = |name: &str| (name == "ETCD_SNAPSHOT_COUNT").then(|| "x".to_owned());
-        let error = etcd_settings(&Cli::command(), wrong).expect_err("a refusal");
+        let invalid = |name: &str| (name == "ETCD_SNAPSHOT_COUNT").then(|| "x".to_owned());
+        let error = etcd_settings(&Cli::command(), invalid).expect_err("a refusal");
         assert!(error.starts_with("ETCD_SNAPSHOT_COUNT: "), "{error}");
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (server, text, wanted) in [
+    fn errors_name_the_key_and_line() {
+        for (server, text, expected) in [
             (
                 "store",
                 "\nnam = \"a\"",
@@ -312,14 +312,14 @@ mod tests {
                 "f line 1: listen-client: it must be a list of texts without commas",
             ),
         ] {
-            assert_eq!(found(server, text), wanted);
+            assert_eq!(parsed(server, text), expected);
         }
-        let number = found("store", "snapshot-count = 0");
+        let number = parsed("store", "snapshot-count = 0");
         assert!(
             number.starts_with("f line 1: snapshot-count: ") && number.contains("'0'"),
             "{number}"
         );
-        let broken = found("store", "name = \"a\"\nname = \n");
+        let broken = parsed("store", "name = \"a\"\nname = \n");
         assert!(broken.starts_with("f line 2: "), "{broken}");
     }
 }

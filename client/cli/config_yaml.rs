@@ -20,10 +20,10 @@ pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
     let text = config_file::read(file)?;
     let mut reader = Reader {
         tokens: Tokens::new(file, Parser::new_from_str(&text)),
-        found: Vec::new(),
+        settings: Vec::new(),
     };
     reader.document()?;
-    Ok(reader.found)
+    Ok(reader.settings)
 }
 
 /// What readers of such files go by.
@@ -54,7 +54,7 @@ pub(crate) struct Tokens<'a, E> {
 
 struct Reader<'a, E> {
     tokens: Tokens<'a, E>,
-    found: Vec<Setting>,
+    settings: Vec<Setting>,
 }
 
 impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a, E> {
@@ -67,8 +67,8 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
     }
 
     /// The error for what stands where the last token was.
-    pub(crate) fn wrong<T>(&self, what: &str) -> Result<T, String> {
-        Err(format!("{} line {}: {what}", self.file.display(), self.line))
+    pub(crate) fn error<T>(&self, message: &str) -> Result<T, String> {
+        Err(format!("{} line {}: {message}", self.file.display(), self.line))
     }
 
     /// The next one; the file is at its end with [`Token::End`].
@@ -81,7 +81,7 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
                 Ok(event) => event,
                 Err(error) => {
                     self.line = error.marker().line();
-                    return self.wrong(error.info());
+                    return self.error(error.info());
                 }
             };
             self.line = span.start.line();
@@ -99,30 +99,30 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
                 Event::Nothing | Event::StreamStart | Event::DocumentEnd => continue,
             };
             if anchor != 0 {
-                return self.wrong("anchors and aliases are not supported");
+                return self.error("anchors and aliases are not supported");
             }
             return Ok(token);
         }
     }
 
     /// Goes into the only document; false when it is empty. `is` says what else belongs there.
-    pub(crate) fn begin(&mut self, is: &str) -> Result<bool, String> {
+    pub(crate) fn enter_document(&mut self, expected: &str) -> Result<bool, String> {
         loop {
             match self.next()? {
                 Token::End => return Ok(false),
                 Token::Mapping => return Ok(true),
                 Token::Document | Token::Text(None) => {}
-                Token::Text(Some(_)) | Token::List | Token::Close => return self.wrong(is),
+                Token::Text(Some(_)) | Token::List | Token::Close => return self.error(expected),
             }
         }
     }
 
     /// The end of the only document.
-    pub(crate) fn end(&mut self) -> Result<(), String> {
+    pub(crate) fn expect_end(&mut self) -> Result<(), String> {
         match self.next()? {
             Token::End => Ok(()),
             Token::Document | Token::Text(_) | Token::List | Token::Mapping | Token::Close => {
-                self.wrong("a second document begins")
+                self.error("a second document begins")
             }
         }
     }
@@ -135,7 +135,7 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
                 Token::Close => return Ok(texts.join(",")),
                 Token::Text(text) => texts.extend(text),
                 Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.wrong(&format!("{key}: a list of texts belongs there"));
+                    return self.error(&format!("{key}: a list of texts belongs there"));
                 }
             }
         }
@@ -145,9 +145,9 @@ impl<'a, 'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Tokens<'a
 impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E> {
     /// The only document, which is empty or a mapping.
     fn document(&mut self) -> Result<(), String> {
-        if self.tokens.begin("settings are lines of NAME: VALUE")? {
+        if self.tokens.enter_document("settings are lines of NAME: VALUE")? {
             self.mapping(None)?;
-            self.tokens.end()?;
+            self.tokens.expect_end()?;
         }
         Ok(())
     }
@@ -159,10 +159,10 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
                 Token::Close => return Ok(()),
                 Token::Text(Some(key)) => key,
                 Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.tokens.wrong("a name belongs there");
+                    return self.tokens.error("a name belongs there");
                 }
             };
-            let place = match group {
+            let location = match group {
                 Some((group, _)) => format!(
                     "{} line {}: {group}: {key}",
                     self.tokens.file.display(),
@@ -178,7 +178,7 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
                     let Some(group) = GROUPS.into_iter().find(|(name, _)| *name == key) else {
                         return self
                             .tokens
-                            .wrong(&format!("{key}: there is no such group of settings"));
+                            .error(&format!("{key}: there is no such group of settings"));
                     };
                     self.mapping(Some(group))?;
                     continue;
@@ -186,14 +186,18 @@ impl<'i, E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>> Reader<'_, E>
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
                     return self
                         .tokens
-                        .wrong(&format!("{key}: a text, a number or a list belongs there"));
+                        .error(&format!("{key}: a text, a number or a list belongs there"));
                 }
             };
-            let name = format!("{}{key}", group.map_or("", |(_, before)| before));
-            if self.found.iter().any(|setting| setting.name == name) {
-                return self.tokens.wrong(&format!("{key}: it is given twice"));
+            let name = format!("{}{key}", group.map_or("", |(_, prefix)| prefix));
+            if self.settings.iter().any(|setting| setting.name == name) {
+                return self.tokens.error(&format!("{key}: it is given twice"));
             }
-            self.found.push(Setting { name, value, place });
+            self.settings.push(Setting {
+                name,
+                value,
+                location,
+            });
         }
     }
 }
@@ -209,19 +213,19 @@ mod tests {
     fn read(text: &str) -> String {
         let mut reader = Reader {
             tokens: Tokens::new(Path::new("f"), Parser::new_from_str(text)),
-            found: Vec::new(),
+            settings: Vec::new(),
         };
         match reader.document() {
             Err(error) => error,
             Ok(()) => {
                 let pair = |setting: &Setting| format!("{}={}", setting.name, setting.value);
-                reader.found.iter().map(pair).collect::<Vec<_>>().join(" ")
+                reader.settings.iter().map(pair).collect::<Vec<_>>().join(" ")
             }
         }
     }
 
     #[test]
-    fn etcds_own_sample_is_read() {
+    fn parses_etcd_sample_config() {
         let text = "# This is the configuration file for the etcd server.\n\n# Human-readable name for this member.\n\
                     name: 'default'\ndata-dir:\nsnapshot-count: 10000\n\
                     listen-client-urls: http://localhost:2379\ncors:\nenable-v2: true\n\
@@ -239,8 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (text, wanted) in [
+    fn errors_name_the_key_and_line() {
+        for (text, expected) in [
             ("name: a\nname: b", "f line 2: name: it is given twice"),
             (
                 "a: &x 1\nb: *x",
@@ -253,13 +257,13 @@ mod tests {
             ("name: a\n---\nname: b", "f line 2: a second document begins"),
             ("[a]: b", "f line 1: a name belongs there"),
         ] {
-            assert_eq!(read(text), wanted, "{text}");
+            assert_eq!(read(text), expected, "{text}");
         }
         assert!(read("name: \"a\n").starts_with("f line "));
     }
 
     #[test]
-    fn nothing_makes_it_panic() {
+    fn malformed_input_never_panics() {
         let sample =
             "name: 'a'\nlist: [x, \"y\", {z: 1}]\nclient-transport-security:\n  - a\n? b\n: &c !t |\n  d\n";
         for start in 0..sample.len() {

@@ -1,10 +1,11 @@
 //! The processes that serve: store, engine, both, and a gateway. Only here do the two halves of Berth meet.
 
 pub(crate) mod ambassador;
-pub(crate) mod announcing;
+pub(crate) mod announcer_manager;
 pub(crate) mod backup;
 mod cleanup;
 pub(crate) mod config;
+pub(crate) mod discovery_adapters;
 pub(crate) mod dns;
 pub(crate) mod etcd;
 pub(crate) mod hosts;
@@ -12,11 +13,10 @@ pub(crate) mod inodes;
 pub(crate) mod links;
 pub(crate) mod log;
 mod mounted_sockets;
-pub(crate) mod neighbours;
-pub(crate) mod notify;
+pub(crate) mod process_store;
 pub(crate) mod proxy;
 pub(crate) mod serve;
 mod store_directories;
-pub(crate) mod store_half;
+pub(crate) mod systemd;
 pub(crate) mod tls;
-pub(crate) mod users;
+pub(crate) mod userns;

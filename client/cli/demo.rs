@@ -3,10 +3,10 @@
 //! Store and engine are processes of this executable, so that one of them can be killed. A third one, the janitor, waits
 //! for the end of the demo, even by SIGKILL, and takes away what is left then.
 
+mod environment;
 mod janitor;
+mod scenario;
 mod show;
-mod story;
-mod world;
 
 use anyhow::anyhow;
 
@@ -14,8 +14,8 @@ use crate::args::DemoArgs;
 use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome};
 use crate::terminal::{StopSignals, print_line};
 
-pub(crate) use janitor::{JANITOR, run as janitor};
-use world::World;
+use environment::DemoEnvironment;
+pub(crate) use janitor::{JANITOR_SUBCOMMAND, run as janitor};
 
 pub(crate) async fn run(args: DemoArgs) -> Outcome {
     if !nix::unistd::geteuid().is_root() {
@@ -24,43 +24,43 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         ));
     }
     let mut interrupt = StopSignals::new()?;
-    let mut world = World::create(args.ttl).map_err(failed)?;
+    let mut world = DemoEnvironment::create(args.ttl).map_err(failed)?;
     let outcome = {
-        let story = story::run(&mut world, args.keep);
+        let story = scenario::run(&mut world, args.keep);
         tokio::select! {
-            outcome = story => outcome.map(|()| Ended::Finished),
-            _ = interrupt.next() => Ok(Ended::Interrupted),
+            outcome = story => outcome.map(|()| DemoOutcome::Finished),
+            _ = interrupt.next() => Ok(DemoOutcome::Interrupted),
         }
     };
     // Once the story has been told, Ctrl-C is how it is meant to end.
     let outcome = match outcome {
-        Ok(Ended::Finished) if args.keep => {
+        Ok(DemoOutcome::Finished) if args.keep => {
             interrupt.next().await;
-            Ok(Ended::Finished)
+            Ok(DemoOutcome::Finished)
         }
         outcome => outcome,
     };
     if let Err(error) = &outcome {
-        show::wrong(&format!("{error:#}"))?;
+        show::failure(&format!("{error:#}"))?;
         show::logs(&world)?;
     }
     print_line("")?;
     show::wait("cleaning up")?;
     // Another Ctrl-C leaves the rest to the janitor.
     let cleaned = tokio::select! {
-        cleaned = world.end() => cleaned,
+        cleaned = world.shut_down() => cleaned,
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),
     };
     match cleaned {
-        Ok(()) => show::right(
+        Ok(()) => show::success(
             "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file; \
                  the host goes on forwarding (net.ipv4.ip_forward)",
         )?,
         Err(error) => return Err(failed(error)),
     }
     match outcome {
-        Ok(Ended::Finished) => Ok(0),
-        Ok(Ended::Interrupted) => Ok(INTERRUPTED),
+        Ok(DemoOutcome::Finished) => Ok(0),
+        Ok(DemoOutcome::Interrupted) => Ok(INTERRUPTED),
         Err(_) => Err(Failure {
             code: FAILED,
             error: None,
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
 }
 
 /// How the story ended.
-enum Ended {
+enum DemoOutcome {
     Finished,
     Interrupted,
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use berth_node::SrvDiscovery;
 use tokio::runtime::Runtime;
 
-use crate::exit::{Failure, NO_STORE};
+use crate::exit::{Failure, STORE_UNREACHABLE};
 
 /// The client URLs that `_etcd-client._tcp.DOMAIN` and its like with TLS name, separated by commas.
 pub(crate) fn endpoints(
@@ -19,5 +19,7 @@ pub(crate) fn endpoints(
         dns_server,
     };
     let urls = runtime.block_on(discovery.clients());
-    Ok(urls.map_err(|error| Failure::new(NO_STORE, error))?.join(","))
+    Ok(urls
+        .map_err(|error| Failure::new(STORE_UNREACHABLE, error))?
+        .join(","))
 }

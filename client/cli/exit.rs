@@ -9,25 +9,25 @@ use berth_sdk::SdkError;
 pub(crate) const FAILED: u8 = 1;
 
 /// No store answers (etcdctl).
-pub(crate) const NO_STORE: u8 = 2;
+pub(crate) const STORE_UNREACHABLE: u8 = 2;
 
 /// The store refuses (etcdctl).
-pub(crate) const STORE_REFUSES: u8 = 4;
+pub(crate) const STORE_ERROR: u8 = 4;
 
 /// `cluster-health`: not every member is healthy (etcdctl).
 pub(crate) const NOT_HEALTHY: u8 = 5;
 
 /// `run`: the engine refuses (docker).
-pub(crate) const ENGINE_REFUSES: u8 = 125;
+pub(crate) const ENGINE_ERROR: u8 = 125;
 
 /// `run`: the command cannot be run (docker).
 pub(crate) const CANNOT_RUN: u8 = 126;
 
 /// `run`: the command is not there (docker).
-pub(crate) const NOT_THERE: u8 = 127;
+pub(crate) const COMMAND_NOT_FOUND: u8 = 127;
 
 /// The reader of the output went away: 128 and SIGPIPE, as a shell shows it.
-pub(crate) const NO_READER: u8 = 141;
+pub(crate) const BROKEN_PIPE: u8 = 141;
 
 /// Ended by Ctrl-C: 128 and SIGINT.
 pub(crate) const INTERRUPTED: u8 = 130;
@@ -65,7 +65,7 @@ impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
         let error = Error::new(error);
         match error.downcast_ref::<io::Error>() {
             Some(broken) if broken.kind() == io::ErrorKind::BrokenPipe => Self {
-                code: NO_READER,
+                code: BROKEN_PIPE,
                 error: None,
             },
             _ => Self::new(FAILED, error),
@@ -74,11 +74,11 @@ impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
 }
 
 /// The failure of a key command.
-pub(crate) fn keys(error: SdkError) -> Failure {
+pub(crate) fn store_failure(error: SdkError) -> Failure {
     let code = if error.store_code().is_some() {
-        STORE_REFUSES
+        STORE_ERROR
     } else if error.is_connection() {
-        NO_STORE
+        STORE_UNREACHABLE
     } else {
         FAILED
     };
@@ -86,21 +86,21 @@ pub(crate) fn keys(error: SdkError) -> Failure {
 }
 
 /// The failure of a start in `run`; docker's client goes by the words of the engine too.
-pub(crate) fn start(error: SdkError) -> Failure {
+pub(crate) fn start_failure(error: SdkError) -> Failure {
     let text = error.to_string();
-    let has = |words: &[&str]| words.iter().any(|words| text.contains(words));
+    let has = |needles: &[&str]| needles.iter().any(|needles| text.contains(needles));
     let code = if has(&["executable file not found", "no such file or directory"]) {
-        NOT_THERE
+        COMMAND_NOT_FOUND
     } else if has(&["permission denied", "is a directory"]) {
         CANNOT_RUN
     } else {
-        ENGINE_REFUSES
+        ENGINE_ERROR
     };
     Failure::new(code, error)
 }
 
 /// An exit code of a container as one of a process.
-pub(crate) fn of_container(code: i64) -> u8 {
+pub(crate) fn from_container_code(code: i64) -> u8 {
     u8::try_from(code & 0xff).unwrap_or(FAILED)
 }
 
@@ -109,17 +109,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes() {
-        let refused = |message: &str| SdkError::Engine {
+    fn errors_map_to_exit_codes() {
+        let engine_error = |message: &str| SdkError::Engine {
             status: 400,
             message: message.to_owned(),
         };
         assert_eq!(
-            start(refused(r#"exec: "x": executable file not found in $PATH"#)).code,
+            start_failure(engine_error(r#"exec: "x": executable file not found in $PATH"#)).code,
             127
         );
-        assert_eq!(start(refused("exec: \"/x\": permission denied")).code, 126);
-        assert_eq!(start(refused("port is already allocated")).code, 125);
+        assert_eq!(
+            start_failure(engine_error("exec: \"/x\": permission denied")).code,
+            126
+        );
+        assert_eq!(start_failure(engine_error("port is already allocated")).code, 125);
         let missing = SdkError::Store {
             status: 404,
             code: 100,
@@ -127,17 +130,17 @@ mod tests {
             cause: "/nope".to_owned(),
             index: 3,
         };
-        let missing = keys(missing);
+        let missing = store_failure(missing);
         assert_eq!(missing.code, 4);
         assert_eq!(
             missing.error.expect("an error").to_string(),
             "100: Key not found (/nope) [3]"
         );
-        assert_eq!(keys(SdkError::NoEndpoint(Vec::new())).code, 2);
+        assert_eq!(store_failure(SdkError::NoEndpoint(Vec::new())).code, 2);
         let closed = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert!(closed.code == NO_READER && closed.error.is_none());
-        assert_eq!(of_container(137), 137);
-        assert_eq!(of_container(3), 3);
-        assert_eq!(of_container(-1), 255);
+        assert!(closed.code == BROKEN_PIPE && closed.error.is_none());
+        assert_eq!(from_container_code(137), 137);
+        assert_eq!(from_container_code(3), 3);
+        assert_eq!(from_container_code(-1), 255);
     }
 }

@@ -12,9 +12,9 @@ use crate::exit::Failure;
 use crate::terminal::print;
 
 /// Between two columns.
-const GAP: usize = 3;
+const COLUMN_GAP: usize = 3;
 /// The least width of a column, as in docker.
-const LEAST: usize = 10;
+const MIN_COLUMN_WIDTH: usize = 10;
 
 /// A row of a list: what each word of a template stands for, in the order of the titles.
 pub(crate) type Row = Vec<(&'static str, String)>;
@@ -38,15 +38,15 @@ impl Format {
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
         // A label is asked for by a method, which is a function here.
         let text = text.replace(".Label ", "call .Label ");
-        blocks::check(&text).map_err(|(_, why)| Failure::usage(format!("--format: {why}")))?;
+        blocks::check(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
         let template = Template::new("format")
             .missing_key(MissingKey::Error)
             .func("json", |values| Ok(text_value(json(values.first()).to_string())))
             .func("join", |values| Ok(join(values)))
             .func("split", |values| Ok(split(values)))
-            .func("lower", |values| Ok(changed(values, |text| text.to_lowercase())))
-            .func("upper", |values| Ok(changed(values, |text| text.to_uppercase())))
-            .func("title", |values| Ok(changed(values, title)))
+            .func("lower", |values| Ok(map_text(values, |text| text.to_lowercase())))
+            .func("upper", |values| Ok(map_text(values, |text| text.to_uppercase())))
+            .func("title", |values| Ok(map_text(values, title)))
             .func("truncate", |values| Ok(truncate(values)))
             .parse(&text)
             .map_err(|error| Failure::usage(format!("--format: {error}")))?;
@@ -72,7 +72,7 @@ impl Format {
     ) -> Result<(), Failure> {
         let mut lines = Vec::new();
         if self.table {
-            let titles = titles.iter().map(|(word, title)| (*word, (*title).to_owned()));
+            let titles = titles.iter().map(|(field, title)| (*field, (*title).to_owned()));
             lines.push(self.apply(&value(titles.collect()))?);
         }
         for row in rows {
@@ -94,11 +94,11 @@ fn text_value(text: String) -> Value {
 fn value(row: Row) -> Value {
     let labels = row
         .iter()
-        .find(|(word, _)| *word == "Labels")
+        .find(|(field, _)| *field == "Labels")
         .map(|(_, labels)| labels.clone());
     let mut fields: BTreeMap<Arc<str>, Value> = row
         .into_iter()
-        .map(|(word, text)| (word.into(), text_value(text)))
+        .map(|(field, text)| (field.into(), text_value(text)))
         .collect();
     let labels = labels.unwrap_or_default();
     let label = move |values: &[Value]| {
@@ -141,25 +141,25 @@ pub(crate) fn json(value: Option<&Value>) -> serde_json::Value {
     }
 }
 
-fn changed(values: &[Value], change: impl Fn(&str) -> String) -> Value {
+fn map_text(values: &[Value], change: impl Fn(&str) -> String) -> Value {
     text_value(change(&text(values.first())))
 }
 
 fn title(text: &str) -> String {
-    let mut letters = text.chars();
-    letters
+    let mut chars = text.chars();
+    chars
         .next()
-        .map(|first| first.to_uppercase().chain(letters).collect())
+        .map(|first| first.to_uppercase().chain(chars).collect())
         .unwrap_or_default()
 }
 
 fn join(values: &[Value]) -> Value {
-    let between = text(values.get(1));
+    let separator = text(values.get(1));
     let all: Vec<String> = match values.first() {
         Some(Value::List(list)) => list.iter().map(|value| text(Some(value))).collect(),
         other => vec![text(other)],
     };
-    text_value(all.join(&between))
+    text_value(all.join(&separator))
 }
 
 fn split(values: &[Value]) -> Value {
@@ -183,7 +183,7 @@ fn columns(lines: &[String]) -> String {
         let lengths = rows
             .iter()
             .filter_map(|row| Some(row.get(column)?.chars().count()));
-        (lengths.max().unwrap_or_default() + GAP).max(LEAST)
+        (lengths.max().unwrap_or_default() + COLUMN_GAP).max(MIN_COLUMN_WIDTH)
     };
     let count = rows.iter().map(Vec::len).max().unwrap_or_default();
     let widths: Vec<usize> = (0..count).map(width).collect();
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_of_guides() {
+    fn renders_templates_common_in_docker_guides() {
         let document = json!({
             "Name": "/web", "State": {"Running": true, "Pid": 7}, "Config": {"Labels": {"a": "b"}, "Cmd": ["x", "y"]},
             "NetworkSettings": {
@@ -210,7 +210,7 @@ mod tests {
                 "Ports": {"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}
             }
         });
-        for (template, wanted) in [
+        for (template, expected) in [
             ("{{.State.Running}} {{.State.Pid}}", "true 7"),
             (
                 "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
@@ -235,7 +235,7 @@ mod tests {
             ("{{printf \"%s-%d\" .Name .State.Pid}}", "/web-7"),
         ] {
             let text = Format::new(template).and_then(|format| format.document(&document));
-            assert_eq!(text.ok(), Some(format!("{wanted}\n")), "{template}");
+            assert_eq!(text.ok(), Some(format!("{expected}\n")), "{template}");
         }
         for text in ["{{.Name", "{{if .Name}}a", "a{{end}}b"] {
             assert!(Format::new(text).is_err(), "{text}");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_their_texts() {
+    fn columns_fit_their_widest_cell() {
         let lines = ["NAME\tX".to_owned(), "a\tlonger".to_owned()];
         assert_eq!(columns(&lines), "NAME      X\na         longer\n");
         let row = vec![("Labels", "a=b,c=d".to_owned())];

@@ -21,7 +21,7 @@ const USAGE: &str = "berth [OPTIONS] <COMMAND>";
 const WIDTH: usize = 110;
 
 /// What is shown without a word.
-const FIRST: [&str; 10] = [
+const COMMON_COMMANDS: [&str; 10] = [
     "demo", "dev", "run", "ps", "logs", "stop", "compose", "set", "get", "lookup",
 ];
 
@@ -100,16 +100,16 @@ const GROUPS: [(&str, &[&str]); 9] = [
 
 /// Shows the help of the program itself in the place of the parser's; `false` if it is not that which was asked for.
 pub(crate) fn show(error: &Error) -> io::Result<bool> {
-    let is_wish = error.kind() == ErrorKind::DisplayHelp;
-    if !is_wish && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    let is_help_flag = error.kind() == ErrorKind::DisplayHelp;
+    if !is_help_flag && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         || !error.render().to_string().contains(&format!("Usage: {USAGE}\n"))
     {
         return Ok(false);
     }
-    if is_wish {
-        print(&text(&all(), io::stdout().is_terminal()))?;
+    if is_help_flag {
+        print(&text(&full_help(), io::stdout().is_terminal()))?;
     } else {
-        note_part(&text(&first(), io::stderr().is_terminal()))?;
+        note_part(&text(&short_help(), io::stderr().is_terminal()))?;
     }
     Ok(true)
 }
@@ -124,8 +124,8 @@ fn text(help: &StyledStr, is_terminal: bool) -> String {
 }
 
 /// The commands that most people need.
-fn first() -> StyledStr {
-    list(&FIRST)
+fn short_help() -> StyledStr {
+    list(&COMMON_COMMANDS)
         .about("Service discovery and containers in one binary")
         .override_usage(USAGE)
         .after_help("`berth --help` shows all commands, and `berth COMMAND --help` the flags of one.")
@@ -134,7 +134,7 @@ fn first() -> StyledStr {
 }
 
 /// All commands by groups, and the flags that stand in front of them.
-fn all() -> StyledStr {
+fn full_help() -> StyledStr {
     let mut groups = String::new();
     let header = *Styles::styled().get_header();
     for (title, names) in GROUPS {
@@ -143,10 +143,9 @@ fn all() -> StyledStr {
         // Nothing fails that writes into memory.
         let _ = write!(groups, "{header}{title}:{header:#}\n{}\n\n", commands.trim_end());
     }
-    let whole = Cli::command();
-    let about = whole.get_long_about().cloned().unwrap_or_default();
-    whole
-        .about(about)
+    let root = Cli::command();
+    let about = root.get_long_about().cloned().unwrap_or_default();
+    root.about(about)
         .mut_subcommands(|command| command.hide(true))
         .disable_help_flag(true)
         .disable_help_subcommand(true)
@@ -165,12 +164,12 @@ fn all() -> StyledStr {
 
 /// A program with these commands only.
 fn list(names: &[&str]) -> Command {
-    let whole = Cli::command();
+    let root = Cli::command();
     let help = Command::new("help").about("Print the help of a command");
-    let known = names.iter().enumerate().filter_map(|(place, name)| {
+    let known = names.iter().enumerate().filter_map(|(index, name)| {
         let own = (*name == "help").then_some(&help);
-        let command = whole.find_subcommand(name).or(own)?;
-        Some(command.clone().display_order(place))
+        let command = root.find_subcommand(name).or(own)?;
+        Some(command.clone().display_order(index))
     });
     Command::new("berth")
         .max_term_width(WIDTH)
@@ -189,24 +188,28 @@ mod tests {
             .iter()
             .flat_map(|(_, names)| names.iter().copied())
             .collect();
-        let whole = Cli::command();
-        for command in whole.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let root = Cli::command();
+        for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
             let count = named.iter().filter(|name| **name == command.get_name()).count();
             assert_eq!(count, 1, "{}", command.get_name());
         }
-        for name in named.iter().chain(&FIRST).filter(|name| **name != "help") {
-            assert!(whole.find_subcommand(name).is_some(), "{name}");
+        for name in named
+            .iter()
+            .chain(&COMMON_COMMANDS)
+            .filter(|name| **name != "help")
+        {
+            assert!(root.find_subcommand(name).is_some(), "{name}");
         }
     }
 
     #[test]
-    fn help_is_short_at_first() {
-        let first = first().to_string();
+    fn short_help_is_brief_and_full_help_is_grouped() {
+        let first = short_help().to_string();
         assert!(
             first.lines().count() < 25 && first.contains("\n  lookup "),
             "{first}"
         );
-        let all = all().to_string();
+        let all = full_help().to_string();
         for part in [
             "Usage: berth [OPTIONS] <COMMAND>\n",
             "\nImages:\n  images ",

@@ -1,7 +1,7 @@
 //! `up`, `join`, `leave` and `hosts`: asked of the process that runs on this host.
 
+mod drain;
 mod machine;
-mod moving;
 
 use std::io::Read as _;
 use std::path::Path;
@@ -9,9 +9,9 @@ use std::path::Path;
 use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
 
 use crate::args::{
-    ClusterCommand, Global, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName,
+    ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName,
 };
-use crate::docker::containers::{client, each};
+use crate::docker::containers::{client, for_each_name};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{note, print, print_line};
@@ -27,22 +27,22 @@ const COMPOSE_FILES: [&str; 4] = [
     "docker-compose.yml",
 ];
 
-pub(crate) async fn run(global: &Global, command: ClusterCommand) -> Outcome {
+pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Up(args) => up(global, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
         ClusterCommand::Leave { force } => leave(global, force).await,
         ClusterCommand::Hosts(args) => hosts(global, args).await,
         ClusterCommand::Machine(command) => machine::run(global, command).await,
-        ClusterCommand::Drain(args) => moving::drain(global, &args).await,
-        ClusterCommand::Rebalance(args) => moving::rebalance(global, &args).await,
+        ClusterCommand::Drain(args) => drain::drain(global, &args).await,
+        ClusterCommand::Rebalance(args) => drain::rebalance(global, &args).await,
     }
 }
 
-async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
+async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     let engine = client(global)?;
     let hosts = engine.hosts().await.unwrap_or_default();
-    let is_in_one = !hosts.is_empty();
+    let is_in_cluster = !hosts.is_empty();
     if let Some(own) = hosts.iter().find(|row| row.is_own).map(|row| &row.host)
         && !["", &own.address, &format!("{}:{}", own.address, own.port)].contains(&&*args.advertise_addr)
     {
@@ -53,16 +53,16 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
         )));
     }
     if args.new_authority {
-        let left_out = engine.replace_authority().await?;
+        let unreachable_hosts = engine.replace_authority().await?;
         note(
             "the cluster has a new authority and a new token. Save a member's directory `cluster` again: later backups need it",
         );
-        for name in left_out {
+        for name in unreachable_hosts {
             note(&format!(
                 "{name} did not respond and is locked out now. Run berth hosts rm {name} here; then berth leave --force and berth join there"
             ));
         }
-    } else if !is_in_one {
+    } else if !is_in_cluster {
         if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
             return Err(Failure::usage(format!(
                 "berth up makes this host the first of a cluster. To start what is in {file}: berth compose up. If you mean the \
@@ -82,11 +82,11 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
         engine.withdraw_join_token().await?;
     }
     let token = engine.join_token().await?;
-    if !is_in_one {
+    if !is_in_cluster {
         note("this host is the first of a cluster. To add another one, run there:");
     }
     print_line(&format!("berth join {token}"))?;
-    if !is_in_one {
+    if !is_in_cluster {
         note(
             "for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock",
         );
@@ -94,7 +94,7 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
     Ok(0)
 }
 
-async fn join(global: &Global, args: JoinArgs) -> Outcome {
+async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let engine = client(global)?;
     let join_token = if args.token == ["-"] {
         std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
@@ -118,12 +118,12 @@ async fn join(global: &Global, args: JoinArgs) -> Outcome {
         "{name} belongs to the cluster. berth hosts lists all hosts"
     ));
     note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
-    say_what_two_can(&hosts);
+    warn_if_two_hosts(&hosts);
     Ok(0)
 }
 
 /// Two hosts are no majority without one of them.
-fn say_what_two_can(hosts: &[HostRow]) {
+fn warn_if_two_hosts(hosts: &[HostRow]) {
     let voters = hosts.iter().filter(|row| row.has_vote == Some(true));
     let voters: Vec<&str> = voters.map(|row| row.host.name.as_str()).collect();
     let needed = match voters[..] {
@@ -137,7 +137,7 @@ fn say_what_two_can(hosts: &[HostRow]) {
     ));
 }
 
-async fn leave(global: &Global, force: bool) -> Outcome {
+async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
     let notes = client(global)?.leave_with_notes(force).await?;
     if notes.is_empty() {
         note("this host is on its own again; its containers go on");
@@ -146,7 +146,7 @@ async fn leave(global: &Global, force: bool) -> Outcome {
     Ok(0)
 }
 
-async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
+async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     let engine = client(global)?;
     match args.command {
         Some(HostsCommand::Rm { hosts, force }) => {
@@ -188,11 +188,11 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
             "only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why",
         );
     }
-    say_what_two_can(&hosts);
+    warn_if_two_hosts(&hosts);
     Ok(0)
 }
 
-async fn remove_hosts(global: &Global, names: &[String], force: bool) -> Outcome {
+async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Outcome {
     let engine = client(global)?;
     let rows = engine.hosts().await.unwrap_or_default();
     let remove = async |name: &str| {
@@ -214,18 +214,18 @@ async fn remove_hosts(global: &Global, names: &[String], force: bool) -> Outcome
         }
         Ok(())
     };
-    each(global, names, "removed", remove).await
+    for_each_name(global, names, "removed", remove).await
 }
 
-fn label_change(words: &[String]) -> Result<SettingsChange, Failure> {
+fn label_change(args: &[String]) -> Result<SettingsChange, Failure> {
     let mut change = SettingsChange::default();
-    for word in words {
-        let (name, value) = match (word.split_once('='), word.strip_suffix('-')) {
+    for arg in args {
+        let (name, value) = match (arg.split_once('='), arg.strip_suffix('-')) {
             (Some((name, value)), _) => (name, Some(value.to_owned())),
             (None, Some(name)) => (name, None),
             (None, None) => {
                 return Err(Failure::usage(format!(
-                    "{word:?}: write NAME=VALUE to set a label, NAME- to remove it"
+                    "{arg:?}: write NAME=VALUE to set a label, NAME- to remove it"
                 )));
             }
         };
@@ -253,7 +253,7 @@ fn labels(row: &HostRow) -> String {
 }
 
 fn table(hosts: &[HostRow]) -> String {
-    let head = [
+    let header = [
         "NAME",
         "ADDRESS",
         "STATE",
@@ -294,5 +294,5 @@ fn table(hosts: &[HostRow]) -> String {
             labels(row),
         ]
     });
-    output::columns(&head, lines)
+    output::columns(&header, lines)
 }

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::boot_time::BootTime;
 
 /// Shortest limit of a try to renew: a busy store needs as long at times. After it another member is asked.
-const SHORTEST_TRY: Duration = Duration::from_secs(1);
+const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest pause after a try that failed.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A time to live that begins at a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,19 +42,19 @@ pub(crate) enum Renewal {
 
 /// Why nothing is held any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum LeaseLoss {
     /// The store does not know it any more.
     Gone,
     /// It was not renewed in time, for this reason.
-    Late(Option<String>),
+    RenewalTimedOut(Option<String>),
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for LeaseLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Gone => f.write_str("the store does not know it any more"),
-            Self::Late(None) => f.write_str("it was not renewed in time"),
-            Self::Late(Some(why)) => write!(f, "it was not renewed in time: {why}"),
+            Self::RenewalTimedOut(None) => f.write_str("it was not renewed in time"),
+            Self::RenewalTimedOut(Some(why)) => write!(f, "it was not renewed in time: {why}"),
         }
     }
 }
@@ -78,33 +78,37 @@ impl Lease {
     }
 
     /// From here on it counts as lost, and what needs it has to end.
-    pub(crate) fn given_up(&self) -> BootTime {
+    pub(crate) fn stop_deadline(&self) -> BootTime {
         self.renewed + self.life * 3 / 4
     }
 
     /// At this moment what needs it has to be gone.
-    pub(crate) fn last_moment(&self) -> BootTime {
+    pub(crate) fn kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 9 / 10
     }
 
     /// Whoever was to end what needs it has not done so.
-    pub(crate) fn overdue(&self) -> BootTime {
+    pub(crate) fn fallback_kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 19 / 20
     }
 
     /// Longest time of a try to renew it.
-    pub(crate) fn longest_try(&self) -> Duration {
-        (self.life / 6).max(SHORTEST_TRY).min(self.life / 3)
+    pub(crate) fn renewal_timeout(&self) -> Duration {
+        (self.life / 6).max(MIN_RENEWAL_TIMEOUT).min(self.life / 3)
     }
 
     /// Renews it until it is lost, and tells of each renewal.
-    pub(crate) async fn keep(mut self, renew: impl AsyncFn() -> Renewal, renewed: impl Fn(Self)) -> Loss {
-        let mut why = None;
+    pub(crate) async fn keep_alive(
+        mut self,
+        renew: impl AsyncFn() -> Renewal,
+        renewed: impl Fn(Self),
+    ) -> LeaseLoss {
+        let mut last_error = None;
         let mut next = self.next_renewal();
         loop {
             let (sent, renewal) = tokio::select! {
                 biased;
-                () = self.given_up().reached() => return Loss::Late(why),
+                () = self.stop_deadline().reached() => return LeaseLoss::RenewalTimedOut(last_error),
                 tried = async {
                     next.reached().await;
                     (BootTime::now(), renew().await)
@@ -116,10 +120,10 @@ impl Lease {
                     renewed(self);
                     next = self.next_renewal();
                 }
-                Renewal::Gone => return Loss::Gone,
+                Renewal::Gone => return LeaseLoss::Gone,
                 Renewal::Failed(reason) => {
-                    why = Some(reason);
-                    next = BootTime::now() + (self.life / 20).min(LONGEST_PAUSE);
+                    last_error = Some(reason);
+                    next = BootTime::now() + (self.life / 20).min(MAX_RETRY_DELAY);
                 }
             }
         }
@@ -132,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    fn short() -> Lease {
+    fn short_lease() -> Lease {
         Lease {
             life: Duration::from_millis(400),
             renewed: BootTime::now(),
@@ -140,18 +144,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_renewed_is_given_up_before_its_end() {
-        let lease = short();
-        let silent = lease.keep(async || std::future::pending().await, |_| {}).await;
-        assert_eq!(silent, Loss::Late(None));
+    async fn unrenewed_lease_is_abandoned_before_it_expires() {
+        let lease = short_lease();
+        let silent = lease
+            .keep_alive(async || std::future::pending().await, |_| {})
+            .await;
+        assert_eq!(silent, LeaseLoss::RenewalTimedOut(None));
         assert!(BootTime::now() >= lease.renewed + lease.life * 3 / 4);
-        let lease = short();
+        let lease = short_lease();
         let tries = Cell::new(0);
         let refused = async || {
             tries.set(tries.get() + 1);
             Renewal::Failed(format!("no leader, {}", tries.get()))
         };
-        let Loss::Late(Some(why)) = lease.keep(refused, |_| {}).await else {
+        let LeaseLoss::RenewalTimedOut(Some(why)) = lease.keep_alive(refused, |_| {}).await else {
             panic!("it has a reason");
         };
         assert!(tries.get() > 1 && why == format!("no leader, {}", tries.get()));
@@ -160,13 +166,13 @@ mod tests {
             life: Duration::from_millis(1),
             renewed: lease.renewed,
         };
-        let late = old.keep(async || panic!("it is too late"), |_| {}).await;
-        assert_eq!(late, Loss::Late(None));
+        let late = old.keep_alive(async || panic!("it is too late"), |_| {}).await;
+        assert_eq!(late, LeaseLoss::RenewalTimedOut(None));
     }
 
     #[tokio::test]
-    async fn a_renewal_counts_from_before_it_was_sent() {
-        let lease = short();
+    async fn ttl_is_measured_from_before_renewal_was_sent() {
+        let lease = short_lease();
         let tries = Cell::new(0);
         let slow = async || {
             tries.set(tries.get() + 1);
@@ -176,13 +182,17 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(20)).await;
             Renewal::Done
         };
-        let told = Cell::new(None);
-        let tell = |lease: Lease| {
+        let reported = Cell::new(None);
+        let on_renewed = |lease: Lease| {
             assert!(BootTime::now() >= lease.renewed + Duration::from_millis(20));
-            assert!(told.get().is_none_or(|last: Lease| last.renewed < lease.renewed));
-            told.set(Some(lease));
+            assert!(
+                reported
+                    .get()
+                    .is_none_or(|last: Lease| last.renewed < lease.renewed)
+            );
+            reported.set(Some(lease));
         };
-        assert_eq!(lease.keep(slow, tell).await, Loss::Gone);
-        assert_eq!(told.get().map(|last| last.life), Some(lease.life));
+        assert_eq!(lease.keep_alive(slow, on_renewed).await, LeaseLoss::Gone);
+        assert_eq!(reported.get().map(|last| last.life), Some(lease.life));
     }
 }

@@ -33,20 +33,16 @@ use clap::CommandFactory;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::applet::{Applet, applet};
-use crate::args::{Cli, Command, Global, RmArgs};
+use crate::args::{Cli, Command, GlobalFlags, RmArgs};
 use crate::config_file::ConfigError;
-use crate::exit::{ENGINE_REFUSES, FAILED, Failure, Outcome};
+use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 
 /// Exit code of a command line that makes no sense, except where docker or etcdctl have another.
-const WRONG_WORDS: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() {
     // Processes that berth makes of itself; they must not have a runtime or a second thread.
-    match std::env::args_os()
-        .nth(1)
-        .as_deref()
-        .and_then(|word| word.to_str())
-    {
+    match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
         Some(berth_docker_api::FRONT_MODE) => {
             daemon::log::to_stderr();
@@ -55,43 +51,47 @@ fn main() {
         Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
         // An executable that needs no loader stands in its place.
-        Some("--library-path") if std::env::args_os().nth(4).is_some_and(|word| word == "__init") => {
+        Some("--library-path") if std::env::args_os().nth(4).is_some_and(|arg| arg == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }
-        Some(demo::JANITOR) => demo::janitor(),
-        Some(child::GUARD) => child::guard(),
-        Some(help::manual::WORD) => help::manual::run(),
+        Some(demo::JANITOR_SUBCOMMAND) => demo::janitor(),
+        Some(child::GUARD_SUBCOMMAND) => child::guard(),
+        Some(help::manual::SUBCOMMAND) => help::manual::run(),
         _ => {}
     }
     berth_exec::unmap_large_buffers();
-    berth_wire::failure::explain_full_disks(daemon::inodes::lacking);
-    complete::answer();
-    let words: Vec<OsString> = std::env::args_os().collect();
-    match applet(words.first().map(OsString::as_os_str)) {
-        Applet::Etcd => exit(i32::from(daemon::etcd::run(&words))),
-        Applet::Etcdctl => exit(i32::from(keys::etcdctl::run(&words))),
+    berth_wire::failure::explain_full_disks(daemon::inodes::exhaustion_hint);
+    complete::handle_request();
+    let argv: Vec<OsString> = std::env::args_os().collect();
+    match applet(argv.first().map(OsString::as_os_str)) {
+        Applet::Etcd => exit(i32::from(daemon::etcd::run(&argv))),
+        Applet::Etcdctl => exit(i32::from(keys::etcdctl::run(&argv))),
         Applet::Berth => {}
     }
-    let cli = match config_file::parse(&words) {
+    let cli = match config_file::parse(&argv) {
         Ok(cli) => cli,
         Err(ConfigError::File(error)) => {
             terminal::report(&error);
             exit(i32::from(FAILED));
         }
-        Err(ConfigError::Words(error)) => {
-            let wrong = error.use_stderr();
-            match help::hints::hint(&error, &words) {
+        Err(ConfigError::Arguments(error)) => {
+            let is_usage_error = error.use_stderr();
+            match help::hints::hint(&error, &argv) {
                 Some(hint) => terminal::report(&hint),
                 None if help::show(&error).unwrap_or(true) => {}
                 None => drop(help::hints::with_short_usage(error).print()),
             }
-            exit(if wrong { i32::from(wrong_words(&words)) } else { 0 });
+            exit(if is_usage_error {
+                i32::from(usage_exit_code(&argv))
+            } else {
+                0
+            });
         }
     };
-    let outcome = carry_out(cli);
+    let outcome = execute(cli);
     let code = outcome.unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
-            terminal::report(&docker::remedy::with_remedy(&error));
+            terminal::report(&docker::hints::with_hint(&error));
         }
         code
     });
@@ -100,7 +100,7 @@ fn main() {
 }
 
 /// The commands that etcdctl has too.
-const KEY_WORDS: [&str; 17] = [
+const ETCDCTL_COMMANDS: [&str; 17] = [
     "set",
     "get",
     "ls",
@@ -121,20 +121,16 @@ const KEY_WORDS: [&str; 17] = [
 ];
 
 /// The exit code of wrong words: 125 for `run` as docker has it, 1 for keys as etcdctl has it.
-fn wrong_words(words: &[OsString]) -> u8 {
-    let command = words
-        .iter()
-        .skip(1)
-        .filter_map(|word| word.to_str())
-        .find(|word| {
-            Cli::command()
-                .get_subcommands()
-                .any(|command| command.get_name() == *word)
-        });
+fn usage_exit_code(argv: &[OsString]) -> u8 {
+    let command = argv.iter().skip(1).filter_map(|arg| arg.to_str()).find(|arg| {
+        Cli::command()
+            .get_subcommands()
+            .any(|command| command.get_name() == *arg)
+    });
     match command {
-        Some("run") => ENGINE_REFUSES,
-        Some(word) if KEY_WORDS.contains(&word) => FAILED,
-        _ => WRONG_WORDS,
+        Some("run") => ENGINE_ERROR,
+        Some(arg) if ETCDCTL_COMMANDS.contains(&arg) => FAILED,
+        _ => USAGE_EXIT_CODE,
     }
 }
 
@@ -145,8 +141,8 @@ fn store_workers() -> usize {
     (processors / 2).max(1)
 }
 
-fn carry_out(cli: Cli) -> Outcome {
-    let serves = matches!(
+fn execute(cli: Cli) -> Outcome {
+    let is_server = matches!(
         &cli.command,
         Command::Dev(_) | Command::Store(_) | Command::Engine(_) | Command::Proxy(_)
     );
@@ -155,7 +151,7 @@ fn carry_out(cli: Cli) -> Outcome {
             .worker_threads(store_workers())
             .enable_all()
             .build()
-    } else if serves || matches!(&cli.command, Command::Ambassador(_)) {
+    } else if is_server || matches!(&cli.command, Command::Ambassador(_)) {
         Builder::new_multi_thread().enable_all().build()
     } else {
         Builder::new_current_thread().enable_all().build()
@@ -167,22 +163,22 @@ fn carry_out(cli: Cli) -> Outcome {
     if let Some(domain) = global
         .discovery_srv
         .take()
-        .filter(|domain| !serves && !domain.is_empty())
+        .filter(|domain| !is_server && !domain.is_empty())
     {
         global.endpoints = discover::endpoints(&runtime, domain, global.dns_server)?;
     }
     let session = || keys::kv::Session::open(&global, &cli.store);
-    let outcome = answer(&runtime, &global, &session, cli.command);
-    if !serves {
+    let outcome = dispatch(&runtime, &global, &session, cli.command);
+    if !is_server {
         // A thread that still waits for a key would be waited for otherwise.
         runtime.shutdown_background();
     }
     outcome
 }
 
-fn answer(
+fn dispatch(
     runtime: &Runtime,
-    global: &Global,
+    global: &GlobalFlags,
     session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
     command: Command,
 ) -> Outcome {
@@ -208,7 +204,7 @@ fn answer(
             Command::Compose(args) => compose::run(global, *args).await,
             Command::Ps(args) => docker::containers::ps(global, args).await,
             Command::Logs(args) => docker::containers::operations::logs(global, args).await,
-            Command::Start(args) => docker::containers::join::start(global, args).await,
+            Command::Start(args) => docker::containers::attach::start(global, args).await,
             Command::Stop(args) => docker::containers::stop(global, args).await,
             Command::Restart(args) => docker::containers::restart(global, args).await,
             Command::Kill(args) => docker::containers::kill(global, args).await,
@@ -219,12 +215,12 @@ fn answer(
             Command::Import(args) if args.etcd => keys::transfer::etcd3::import(&session()?, args).await,
             Command::Import(args) => docker::images::import(global, args.image).await,
             Command::Rmi(args) => docker::images::remove(global, args).await,
-            Command::More(command) => docker::groups::more(global, command).await,
+            Command::More(command) => docker::groups::dispatch(global, command).await,
             Command::Set(args) => keys::kv::set(&session()?, args).await,
             Command::Get(args) => keys::kv::get(&session()?, args).await,
             Command::Ls(args) => keys::kv::ls(&session()?, args).await,
             Command::Mk(args) => keys::kv::mk(&session()?, args).await,
-            Command::Mkdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Make).await,
+            Command::Mkdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Create).await,
             Command::Setdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Set).await,
             Command::Updatedir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Update).await,
             Command::Update(args) => keys::kv::update(&session()?, args).await,
@@ -236,7 +232,7 @@ fn answer(
             Command::Why(args) => services::why::why(global, &session()?, args).await,
             Command::Watch(args) => keys::kv::watch::watch(&session()?, args).await,
             Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
-            Command::Notify(args) => services::notices::run(&session()?, args).await,
+            Command::Notify(args) => services::notify::run(&session()?, args).await,
             Command::Member(args) => keys::kv::members::member(&session()?, args.command).await,
             Command::User(args) => keys::kv::users::user(&session()?, args.command).await,
             Command::Role(args) => keys::kv::users::role(&session()?, args.command).await,
@@ -260,7 +256,7 @@ fn answer(
 
 /// Removes containers, or keys: those begin with a slash.
 async fn remove(
-    global: &Global,
+    global: &GlobalFlags,
     session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
     args: RmArgs,
 ) -> Outcome {

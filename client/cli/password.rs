@@ -7,7 +7,7 @@ use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, Termios, tc
 use crate::exit::{Failure, INTERRUPTED};
 
 /// The longest line that is read; a longer one is cut, and is nobody's password.
-const MAX_LINE: u64 = 4 << 10;
+const MAX_PASSWORD_BYTES: u64 = 4 << 10;
 
 /// What Ctrl-C types.
 const CTRL_C: u8 = 3;
@@ -17,7 +17,7 @@ struct EchoOff(Termios);
 
 impl EchoOff {
     /// Types are not shown from now on. None if standard input is no terminal.
-    fn begin() -> Option<Self> {
+    fn new() -> Option<Self> {
         let before = tcgetattr(io::stdin()).ok()?;
         let mut quiet = before.clone();
         // Ctrl-C ends the line instead of the process, which would leave the terminal as it is now.
@@ -36,12 +36,15 @@ impl Drop for EchoOff {
 }
 
 /// Asks for a password; `say` prints the question and the end of its line.
-pub(crate) fn ask(question: &str, say: impl Fn(&str) -> io::Result<()>) -> Result<String, Failure> {
-    say(question)?;
-    let hidden = EchoOff::begin();
+pub(crate) fn prompt(
+    question: &str,
+    write_prompt: impl Fn(&str) -> io::Result<()>,
+) -> Result<String, Failure> {
+    write_prompt(question)?;
+    let hidden = EchoOff::new();
     let line = read_line();
     drop(hidden);
-    say("\n")?;
+    write_prompt("\n")?;
     let line = line?;
     if line.contains(&CTRL_C) {
         return Err(Failure {
@@ -54,7 +57,7 @@ pub(crate) fn ask(question: &str, say: impl Fn(&str) -> io::Result<()>) -> Resul
 
 fn read_line() -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    for byte in io::stdin().lock().take(MAX_LINE).bytes() {
+    for byte in io::stdin().lock().take(MAX_PASSWORD_BYTES).bytes() {
         match byte? {
             b'\n' => break,
             byte => line.push(byte),

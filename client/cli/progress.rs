@@ -13,9 +13,9 @@ use crate::terminal::note;
 
 /// How all of a process is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum ProgressMode {
     /// Drawn on a terminal, in lines elsewhere.
-    Usual,
+    Auto,
     /// In lines without colours.
     Plain,
     /// Only failures.
@@ -23,16 +23,16 @@ pub(crate) enum Look {
 }
 
 /// What the command line says once.
-static LOOK: OnceLock<Look> = OnceLock::new();
+static PROGRESS_MODE: OnceLock<ProgressMode> = OnceLock::new();
 
-impl Look {
+impl ProgressMode {
     /// Decides for all that is shown from here on; the first one counts.
-    pub(crate) fn choose(self) {
-        let _ = LOOK.set(self);
+    pub(crate) fn set_global(self) {
+        let _ = PROGRESS_MODE.set(self);
     }
 
-    pub(crate) fn chosen() -> Self {
-        LOOK.get().copied().unwrap_or(Self::Usual)
+    pub(crate) fn current() -> Self {
+        PROGRESS_MODE.get().copied().unwrap_or(Self::Auto)
     }
 }
 
@@ -40,21 +40,21 @@ impl Look {
 pub(crate) struct Progress {
     quiet: bool,
     /// Where they are drawn, if standard error is a terminal.
-    drawn: Option<MultiProgress>,
+    multi_progress: Option<MultiProgress>,
     bars: BTreeMap<String, ProgressBar>,
     /// The last words about each layer.
-    said: BTreeMap<String, String>,
+    last_status: BTreeMap<String, String>,
 }
 
 impl Progress {
     pub(crate) fn new(quiet: bool) -> Self {
-        let look = Look::chosen();
-        let drawn = stderr().is_terminal() && look == Look::Usual;
+        let mode = ProgressMode::current();
+        let use_bars = stderr().is_terminal() && mode == ProgressMode::Auto;
         Self {
-            quiet: quiet || look == Look::Quiet,
-            drawn: drawn.then(MultiProgress::new),
+            quiet: quiet || mode == ProgressMode::Quiet,
+            multi_progress: use_bars.then(MultiProgress::new),
             bars: BTreeMap::new(),
-            said: BTreeMap::new(),
+            last_status: BTreeMap::new(),
         }
     }
 
@@ -64,7 +64,7 @@ impl Progress {
         let mut kept = Vec::new();
         while let Some(message) = messages.next::<ProgressMessage>().await? {
             if let Some(error) = message.error {
-                self.end();
+                self.finish();
                 return Err(Failure::new(FAILED, anyhow::Error::msg(error)));
             }
             self.show(&message);
@@ -72,29 +72,29 @@ impl Progress {
                 kept.push(message);
             }
         }
-        self.end();
+        self.finish();
         Ok(kept)
     }
 
     /// Shows what goes on with one thing: on a terminal only, elsewhere its end is enough.
-    pub(crate) fn begin(&mut self, about: &str, words: &str) {
-        if self.drawn.is_some() {
-            self.change(about, words);
+    pub(crate) fn show_pending(&mut self, id: &str, status: &str) {
+        if self.multi_progress.is_some() {
+            self.set_status(id, status);
         }
     }
 
     /// Shows what has become of one thing.
-    pub(crate) fn change(&mut self, about: &str, words: &str) {
+    pub(crate) fn set_status(&mut self, id: &str, status: &str) {
         self.show(&ProgressMessage {
-            id: Some(about.to_owned()),
-            status: Some(words.to_owned()),
+            id: Some(id.to_owned()),
+            status: Some(status.to_owned()),
             ..ProgressMessage::default()
         });
     }
 
     /// Whether it is drawn on a terminal.
     pub(crate) fn is_drawn(&self) -> bool {
-        self.drawn.is_some()
+        self.multi_progress.is_some()
     }
 
     pub(crate) fn show(&mut self, message: &ProgressMessage) {
@@ -105,11 +105,11 @@ impl Progress {
             return self.line(status);
         };
         let detail = message.progress_detail.clone().unwrap_or_default();
-        if let Some(drawn) = &self.drawn {
+        if let Some(multi_progress) = &self.multi_progress {
             let bar = self
                 .bars
                 .entry(id.clone())
-                .or_insert_with(|| drawn.add(ProgressBar::no_length()));
+                .or_insert_with(|| multi_progress.add(ProgressBar::no_length()));
             let template = match detail.total {
                 Some(total) => {
                     bar.set_length(total);
@@ -124,21 +124,21 @@ impl Progress {
             bar.set_prefix(id.clone());
             bar.set_message(status.to_owned());
             bar.tick();
-        } else if self.said.insert(id.clone(), status.to_owned()).as_deref() != Some(status) {
+        } else if self.last_status.insert(id.clone(), status.to_owned()).as_deref() != Some(status) {
             note(&format!("{id}: {status}"));
         }
     }
 
     fn line(&self, text: &str) {
-        match &self.drawn {
+        match &self.multi_progress {
             // Above the lines that change.
-            Some(drawn) => drop(drawn.println(text)),
+            Some(multi_progress) => drop(multi_progress.println(text)),
             None => note(text),
         }
     }
 
     /// What is drawn stays as it is.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn finish(&mut self) {
         for bar in std::mem::take(&mut self.bars).into_values() {
             bar.abandon();
         }

@@ -19,15 +19,15 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// How much of a command's output is told when it fails; the rest is dropped.
-const MOST_OUTPUT: usize = 16 << 10;
+const MAX_OUTPUT_BYTES: usize = 16 << 10;
 
 /// Longest wait for more output after the end of a command: what it left running may hold the pipe for ever.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Ends a command with all that it started, unless it has ended by itself.
-struct Running(Option<Pid>);
+struct KillOnDrop(Option<Pid>);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // It may have ended at this moment.
@@ -38,7 +38,7 @@ impl Drop for Running {
 
 /// Runs a command line that answers a question, with `input` to read. The error has what it said. One that takes longer than
 /// `limit` is killed, and so is one that nobody waits for any more.
-pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(), String> {
+pub(crate) async fn run_captured(line: &str, input: Vec<u8>, limit: Duration) -> Result<(), String> {
     let failed = |error: io::Error| format!("{line}: {error}");
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut output = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
@@ -46,15 +46,15 @@ pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(
     let child = start(line, [read.as_fd(), writer.as_fd(), writer.as_fd()]).map_err(failed)?;
     // Only the command has these ends now.
     drop((read, writer));
-    let mut running = Running(Some(child));
+    let mut running = KillOnDrop(Some(child));
     let ended = spawn_blocking(move || {
-        feed(stdin, &input);
-        end_of(child)
+        write_input(stdin, &input);
+        wait_for_exit(child)
     });
     tokio::pin!(ended);
-    let mut said = Vec::new();
+    let mut captured = Vec::new();
     let status = {
-        let listening = listen(&mut output, &mut said);
+        let listening = capture_output(&mut output, &mut captured);
         tokio::pin!(listening);
         let status = tokio::select! {
             status = timeout(limit, &mut ended) => Some(status),
@@ -63,36 +63,40 @@ pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(
         match status {
             None => timeout(limit, &mut ended).await,
             Some(status) => {
-                drop(timeout(LAST_WORDS, listening).await);
+                drop(timeout(OUTPUT_DRAIN_TIMEOUT, listening).await);
                 status
             }
         }
     };
-    let said = String::from_utf8_lossy(&said);
-    let said = said.trim_end();
+    let captured = String::from_utf8_lossy(&captured);
+    let captured = captured.trim_end();
     let Ok(status) = status else {
-        return Err(outcome(line, &format!("took longer than {limit:?}"), said));
+        return Err(failure_message(
+            line,
+            &format!("took longer than {limit:?}"),
+            captured,
+        ));
     };
     running.0 = None;
     match status.map_err(io::Error::other).flatten() {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(outcome(line, &format!("ended with {status}"), said)),
+        Ok(status) => Err(failure_message(line, &format!("ended with {status}"), captured)),
         Err(error) => Err(failed(error)),
     }
 }
 
 /// Runs a command line that does something. What it says goes to our standard error, and so does what it leaves running. It is
 /// waited for up to `limit`, and never ended.
-pub(crate) async fn act(line: &str, limit: Duration) -> Result<(), String> {
+pub(crate) async fn run_uncaptured(line: &str, limit: Duration) -> Result<(), String> {
     let failed = |error: io::Error| format!("{line}: {error}");
-    let nothing = File::open("/dev/null").map_err(failed)?;
-    let said = io::stderr();
-    let child = start(line, [nothing.as_fd(), said.as_fd(), said.as_fd()]).map_err(failed)?;
-    match timeout(limit, spawn_blocking(move || end_of(child))).await {
+    let dev_null = File::open("/dev/null").map_err(failed)?;
+    let stderr = io::stderr();
+    let child = start(line, [dev_null.as_fd(), stderr.as_fd(), stderr.as_fd()]).map_err(failed)?;
+    match timeout(limit, spawn_blocking(move || wait_for_exit(child))).await {
         Err(_) => Err(format!("{line}: it takes longer than {limit:?}")),
         Ok(ended) => match ended.map_err(io::Error::other).flatten() {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(outcome(line, &format!("ended with {status}"), "")),
+            Ok(status) => Err(failure_message(line, &format!("ended with {status}"), "")),
             Err(error) => Err(failed(error)),
         },
     }
@@ -102,7 +106,7 @@ pub(crate) async fn act(line: &str, limit: Duration) -> Result<(), String> {
 fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
     let command = UnblockedCommand {
         program: OsStr::new("/bin/sh"),
-        words: ["-c", line].map(OsString::from).to_vec(),
+        args: ["-c", line].map(OsString::from).to_vec(),
         streams: streams.map(Some),
         has_own_group: true,
     };
@@ -110,11 +114,11 @@ fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
 }
 
 /// Writes a command's input. A command need not read it.
-fn feed(mut stdin: PipeWriter, input: &[u8]) {
+fn write_input(mut stdin: PipeWriter, input: &[u8]) {
     drop(stdin.write_all(input));
 }
 
-fn end_of(child: Pid) -> io::Result<ExitStatus> {
+fn wait_for_exit(child: Pid) -> io::Result<ExitStatus> {
     let child = rustix::process::Pid::from_raw(child.as_raw());
     loop {
         match rustix::process::waitpid(child, WaitOptions::empty()) {
@@ -125,19 +129,19 @@ fn end_of(child: Pid) -> io::Result<ExitStatus> {
     }
 }
 
-async fn listen(output: &mut Receiver, said: &mut Vec<u8>) {
-    let mut part = [0; 4096];
-    while let Ok(length @ 1..) = output.read(&mut part).await {
-        let room = MOST_OUTPUT - said.len();
-        said.extend_from_slice(&part[..length.min(room)]);
+async fn capture_output(output: &mut Receiver, captured: &mut Vec<u8>) {
+    let mut chunk = [0; 4096];
+    while let Ok(length @ 1..) = output.read(&mut chunk).await {
+        let remaining = MAX_OUTPUT_BYTES - captured.len();
+        captured.extend_from_slice(&chunk[..length.min(remaining)]);
     }
 }
 
-fn outcome(line: &str, end: &str, said: &str) -> String {
-    if said.is_empty() {
-        format!("`{line}` {end}")
+fn failure_message(line: &str, reason: &str, captured: &str) -> String {
+    if captured.is_empty() {
+        format!("`{line}` {reason}")
     } else {
-        format!("`{line}` {end}:\n{said}")
+        format!("`{line}` {reason}:\n{captured}")
     }
 }
 
@@ -147,30 +151,30 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test]
-    async fn a_failure_is_told_with_the_output() {
+    async fn error_includes_command_output() {
         assert_eq!(
-            ask("test \"$(cat)\" = words", b"words".to_vec(), LIMIT).await,
+            run_captured("test \"$(cat)\" = words", b"words".to_vec(), TIMEOUT).await,
             Ok(())
         );
-        let error = ask("echo out; echo err >&2; exit 3", Vec::new(), LIMIT).await;
+        let error = run_captured("echo out; echo err >&2; exit 3", Vec::new(), TIMEOUT).await;
         let error = error.expect_err("a failure");
         assert!(error.contains("exit status: 3:\nout\nerr"), "{error}");
-        let loud = ask("yes | head -c 1000000; exit 1", Vec::new(), LIMIT).await;
-        assert!(loud.expect_err("a failure").len() < 2 * MOST_OUTPUT);
+        let loud = run_captured("yes | head -c 1000000; exit 1", Vec::new(), TIMEOUT).await;
+        assert!(loud.expect_err("a failure").len() < 2 * MAX_OUTPUT_BYTES);
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_what_runs_on() {
-        let begin = Instant::now();
-        assert_eq!(ask("sleep 5 &", Vec::new(), LIMIT).await, Ok(()));
-        let late = ask("echo begun; sleep 5", Vec::new(), Duration::from_millis(300)).await;
+    async fn does_not_wait_for_background_or_timed_out_processes() {
+        let started = Instant::now();
+        assert_eq!(run_captured("sleep 5 &", Vec::new(), TIMEOUT).await, Ok(()));
+        let late = run_captured("echo begun; sleep 5", Vec::new(), Duration::from_millis(300)).await;
         assert!(
             late.expect_err("a failure")
                 .ends_with("took longer than 300ms:\nbegun")
         );
-        assert!(begin.elapsed() < Duration::from_secs(4));
+        assert!(started.elapsed() < Duration::from_secs(4));
     }
 }

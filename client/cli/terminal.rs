@@ -7,7 +7,7 @@ use berth_wire::failure::explained;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The longest answer to a question that is read, in bytes; what is longer is no yes.
-const LONGEST_ANSWER: u64 = 1 << 10;
+const MAX_REPLY_BYTES: u64 = 1 << 10;
 
 /// Writes text to standard output at once.
 pub(crate) fn print(text: &str) -> io::Result<()> {
@@ -37,23 +37,23 @@ pub(crate) fn note_part(text: &str) -> io::Result<()> {
 
 /// Asks a person whether something that cannot be taken back is meant. `what` says what would go, and ends its line. Programs are
 /// not asked: without a terminal it is meant.
-pub(crate) fn agrees(what: &str) -> io::Result<bool> {
-    confirms(what, "nothing was removed")
+pub(crate) fn confirm_removal(warning: &str) -> io::Result<bool> {
+    confirm(warning, "nothing was removed")
 }
 
 /// The same for any change; `otherwise` is said after a no.
-pub(crate) fn confirms(what: &str, otherwise: &str) -> io::Result<bool> {
+pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
-    note_part(&format!("{what}Are you sure you want to continue? [y/N] "))?;
-    let mut answer = String::new();
-    io::stdin().lock().take(LONGEST_ANSWER).read_line(&mut answer)?;
-    let agrees = ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
-    if !agrees {
+    note_part(&format!("{warning}Are you sure you want to continue? [y/N] "))?;
+    let mut reply = String::new();
+    io::stdin().lock().take(MAX_REPLY_BYTES).read_line(&mut reply)?;
+    let confirmed = ["y", "yes"].contains(&reply.trim().to_ascii_lowercase().as_str());
+    if !confirmed {
         note(otherwise);
     }
-    Ok(agrees)
+    Ok(confirmed)
 }
 
 /// Writes output of a container to the stream that it was written to there.
@@ -74,11 +74,11 @@ fn write_all(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Signals that a foreground container gets instead of this process.
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedSignals {
     signals: Vec<(&'static str, Signal)>,
 }
 
-impl Forwarded {
+impl ForwardedSignals {
     pub(crate) fn new() -> io::Result<Self> {
         let named = [
             ("INT", SignalKind::interrupt()),

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Something that answers each connection with its name, and holds it until the client ends it.
 struct Instance {
@@ -48,28 +48,28 @@ fn register(store: &Store, key: &str, address: SocketAddr) {
     let body = format!("value={address}");
     let form = [("content-type", "application/x-www-form-urlencoded")];
     let target = format!("/v2/keys/services/{key}");
-    let answer = request(store.address(), "PUT", &target, &form, body.as_bytes()).unwrap();
-    assert!([200, 201].contains(&answer.status), "{}", answer.text());
+    let response = request(store.address(), "PUT", &target, &form, body.as_bytes()).unwrap();
+    assert!([200, 201].contains(&response.status), "{}", response.text());
 }
 
 fn remove(store: &Store, key: &str) {
     let target = format!("/v2/keys/services/{key}");
-    let answer = request(store.address(), "DELETE", &target, &[], b"").unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = request(store.address(), "DELETE", &target, &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
 }
 
-fn start(store: &Store, scratch: &Scratch, words: &[&str]) -> Process {
+fn start(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
-    let words = [&["--endpoints", &url, "ambassador"], words].concat();
-    Process::start(&mut berth().command(&words), &scratch.join("ambassador.log"))
+    let args = [&["--endpoints", &url, "ambassador"], args].concat();
+    Process::start(&mut berth().command(&args), &scratch.join("ambassador.log"))
 }
 
 /// The value after this word in a line of the log, such as `listen=`.
-fn told(process: &Process, line: &str, word: &str) -> SocketAddr {
-    until(line, PATIENCE, || {
+fn logged_address(process: &Process, line: &str, field: &str) -> SocketAddr {
+    until(line, TIMEOUT, || {
         let log = process.output();
         let line = log.lines().find(|text| text.contains(line))?;
-        let (_, rest) = line.split_once(word)?;
+        let (_, rest) = line.split_once(field)?;
         rest.split_whitespace().next()?.parse().ok()
     })
 }
@@ -77,14 +77,14 @@ fn told(process: &Process, line: &str, word: &str) -> SocketAddr {
 /// An open connection and the name of the instance that it leads to.
 fn connect(at: SocketAddr) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(at).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut name = [0; 3];
     let length = stream.read(&mut name).unwrap();
     (stream, String::from_utf8_lossy(&name[..length]).into_owned())
 }
 
 #[test]
-fn connections_go_where_the_service_is() {
+fn routes_connections_to_registered_instances() {
     let scratch = Scratch::new();
     let mut store = Store::start(&berth(), &scratch);
     let flags = [
@@ -97,50 +97,52 @@ fn connections_go_where_the_service_is() {
         "0",
     ];
     let mut ambassador = start(&store, &scratch, &flags);
-    let at = told(&ambassador, "service=\"web\"", "listen=");
-    let figures = told(&ambassador, "figures are served", "metrics=");
+    let at = logged_address(&ambassador, "service=\"web\"", "listen=");
+    let metrics_address = logged_address(&ambassador, "figures are served", "metrics=");
     // Whoever comes first waits for an instance.
     let early = std::thread::spawn(move || connect(at).1);
     let (one, two) = (Instance::start("one"), Instance::start("two"));
     register(&store, "web/80-tcp", one.address);
     assert_eq!(early.join().unwrap(), "one");
     register(&store, "web/80-tcp.0123", two.address);
-    until("the second instance", PATIENCE, || {
+    until("the second instance", TIMEOUT, || {
         (connect(at).1 == "two").then_some(())
     });
-    until("the end of what was open", PATIENCE, || {
+    until("the end of what was open", TIMEOUT, || {
         (one.open() + two.open() == 0).then_some(())
     });
     let mut open: Vec<_> = (0..10).map(|_| connect(at)).collect();
     assert_eq!((one.open(), two.open()), (5, 5));
     // One that nobody listens on any more is registered for a while: nobody notices.
-    let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    register(&store, "web/80-tcp.4567", gone);
+    let dead_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    register(&store, "web/80-tcp.4567", dead_address);
     let mut names: Vec<String> = (0..10).map(|_| connect(at).1).collect();
     names.retain(|name| !["one", "two"].contains(&name.as_str()));
     assert!(names.is_empty(), "{names:?}");
-    until("the end of what is not held", PATIENCE, || {
+    until("the end of what is not held", TIMEOUT, || {
         (one.open() + two.open() == 10).then_some(())
     });
     // What is open to one that has left is cut at the time that was given.
     remove(&store, "web/80-tcp");
-    until("the end of connections to it", PATIENCE, || {
+    until("the end of connections to it", TIMEOUT, || {
         (one.open() == 0).then_some(())
     });
     open.retain(|(_, name)| name == "two");
     assert_eq!((open.len(), connect(at).1.as_str()), (5, "two"));
     store.kill();
     assert_eq!(connect(at).1, "two", "the store is away");
-    let page = request(figures, "GET", "/metrics", &[], b"").unwrap().text();
-    for wanted in [
+    let page = request(metrics_address, "GET", "/metrics", &[], b"")
+        .unwrap()
+        .text();
+    for expected in [
         "# TYPE berth_ambassador_connect_seconds histogram",
         &format!("berth_ambassador_cut_connections_total{{service=\"web\",listen=\"{at}\"}} 5\n"),
         &format!("instance=\"{}\"}} ", two.address),
     ] {
-        assert!(page.contains(wanted), "{wanted} is missing in:\n{page}");
+        assert!(page.contains(expected), "{expected} is missing in:\n{page}");
     }
     ambassador.signal(Signal::SIGUSR1);
-    until("the figures in the log", PATIENCE, || {
+    until("the figures in the log", TIMEOUT, || {
         ambassador.output().contains("cut=5").then_some(())
     });
     drop(open);
@@ -148,23 +150,23 @@ fn connections_go_where_the_service_is() {
 }
 
 #[test]
-fn several_services_and_datagrams() {
+fn proxies_several_services_including_udp() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let one = Instance::start("one");
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     register(&store, "web/80-tcp", one.address);
     register(&store, "dns/53-udp", socket.local_addr().unwrap());
-    let words = ["web:80=127.0.0.1:0", "dns:53/udp=127.0.0.1:0"];
-    let mut ambassador = start(&store, &scratch, &words);
-    let web = told(&ambassador, "service=\"web\"", "listen=");
-    let dns = told(&ambassador, "service=\"dns\"", "listen=");
+    let args = ["web:80=127.0.0.1:0", "dns:53/udp=127.0.0.1:0"];
+    let mut ambassador = start(&store, &scratch, &args);
+    let web = logged_address(&ambassador, "service=\"web\"", "listen=");
+    let dns = logged_address(&ambassador, "service=\"dns\"", "listen=");
     assert_eq!(connect(web).1, "one");
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
     client.connect(dns).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.send(b"question").unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = [0; 16];
     let (length, from) = socket.recv_from(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"question");
@@ -184,7 +186,7 @@ fn several_services_and_datagrams() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_arguments_are_rejected() {
     let cases: [(&[&str], &str); 5] = [
         (&["a/b", "--listen", ":0"], "cannot be the name of a service"),
         (&["web:80/sctp=:0"], "the port must be one such as 80 or 53/udp"),
@@ -195,7 +197,9 @@ fn what_makes_no_sense_is_refused() {
         ),
         (&["web", "--listen", "nonsense"], "it must be HOST:PORT"),
     ];
-    for (words, message) in cases {
-        berth().run(&[&["ambassador"], words].concat()).refused(message);
+    for (args, message) in cases {
+        berth()
+            .run(&[&["ambassador"], args].concat())
+            .assert_fails(message);
     }
 }

@@ -4,17 +4,17 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_harness::{Cluster, Finished, Process, Scratch, Store, free_port, request, until};
+use berth_harness::{Cluster, CommandOutput, Process, Scratch, Store, free_port, request, until};
 
 use crate::berth;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn put(store: SocketAddr, key: &str, form: &str) -> u64 {
     let kind = [("Content-Type", "application/x-www-form-urlencoded")];
-    let answer = request(store, "PUT", &format!("/v2/keys{key}"), &kind, form.as_bytes()).unwrap();
-    assert!(matches!(answer.status, 200 | 201), "{key}: {}", answer.text());
-    answer.json()["node"]["modifiedIndex"].as_u64().unwrap()
+    let response = request(store, "PUT", &format!("/v2/keys{key}"), &kind, form.as_bytes()).unwrap();
+    assert!(matches!(response.status, 200 | 201), "{key}: {}", response.text());
+    response.json()["node"]["modifiedIndex"].as_u64().unwrap()
 }
 
 fn get(store: SocketAddr, target: &str) -> serde_json::Value {
@@ -24,24 +24,20 @@ fn get(store: SocketAddr, target: &str) -> serde_json::Value {
 }
 
 fn cluster_id(store: SocketAddr) -> String {
-    let answer = request(store, "GET", "/v2/members", &[], b"").unwrap();
-    answer.header("x-etcd-cluster-id").unwrap().to_owned()
+    let response = request(store, "GET", "/v2/members", &[], b"").unwrap();
+    response.header("x-etcd-cluster-id").unwrap().to_owned()
 }
 
 /// `berth dev` looks for its store one level below, and would start empty.
-fn next_step_is_told(restored: &Finished, to: &str) {
+fn assert_next_step_hint(restored: &CommandOutput, to: &str) {
     let next = format!("berth store --data-dir {to}");
     assert!(restored.stdout.contains(&next), "{}", restored.stdout);
-    let beside = berth().run(&["dev", "--data-dir", to]);
-    assert!(
-        beside.code == 1 && beside.stderr.contains(&next),
-        "{}",
-        beside.stderr
-    );
+    let dev = berth().run(&["dev", "--data-dir", to]);
+    assert!(dev.code == 1 && dev.stderr.contains(&next), "{}", dev.stderr);
 }
 
 #[test]
-fn a_backup_is_restored_with_indexes_times_to_live_and_history() {
+fn restore_preserves_indexes_ttls_and_history() {
     let scratch = Scratch::new();
     let mut store = Store::start(&berth(), &scratch);
     let at = store.address();
@@ -59,7 +55,7 @@ fn a_backup_is_restored_with_indexes_times_to_live_and_history() {
     let file = scratch.join("backup");
     let name = file.to_str().unwrap();
     let url = store.url();
-    let run = |words: &[&str]| berth().run(&[&["--endpoint", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoint", &url], args].concat());
     let taken = run(&["backup", name]);
     assert!(
         taken.ok().contains("keys and directories at index"),
@@ -86,7 +82,7 @@ fn a_backup_is_restored_with_indexes_times_to_live_and_history() {
         "{}",
         restored.stdout
     );
-    next_step_is_told(&restored, to);
+    assert_next_step_hint(&restored, to);
     let twice = berth().run(&["restore", name, "--data-dir", to]);
     assert!(
         twice.code == 1 && twice.stderr.contains("holds something already"),
@@ -100,9 +96,9 @@ fn a_backup_is_restored_with_indexes_times_to_live_and_history() {
     assert_eq!(get(at, "/dir/_hidden")["node"]["value"], "h");
     let ttl = get(at, "/lease")["node"]["ttl"].as_u64().unwrap();
     assert!((1..=300).contains(&ttl), "{ttl}");
-    let seen = get(at, &format!("/a?wait=true&waitIndex={changed}"));
+    let event = get(at, &format!("/a?wait=true&waitIndex={changed}"));
     assert_eq!(
-        (seen["action"].as_str(), seen["node"]["value"].as_str()),
+        (event["action"].as_str(), event["node"]["value"].as_str()),
         (Some("set"), Some("2"))
     );
     assert!(put(at, "/a", "value=3") > changed);
@@ -128,7 +124,7 @@ fn clear_times(node: &mut serde_json::Value) {
 }
 
 #[test]
-fn damage_is_refused_by_name_and_nothing_is_left() {
+fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     for number in 0..50 {
@@ -142,37 +138,37 @@ fn damage_is_refused_by_name_and_nothing_is_left() {
     berth()
         .run(&["--endpoint", &store.url(), "backup", file.to_str().unwrap()])
         .ok();
-    let sound = fs::read(&file).unwrap();
-    let mut flipped = sound.clone();
-    flipped[sound.len() / 2] ^= 4;
-    let cut = sound[..sound.len() - 10].to_vec();
-    for (bytes, words) in [
-        (cut, format!("it is cut off at byte {}", sound.len() - 10)),
+    let valid = fs::read(&file).unwrap();
+    let mut flipped = valid.clone();
+    flipped[valid.len() / 2] ^= 4;
+    let truncated = valid[..valid.len() - 10].to_vec();
+    for (bytes, message) in [
+        (truncated, format!("it is cut off at byte {}", valid.len() - 10)),
         (flipped, "it is damaged at byte".to_owned()),
         (b"not one".to_vec(), "it is no backup of berth".to_owned()),
     ] {
         let (bad, data) = (scratch.join("bad"), scratch.join("data"));
         fs::write(&bad, bytes).unwrap();
-        let refused = berth().run(&[
+        let failed = berth().run(&[
             "restore",
             bad.to_str().unwrap(),
             "--data-dir",
             data.to_str().unwrap(),
         ]);
-        assert_eq!(refused.code, 1);
-        assert!(refused.stderr.contains(&words), "{words}: {}", refused.stderr);
+        assert_eq!(failed.code, 1);
+        assert!(failed.stderr.contains(&message), "{message}: {}", failed.stderr);
         assert!(!data.exists());
     }
-    let nobody = format!("http://127.0.0.1:{}", free_port());
+    let dead_endpoint = format!("http://127.0.0.1:{}", free_port());
     let gone = scratch.join("gone");
-    let refused = berth().run(&["--endpoint", &nobody, "backup", gone.to_str().unwrap()]);
+    let failed = berth().run(&["--endpoint", &dead_endpoint, "backup", gone.to_str().unwrap()]);
     assert!(
-        refused.code != 0 && refused.stderr.contains(&nobody[7..]),
+        failed.code != 0 && failed.stderr.contains(&dead_endpoint[7..]),
         "{}",
-        refused.stderr
+        failed.stderr
     );
-    let odd = request(store.address(), "GET", "/berth/backup?fast=1", &[], b"").unwrap();
-    assert_eq!(odd.status, 400);
+    let bad_query = request(store.address(), "GET", "/berth/backup?fast=1", &[], b"").unwrap();
+    assert_eq!(bad_query.status, 400);
     let left = fs::read_dir(scratch.path()).unwrap();
     let left = left.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(
@@ -186,7 +182,7 @@ fn restore_all(file: &str, list: &str, fresh: &Scratch) {
     for at in 0..3 {
         let name = format!("m{at}");
         let data = fresh.join(&name);
-        let words = [
+        let args = [
             "restore",
             file,
             "--name",
@@ -195,9 +191,7 @@ fn restore_all(file: &str, list: &str, fresh: &Scratch) {
             list,
             "--data-dir",
         ];
-        berth()
-            .run(&[&words[..], &[data.to_str().unwrap()]].concat())
-            .ok();
+        berth().run(&[&args[..], &[data.to_str().unwrap()]].concat()).ok();
     }
 }
 
@@ -216,12 +210,12 @@ fn start_old(scratch: &Scratch, list: &str, client: SocketAddr, peer: SocketAddr
 fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join() {
     let (scratch, fresh) = (Scratch::new(), Scratch::new());
     let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let mut places = Vec::new();
+    let mut addresses = Vec::new();
     for _ in 0..3 {
-        places.push((None, local(free_port()), local(free_port())));
+        addresses.push((None, local(free_port()), local(free_port())));
     }
-    let mut old = Cluster::start_at(&berth(), &scratch, places.clone(), &[]);
-    old.wait_all();
+    let mut old = Cluster::start_at(&berth(), &scratch, addresses.clone(), &[]);
+    old.wait_all_healthy();
     put(old.client(0), "/k", "value=kept");
     let file = scratch.join("backup");
     let file = file.to_str().unwrap();
@@ -230,7 +224,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         .run(&["--endpoints", &urls.join(","), "backup", file])
         .ok();
     put(old.client(0), "/k", "value=later");
-    until("the write on every member", LIMIT, || {
+    until("the write on every member", TIMEOUT, || {
         let shown = |at: &SocketAddr| get(*at, "/k")["node"]["value"] == "later";
         old.clients().iter().all(shown).then_some(())
     });
@@ -240,32 +234,32 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     old.kill(1);
     let stale = scratch.join("stale");
     let stale = stale.to_str().unwrap();
-    until("no quorum", LIMIT, || {
-        let refused = berth().run(&["--endpoint", &urls[2], "backup", stale]);
-        (refused.code != 0 && refused.stderr.contains(": there is no quorum; ")).then_some(())
+    until("no quorum", TIMEOUT, || {
+        let failed = berth().run(&["--endpoint", &urls[2], "backup", stale]);
+        (failed.code != 0 && failed.stderr.contains(": there is no quorum; ")).then_some(())
     });
     berth()
         .run(&["--endpoint", &urls[2], "backup", "--stale", stale])
         .ok();
     old.kill(2);
-    let list: Vec<String> = places
+    let list: Vec<String> = addresses
         .iter()
         .enumerate()
         .map(|(at, (_, _, peer))| format!("m{at}=http://{peer}"))
         .collect();
     let list = list.join(",");
     restore_all(file, &list, &fresh);
-    let mut new = Cluster::start_at(&berth(), &fresh, places.clone(), &[]);
-    new.wait_all();
+    let mut new = Cluster::start_at(&berth(), &fresh, addresses.clone(), &[]);
+    new.wait_all_healthy();
     for at in 0..3 {
         assert_eq!(get(new.client(at), "/k?quorum=true")["node"]["value"], "kept");
         assert_ne!(cluster_id(new.client(at)), before);
     }
     // One that was left running with its old data, at the address of a new member.
     new.kill(2);
-    let (_, client, peer) = places[2];
+    let (_, client, peer) = addresses[2];
     let member = start_old(&scratch, &list, client, peer);
-    until("a refusal", LIMIT, || {
+    until("a refusal", TIMEOUT, || {
         member.output().contains("another cluster").then_some(())
     });
     put(new.client(0), "/k", "value=new");

@@ -3,22 +3,22 @@
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Engine, Finished, Scratch, busybox_rootfs, need_root, run, until};
+use berth_harness::{CommandOutput, Engine, Scratch, busybox_rootfs, need_root, run, until};
 use serde_json::Value;
 
 use crate::berth;
 
 /// Longest time of one command.
-const COMMAND: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A folder with compose files, and an engine that has the image `app`.
-pub(crate) struct House {
+pub(crate) struct ComposeFixture {
     // Ends before its folder is removed.
     pub(crate) engine: Engine,
     pub(crate) scratch: Scratch,
 }
 
-impl House {
+impl ComposeFixture {
     pub(crate) fn new() -> Self {
         Self::with(&[])
     }
@@ -27,11 +27,11 @@ impl House {
         need_root();
         let scratch = Scratch::new();
         let engine = Engine::start(&berth(), &scratch, flags);
-        let house = Self { engine, scratch };
-        let rootfs = busybox_rootfs(house.scratch.path());
-        house.berth(&["import", &rootfs.to_string_lossy(), "app"]).ok();
-        std::fs::create_dir(house.scratch.join("shop")).unwrap();
-        house
+        let fixture = Self { engine, scratch };
+        let rootfs = busybox_rootfs(fixture.scratch.path());
+        fixture.berth(&["import", &rootfs.to_string_lossy(), "app"]).ok();
+        std::fs::create_dir(fixture.scratch.join("shop")).unwrap();
+        fixture
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) {
@@ -39,29 +39,29 @@ impl House {
     }
 
     /// A command in the folder of the project.
-    pub(crate) fn berth(&self, words: &[&str]) -> Finished {
-        let mut command = berth().command(&[&["--host", &self.engine.host()], words].concat());
-        let folder = self.scratch.join("shop");
-        if folder.exists() {
-            command.current_dir(folder);
+    pub(crate) fn berth(&self, args: &[&str]) -> CommandOutput {
+        let mut command = berth().command(&[&["--host", &self.engine.host()], args].concat());
+        let directory = self.scratch.join("shop");
+        if directory.exists() {
+            command.current_dir(directory);
         }
         command.env_remove("COMPOSE_PROJECT_NAME");
-        run(&mut command, COMMAND)
+        run(&mut command, COMMAND_TIMEOUT)
     }
 
-    pub(crate) fn compose(&self, words: &[&str]) -> Finished {
-        self.berth(&[&["compose"], words].concat())
+    pub(crate) fn compose(&self, args: &[&str]) -> CommandOutput {
+        self.berth(&[&["compose"], args].concat())
     }
 
     /// The same by docker-compose.
-    pub(crate) fn docker_compose(&self, words: &[&str]) -> Finished {
+    pub(crate) fn docker_compose(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new("docker-compose");
-        command.args(words).current_dir(self.scratch.join("shop"));
+        command.args(args).current_dir(self.scratch.join("shop"));
         command.env("DOCKER_HOST", self.engine.host());
         command
             .env("COMPOSE_PROJECT_NAME", "")
             .env_remove("REQUESTS_CA_BUNDLE");
-        run(&mut command, COMMAND)
+        run(&mut command, COMMAND_TIMEOUT)
     }
 
     /// Containers of the project as the engine has them.
@@ -82,7 +82,7 @@ impl House {
     }
 
     /// What no project leaves: containers, networks and, if they were meant, volumes.
-    pub(crate) fn expect_nothing(&self) {
+    pub(crate) fn assert_cleaned_up(&self) {
         assert_eq!(self.berth(&["ps", "-a", "-q"]).ok(), "");
         let networks = self.berth(&["network", "ls"]);
         assert!(!networks.ok().contains("shop"), "{networks:?}");
@@ -90,7 +90,7 @@ impl House {
         assert_eq!(volumes.ok(), "");
     }
 
-    pub(crate) fn end(mut self) {
+    pub(crate) fn teardown(mut self) {
         self.engine.teardown();
         self.engine.leftovers().expect_none();
     }
@@ -98,40 +98,40 @@ impl House {
 
 #[test]
 fn a_web_application_linked_to_its_store() {
-    let house = House::new();
-    house.write(
+    let fixture = ComposeFixture::new();
+    fixture.write(
         "compose.yaml",
         "services:\n  web:\n    image: app\n    command: httpd -f -p 80 -h /www\n    links: [\"store:redis\"]\n    \
          ports: [\"127.0.0.1::80\"]\n    stop_signal: KILL\n  store:\n    image: app\n    \
          command: sh -c 'echo ready; exec httpd -f -p 6379 -h /www'\n    stop_signal: KILL\n",
     );
-    let up = house.compose(&["up", "-d"]);
+    let up = fixture.compose(&["up", "-d"]);
     up.ok();
     assert!(up.stderr.contains("Container shop-web-1: Started"), "{up:?}");
-    assert_eq!(house.names(), ["shop-store-1", "shop-web-1"]);
+    assert_eq!(fixture.names(), ["shop-store-1", "shop-web-1"]);
     for name in ["redis", "store", "shop-store-1"] {
         let url = format!("http://{name}:6379/");
-        let answer = house.compose(&["exec", "-T", "web", "wget", "-q", "-O", "-", &url]);
-        assert_eq!(answer.ok(), "hello from the container", "{name}");
+        let response = fixture.compose(&["exec", "-T", "web", "wget", "-q", "-O", "-", &url]);
+        assert_eq!(response.ok(), "hello from the container", "{name}");
     }
-    let port = house.compose(&["port", "web", "80"]);
-    let answer = run(
+    let port = fixture.compose(&["port", "web", "80"]);
+    let response = run(
         Command::new("curl").args(["-s", &format!("http://{}/", port.ok())]),
-        COMMAND,
+        COMMAND_TIMEOUT,
     );
-    assert_eq!(answer.ok(), "hello from the container");
-    assert_eq!(house.compose(&["logs", "store"]).ok(), "store-1  | ready");
-    assert!(house.compose(&["top", "web"]).ok().contains("httpd -f -p 80"));
+    assert_eq!(response.ok(), "hello from the container");
+    assert_eq!(fixture.compose(&["logs", "store"]).ok(), "store-1  | ready");
+    assert!(fixture.compose(&["top", "web"]).ok().contains("httpd -f -p 80"));
 
     // What has not changed stays as it is; what has is made anew.
-    let before = house.rows();
-    let again = house.compose(&["up", "-d"]);
+    let before = fixture.rows();
+    let again = fixture.compose(&["up", "-d"]);
     assert_eq!((again.ok(), again.stderr.as_str()), ("", ""));
-    assert_eq!(house.rows()[0]["Id"], before[0]["Id"]);
-    house.compose(&["up", "-d", "--scale", "store=3"]).ok();
-    assert_eq!(house.names().len(), 4);
-    house.compose(&["up", "-d", "--force-recreate", "web"]).ok();
-    let after = house.rows();
+    assert_eq!(fixture.rows()[0]["Id"], before[0]["Id"]);
+    fixture.compose(&["up", "-d", "--scale", "store=3"]).ok();
+    assert_eq!(fixture.names().len(), 4);
+    fixture.compose(&["up", "-d", "--force-recreate", "web"]).ok();
+    let after = fixture.rows();
     assert_eq!(
         after.iter().filter(|row| row["State"] == "running").count(),
         2,
@@ -140,14 +140,14 @@ fn a_web_application_linked_to_its_store() {
     assert_ne!(after[1]["Id"], before[1]["Id"]);
     assert_eq!(after[0]["Id"], before[0]["Id"]);
 
-    house.compose(&["stop"]).ok();
-    assert_eq!(house.compose(&["ps", "-q"]).ok(), "");
-    house.compose(&["start"]).ok();
-    house.compose(&["restart", "web"]).ok();
-    assert_eq!(house.compose(&["ps", "--services"]).ok(), "store\nweb");
-    house.compose(&["down"]).ok();
-    house.expect_nothing();
-    house.end();
+    fixture.compose(&["stop"]).ok();
+    assert_eq!(fixture.compose(&["ps", "-q"]).ok(), "");
+    fixture.compose(&["start"]).ok();
+    fixture.compose(&["restart", "web"]).ok();
+    assert_eq!(fixture.compose(&["ps", "--services"]).ok(), "store\nweb");
+    fixture.compose(&["down"]).ok();
+    fixture.assert_cleaned_up();
+    fixture.teardown();
 }
 
 const TIERS: &str = r#"
@@ -192,23 +192,23 @@ configs: {motd: {content: "hello $$you"}}
 "#;
 
 #[test]
-fn three_tiers_start_in_their_order() {
-    let house = House::new();
+fn three_tiers_start_in_dependency_order() {
+    let fixture = ComposeFixture::new();
     // Far from those that the engine takes by itself.
-    let subnet = house.scratch.subnet();
+    let subnet = fixture.scratch.subnet();
     let parts: Vec<u8> = subnet
         .split('.')
         .take(3)
         .map(|part| part.parse().unwrap())
         .collect();
     let own = format!("10.{}.{}", parts[1] + 24, parts[2]);
-    house.write("compose.yaml", &TIERS.replace("SUBNET", &own));
-    house.write("password.txt", "s3cret");
-    let up = house.compose(&["up", "--wait", "-d"]);
+    fixture.write("compose.yaml", &TIERS.replace("SUBNET", &own));
+    fixture.write("password.txt", "s3cret");
+    let up = fixture.compose(&["up", "--wait", "-d"]);
     up.ok();
-    let exec = |service: &str, words: &[&str]| {
-        let words = [&["exec", "-T", service], words].concat();
-        house.compose(&words).ok().to_owned()
+    let exec = |service: &str, args: &[&str]| {
+        let args = [&["exec", "-T", service], args].concat();
+        fixture.compose(&args).ok().to_owned()
     };
     assert_eq!(
         exec("db", &["cat", "/run/secrets/password", "/motd"]),
@@ -220,7 +220,7 @@ fn three_tiers_start_in_their_order() {
         "hello from the container"
     );
     // The two ends do not see each other.
-    let words = [
+    let args = [
         "exec",
         "-T",
         "proxy",
@@ -232,8 +232,8 @@ fn three_tiers_start_in_their_order() {
         "-",
         "http://db:5432/",
     ];
-    assert_ne!(house.compose(&words).code, 0);
-    let run = house.compose(&[
+    assert_ne!(fixture.compose(&args).code, 0);
+    let run = fixture.compose(&[
         "run",
         "--rm",
         "-T",
@@ -246,64 +246,68 @@ fn three_tiers_start_in_their_order() {
     ]);
     assert_eq!((run.code, run.stdout.trim_end()), (4, "1\nschema"), "{run:?}");
 
-    house.compose(&["down"]).ok();
-    assert_eq!(house.berth(&["volume", "ls", "-q"]).ok(), "shop_data");
-    house.compose(&["up", "-d"]).ok();
-    house.compose(&["down", "-v"]).ok();
-    house.expect_nothing();
-    house.end();
+    fixture.compose(&["down"]).ok();
+    assert_eq!(fixture.berth(&["volume", "ls", "-q"]).ok(), "shop_data");
+    fixture.compose(&["up", "-d"]).ok();
+    fixture.compose(&["down", "-v"]).ok();
+    fixture.assert_cleaned_up();
+    fixture.teardown();
 }
 
 #[test]
-fn a_service_that_fails_holds_up_those_that_need_it() {
-    let house = House::new();
-    house.write(
+fn failed_service_blocks_its_dependents() {
+    let fixture = ComposeFixture::new();
+    fixture.write(
         "docker-compose.yml",
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    depends_on:\n      once: {condition: \
          service_completed_successfully}\n  once:\n    image: app\n    command: sh -c 'exit 3'\n",
     );
-    let up = house.compose(&["up", "-d"]);
-    up.refused("Container shop-once-1: it ended with exit code 3");
-    let states: Vec<Value> = house.rows().into_iter().map(|row| row["State"].clone()).collect();
+    let up = fixture.compose(&["up", "-d"]);
+    up.assert_fails("Container shop-once-1: it ended with exit code 3");
+    let states: Vec<Value> = fixture
+        .rows()
+        .into_iter()
+        .map(|row| row["State"].clone())
+        .collect();
     assert_eq!(states, ["exited", "created"]);
-    house
+    fixture
         .compose(&["up", "-d", "nosuch"])
-        .refused("no such service: nosuch");
+        .assert_fails("no such service: nosuch");
     // Without the file the project is known by its labels.
-    std::fs::remove_file(house.scratch.join("shop/docker-compose.yml")).unwrap();
-    house.compose(&["ps"]).refused("there is no compose.yaml");
-    house.compose(&["-p", "shop", "down"]).ok();
-    house.expect_nothing();
-    house.end();
+    std::fs::remove_file(fixture.scratch.join("shop/docker-compose.yml")).unwrap();
+    fixture.compose(&["ps"]).assert_fails("there is no compose.yaml");
+    fixture.compose(&["-p", "shop", "down"]).ok();
+    fixture.assert_cleaned_up();
+    fixture.teardown();
 }
 
 #[test]
-fn in_the_foreground_output_is_shown_until_all_have_ended() {
-    let house = House::new();
-    house.write(
+fn foreground_up_streams_output_until_all_containers_exit() {
+    let fixture = ComposeFixture::new();
+    fixture.write(
         "compose.yaml",
         "services:\n  one:\n    image: app\n    command: sh -c 'echo first; echo second; exit 5'\n  two:\n    image: app\n    \
          command: echo third\n",
     );
-    let up = house.compose(&["up"]);
+    let up = fixture.compose(&["up"]);
     let mut lines: Vec<&str> = up.ok().lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["one-1  | first", "one-1  | second", "two-1  | third"]);
-    house.write(
+    fixture.write(
         "compose.override.yaml",
         "services: {two: {command: sleep 1000, stop_signal: KILL}}\n",
     );
-    let up = house.compose(&["up", "--exit-code-from", "one"]);
+    let up = fixture.compose(&["up", "--exit-code-from", "one"]);
     assert_eq!(up.code, 5, "{up:?}");
-    house.compose(&["down"]).ok();
-    house.expect_nothing();
-    house.end();
+    fixture.compose(&["down"]).ok();
+    fixture.assert_cleaned_up();
+    fixture.teardown();
 }
 
 #[test]
-fn after_a_reboot_services_start_in_their_order() {
-    let mut house = House::with(&["--stop-containers"]);
-    house.write(
+fn services_start_in_dependency_order_after_a_reboot() {
+    let mut fixture = ComposeFixture::with(&["--stop-containers"]);
+    fixture.write(
         "compose.yaml",
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    restart: always\n    stop_signal: KILL\n    \
          depends_on: {db: {condition: service_healthy}}\n  db:\n    image: app\n    \
@@ -311,15 +315,15 @@ fn after_a_reboot_services_start_in_their_order() {
          tmpfs: [/tmp]\n    healthcheck: {test: test -f /tmp/up, interval: 100ms, retries: 100}\n\
          networks: {default: {ipam: {config: [{subnet: 10.213.77.0/24}]}}}\n",
     );
-    house.compose(&["up", "-d"]).ok();
+    fixture.compose(&["up", "-d"]).ok();
     // While it is away, an engine of another test may take what is free: the subnet is one that none takes by itself.
-    house.engine.stop();
-    house.engine.restart();
+    fixture.engine.stop();
+    fixture.engine.restart();
     let state = |name: &str| {
-        let found: Value = serde_json::from_str(house.berth(&["inspect", name]).ok()).unwrap();
-        found[0]["State"].clone()
+        let inspected: Value = serde_json::from_str(fixture.berth(&["inspect", name]).ok()).unwrap();
+        inspected[0]["State"].clone()
     };
-    let web = until("the start of web", COMMAND, || {
+    let web = until("the start of web", COMMAND_TIMEOUT, || {
         Some(state("shop-web-1")).filter(|state| state["Running"] == true)
     });
     let db = state("shop-db-1");
@@ -327,7 +331,7 @@ fn after_a_reboot_services_start_in_their_order() {
     // Both are UTC, so texts are in the order of times up to the second.
     let second = |state: &Value| state["StartedAt"].as_str().unwrap()[..19].to_owned();
     assert!(second(&db) < second(&web), "{db} {web}");
-    house.compose(&["down"]).ok();
-    house.expect_nothing();
-    house.end();
+    fixture.compose(&["down"]).ok();
+    fixture.assert_cleaned_up();
+    fixture.teardown();
 }

@@ -6,11 +6,11 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, Process, Scratch, free_port, request, run, until};
+use berth_harness::{CommandOutput, Process, Scratch, free_port, request, run, until};
 
 use crate::berth;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -18,17 +18,17 @@ fn local(port: u16) -> SocketAddr {
 
 /// The member's name, once it is healthy.
 fn name(process: &mut Process, port: u16) -> String {
-    until("a healthy member", LIMIT, || {
-        assert_eq!(process.ended(), None, "{}", process.output());
-        let answer = request(local(port), "GET", "/health", &[], b"").ok()?;
-        (answer.status == 200).then_some(())
+    until("a healthy member", TIMEOUT, || {
+        assert_eq!(process.exit_status(), None, "{}", process.output());
+        let response = request(local(port), "GET", "/health", &[], b"").ok()?;
+        (response.status == 200).then_some(())
     });
     let stats = request(local(port), "GET", "/v2/stats/self", &[], b"").unwrap();
     stats.json()["name"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn flags_count_before_variables_and_variables_before_the_file() {
+fn flags_override_environment_which_overrides_the_file() {
     let scratch = Scratch::new();
     let file = scratch.join("berth.toml");
     let port = free_port();
@@ -39,7 +39,7 @@ fn flags_count_before_variables_and_variables_before_the_file() {
         scratch.join("data").to_str().unwrap()
     );
     fs::write(&file, text).unwrap();
-    for (variable, flag, wanted) in [
+    for (variable, flag, expected) in [
         (None, None, "file"),
         (Some("variable"), None, "variable"),
         (Some("variable"), Some("flag"), "flag"),
@@ -49,7 +49,7 @@ fn flags_count_before_variables_and_variables_before_the_file() {
         variable.map(|name| command.env("BERTH_NAME", name));
         flag.map(|name| command.args(["--name", name]));
         let mut process = Process::start(&mut command, &scratch.join("log"));
-        assert_eq!(name(&mut process, port), wanted);
+        assert_eq!(name(&mut process, port), expected);
         assert!(process.stop().success());
     }
     let mut command = berth().command(&["store", "--name", "x"]);
@@ -68,14 +68,14 @@ fn flags_count_before_variables_and_variables_before_the_file() {
 }
 
 #[test]
-fn what_is_wrong_is_named_by_file_line_and_key_before_a_port_is_bound() {
+fn config_errors_report_file_line_and_key_before_binding_a_port() {
     let scratch = Scratch::new();
     let file = scratch.join("berth.toml");
     let path = file.to_str().unwrap();
     // Whoever bound this port would fail.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = format!("listen-client = \"{}\"\n", taken.local_addr().unwrap());
-    for (server, text, wanted) in [
+    for (server, text, expected) in [
         (
             "store",
             "nmae = \"x\"\n",
@@ -97,16 +97,16 @@ fn what_is_wrong_is_named_by_file_line_and_key_before_a_port_is_bound() {
     ] {
         fs::write(&file, format!("{listen}{text}")).unwrap();
         let data = scratch.join("data");
-        let refused = berth().run(&[server, "--config", path, "--data-dir", data.to_str().unwrap()]);
-        assert_ne!(refused.code, 0, "{text}");
-        assert!(refused.stderr.contains(wanted), "{text}: {}", refused.stderr);
+        let failed = berth().run(&[server, "--config", path, "--data-dir", data.to_str().unwrap()]);
+        assert_ne!(failed.code, 0, "{text}");
+        assert!(failed.stderr.contains(expected), "{text}: {}", failed.stderr);
         assert!(
-            !refused.stderr.contains("cannot listen"),
+            !failed.stderr.contains("cannot listen"),
             "{text}: {}",
-            refused.stderr
+            failed.stderr
         );
-        let named = wanted.starts_with("line");
-        assert_eq!(refused.stderr.contains(path), named, "{text}: {}", refused.stderr);
+        let named = expected.starts_with("line");
+        assert_eq!(failed.stderr.contains(path), named, "{text}: {}", failed.stderr);
     }
     fs::write(&file, listen).unwrap();
     let engine = berth().run(&["engine", "--config", path]);
@@ -126,15 +126,15 @@ fn what_is_wrong_is_named_by_file_line_and_key_before_a_port_is_bound() {
 }
 
 #[test]
-fn under_the_name_etcd_the_file_is_etcds_and_counts_alone() {
+fn invoked_as_etcd_reads_etcd_config_file_and_ignores_flags() {
     let scratch = Scratch::new();
     let program = scratch.join("etcd");
     symlink(berth().program(), &program).unwrap();
     let file = scratch.join("etcd.yml");
     let port = free_port();
-    let etcd = |words: &[&str]| {
+    let etcd = |args: &[&str]| {
         let mut command = Command::new(&program);
-        command.current_dir(scratch.path()).args(words);
+        command.current_dir(scratch.path()).args(args);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
             command.env_remove(name);
         }
@@ -158,7 +158,7 @@ fn under_the_name_etcd_the_file_is_etcds_and_counts_alone() {
         process.output()
     );
     assert!(process.stop().success());
-    for (text, wanted) in [
+    for (text, expected) in [
         (
             "name: a\nlisten-client-url: http://127.0.0.1:1\n",
             "etcd.yml line 2: listen-client-url: there is no such setting",
@@ -174,14 +174,14 @@ fn under_the_name_etcd_the_file_is_etcds_and_counts_alone() {
         ("name: \"a\n", "etcd.yml line"),
     ] {
         fs::write(&file, text).unwrap();
-        let refused: Finished = run(&mut etcd(&["-config-file=etcd.yml"]), LIMIT);
-        assert_eq!(refused.code, 1, "{}", refused.stderr);
-        assert!(refused.stderr.contains(wanted), "{text}: {}", refused.stderr);
+        let failed: CommandOutput = run(&mut etcd(&["-config-file=etcd.yml"]), TIMEOUT);
+        assert_eq!(failed.code, 1, "{}", failed.stderr);
+        assert!(failed.stderr.contains(expected), "{text}: {}", failed.stderr);
     }
 }
 
 #[test]
-fn an_invalid_file_is_refused_also_from_a_pipe() {
+fn invalid_config_from_a_pipe_is_rejected() {
     let scratch = Scratch::new();
     let mut command = Command::new("sh");
     command
@@ -191,5 +191,5 @@ fn an_invalid_file_is_refused_also_from_a_pipe() {
         ])
         .arg(berth().program())
         .arg(scratch.join("data"));
-    run(&mut command, LIMIT).refused("has no such setting");
+    run(&mut command, TIMEOUT).assert_fails("has no such setting");
 }

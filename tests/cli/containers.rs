@@ -10,7 +10,7 @@ fn containers_run_without_the_docker_client() {
     let scratch = Scratch::new();
     let mut engine = Engine::start(&berth(), &scratch, &[]);
     let host = engine.host();
-    let run = |words: &[&str]| berth().run(&[&["--host", &host], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
     let rootfs = busybox_rootfs(scratch.path());
     assert!(
         run(&["import", &rootfs.to_string_lossy(), "app"])

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use crate::berth;
 
 /// Longest a demo may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The demo's temporary directory is made below this one, so that leftovers can be told from others'.
 fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
@@ -39,29 +39,29 @@ fn expect_clean(scratch: &Scratch) {
 }
 
 #[test]
-fn the_demo_shows_every_step_and_leaves_nothing() {
+fn demo_shows_every_step_and_cleans_up() {
     need_root();
     let scratch = Scratch::new();
-    let before = network();
-    let finished = run(&mut demo(&scratch, &["--ttl", "3"]), PATIENCE);
+    let before = demo_interfaces();
+    let finished = run(&mut demo(&scratch, &["--ttl", "3"]), TIMEOUT);
     let text = format!("{}{}", finished.stdout, finished.stderr);
     assert_eq!(finished.code, 0, "{text}");
-    for words in ["curl ", "/v2/keys/services/", "kill -9"] {
-        assert!(text.contains(words), "{words:?} is missing in\n{text}");
+    for fragment in ["curl ", "/v2/keys/services/", "kill -9"] {
+        assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
     }
     expect_clean(&scratch);
-    assert_eq!(network(), before);
+    assert_eq!(demo_interfaces(), before);
 }
 
 #[test]
-fn an_interrupted_demo_leaves_nothing() {
+fn interrupted_demo_cleans_up() {
     need_root();
     let scratch = Scratch::new();
-    let before = network();
+    let before = demo_interfaces();
     let mut process = Process::start(&mut demo(&scratch, &["--keep"]), &scratch.join("demo.log"));
-    until("the demo's last step", PATIENCE, || {
+    until("the demo's last step", TIMEOUT, || {
         assert!(
-            process.ended().is_none(),
+            process.exit_status().is_none(),
             "the demo ended early:\n{}",
             process.output()
         );
@@ -70,19 +70,19 @@ fn an_interrupted_demo_leaves_nothing() {
     process.signal(Signal::SIGINT);
     process.wait(Duration::from_secs(40));
     expect_clean(&scratch);
-    assert_eq!(network(), before);
+    assert_eq!(demo_interfaces(), before);
 }
 
 /// SIGKILL of the demo itself, at moments spread over its whole run: what it had started goes all the same.
 #[test]
-fn a_killed_demo_leaves_nothing() {
+fn killed_demo_cleans_up() {
     need_root();
-    for moment in [30, 120, 250, 500, 900, 1_600, 3_000] {
+    for delay_ms in [30, 120, 250, 500, 900, 1_600, 3_000] {
         let scratch = Scratch::new();
-        let before = network();
+        let before = demo_interfaces();
         let mut process = Process::start(&mut demo(&scratch, &["--ttl", "2"]), &scratch.join("demo.log"));
-        let deadline = Instant::now() + Duration::from_millis(moment);
-        until("the moment of the kill", PATIENCE, || {
+        let deadline = Instant::now() + Duration::from_millis(delay_ms);
+        until("the moment of the kill", TIMEOUT, || {
             (Instant::now() >= deadline).then_some(())
         });
         process.kill();
@@ -90,14 +90,14 @@ fn a_killed_demo_leaves_nothing() {
         until(
             "the end of the demo's interfaces",
             Duration::from_secs(10),
-            || (network() == before).then_some(()),
+            || (demo_interfaces() == before).then_some(()),
         );
     }
 }
 
 /// A server that has only just been started is not known to everybody yet.
 #[test]
-fn a_demo_that_is_killed_while_a_server_starts_leaves_nothing() {
+fn demo_killed_during_server_start_cleans_up() {
     need_root();
     for step in 0..20 {
         let scratch = Scratch::new();
@@ -108,8 +108,8 @@ fn a_demo_that_is_killed_while_a_server_starts_leaves_nothing() {
             .unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap().contains("a store:")));
-        let moment = Instant::now() + Duration::from_micros(200) * step;
-        while Instant::now() < moment {
+        let deadline = Instant::now() + Duration::from_micros(200) * step;
+        while Instant::now() < deadline {
             std::hint::spin_loop();
         }
         process.kill().unwrap();
@@ -119,7 +119,7 @@ fn a_demo_that_is_killed_while_a_server_starts_leaves_nothing() {
 }
 
 /// The interfaces of the host whose names begin as the demo's do.
-fn network() -> Vec<String> {
+fn demo_interfaces() -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir("/sys/class/net")
         .unwrap()
         .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())

@@ -11,33 +11,33 @@ use berth_harness::{Process, Scratch, busybox_rootfs, need_root, run, until};
 use crate::berth;
 
 /// Longest wait for something that should happen soon, on a busy machine.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time of one client command.
-const COMMAND: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A holder of namespaces with `lo` and with empty `/run` and `/var/lib`.
-struct House {
+struct Sandbox {
     holder: Process,
 }
 
-impl House {
+impl Sandbox {
     fn new(scratch: &Scratch) -> Self {
         const SCRIPT: &str = "ip link set lo up && mount -t tmpfs house /run && mount -t tmpfs house /var/lib \
                               && echo furnished && exec tail -f /dev/null";
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount", "sh", "-c", SCRIPT]);
         let holder = Process::start(&mut command, &scratch.join("house.log"));
-        until("the namespaces", SOON, || {
+        until("the namespaces", TIMEOUT, || {
             holder.output().contains("furnished").then_some(())
         });
         Self { holder }
     }
 
     /// A command inside.
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--mount", "-t", &self.holder.id().to_string(), "--"]);
-        command.args(words);
+        command.args(args);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BERTH_")) {
             command.env_remove(name);
         }
@@ -45,12 +45,12 @@ impl House {
     }
 
     /// What a command inside prints; it must succeed.
-    fn ok(&self, words: &[&str]) -> String {
-        run(&mut self.command(words), COMMAND).ok().to_owned()
+    fn ok(&self, args: &[&str]) -> String {
+        run(&mut self.command(args), COMMAND_TIMEOUT).ok().to_owned()
     }
 
-    fn docker(&self, words: &[&str]) -> String {
-        let line = [&["docker", "-H", "unix:///run/berth/berth.sock"], words].concat();
+    fn docker(&self, args: &[&str]) -> String {
+        let line = [&["docker", "-H", "unix:///run/berth/berth.sock"], args].concat();
         self.ok(&line)
     }
 
@@ -59,23 +59,23 @@ impl House {
         let group = scratch.name();
         let line = [&[program.as_str(), "dev", "--cgroup-parent", &group], flags].concat();
         let mut dev = Process::start(&mut self.command(&line), &scratch.join(log));
-        until("both halves", SOON, || {
+        until("both halves", TIMEOUT, || {
             let output = dev.output();
-            assert!(dev.ended().is_none(), "dev ended:\n{output}");
+            assert!(dev.exit_status().is_none(), "dev ended:\n{output}");
             (output.contains("store ready") && output.contains("engine ready")).then_some(())
         });
         dev
     }
 
     /// The address under which web is registered, once there is one other than `old`.
-    fn registered(&self, old: &str) -> String {
-        until("the key of web", SOON, || {
-            let answer = self.ok(&[
+    fn wait_for_registration(&self, old: &str) -> String {
+        until("the key of web", TIMEOUT, || {
+            let response = self.ok(&[
                 "curl",
                 "-s",
                 "http://127.0.0.1:2379/v2/keys/services/web?recursive=true",
             ]);
-            let document: serde_json::Value = serde_json::from_str(&answer).unwrap();
+            let document: serde_json::Value = serde_json::from_str(&response).unwrap();
             let node = document["node"]["nodes"][0].clone();
             let address = node["value"].as_str()?.to_owned();
             assert!((1..=30).contains(&node["ttl"].as_i64().unwrap()), "{node}");
@@ -83,25 +83,25 @@ impl House {
         })
     }
 
-    fn is_gone(&self) {
-        until("the end of the key", SOON, || {
-            let answer = self.ok(&[
+    fn wait_for_deregistration(&self) {
+        until("the end of the key", TIMEOUT, || {
+            let response = self.ok(&[
                 "curl",
                 "-s",
                 "http://127.0.0.1:2379/v2/keys/services/web?recursive=true",
             ]);
-            (answer.contains("\"errorCode\":100") || !answer.contains("\"nodes\"")).then_some(())
+            (response.contains("\"errorCode\":100") || !response.contains("\"nodes\"")).then_some(())
         });
     }
 }
 
 #[test]
-fn a_day_with_dev_on_its_defaults() {
+fn readme_workflow_with_default_settings() {
     need_root();
     let scratch = Scratch::new();
-    let house = House::new(&scratch);
-    let mut dev = house.dev(&scratch, "first.log", &[]);
-    let bridge = || house.ok(&["ip", "-4", "-br", "address", "show", "berth0"]);
+    let sandbox = Sandbox::new(&scratch);
+    let mut dev = sandbox.dev(&scratch, "first.log", &[]);
+    let bridge = || sandbox.ok(&["ip", "-4", "-br", "address", "show", "berth0"]);
     let address = bridge();
     let second: u8 = address
         .split([' ', '.'])
@@ -114,19 +114,19 @@ fn a_day_with_dev_on_its_defaults() {
     );
 
     let message = "http://127.0.0.1:4001/v2/keys/message";
-    let set = house.ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
+    let set = sandbox.ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
     assert!(
         set.starts_with(r#"{"action":"set","node":{"key":"/message","value":"Hello","modifiedIndex":4"#),
         "{set}"
     );
     let rootfs = busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
-    house.docker(&["import", &rootfs, "app"]);
-    house.docker(&[
+    sandbox.docker(&["import", &rootfs, "app"]);
+    sandbox.docker(&[
         "run", "-d", "--name", "web", "-p", "8000:80", "app", "httpd", "-f", "-p", "80",
     ]);
-    let first = house.registered("");
+    let first = sandbox.wait_for_registration("");
     for url in [&format!("http://{first}/"), "http://127.0.0.1:8000/"] {
-        let status = house.ok(&[
+        let status = sandbox.ok(&[
             "curl",
             "-s",
             "--retry",
@@ -138,20 +138,20 @@ fn a_day_with_dev_on_its_defaults() {
         ]);
         assert!(status.ends_with("404"), "{url}: {status}");
     }
-    house.docker(&["restart", "-t", "1", "web"]);
-    let second = house.registered(&first);
+    sandbox.docker(&["restart", "-t", "1", "web"]);
+    let second = sandbox.wait_for_registration(&first);
 
     assert!(dev.stop().success(), "{}", dev.output());
-    let mut dev = house.dev(&scratch, "second.log", &[]);
-    assert!(house.ok(&["curl", "-s", message]).contains("\"Hello\""));
-    assert_eq!(house.registered(""), second, "the container ran on");
+    let mut dev = sandbox.dev(&scratch, "second.log", &[]);
+    assert!(sandbox.ok(&["curl", "-s", message]).contains("\"Hello\""));
+    assert_eq!(sandbox.wait_for_registration(""), second, "the container ran on");
     assert_eq!(bridge(), address, "the subnet is kept");
-    assert!(house.docker(&["ps"]).contains("web"));
-    house.docker(&["stop", "-t", "1", "web"]);
-    house.is_gone();
-    house.docker(&["rm", "web"]);
+    assert!(sandbox.docker(&["ps"]).contains("web"));
+    sandbox.docker(&["stop", "-t", "1", "web"]);
+    sandbox.wait_for_deregistration();
+    sandbox.docker(&["rm", "web"]);
     assert!(dev.stop().success(), "{}", dev.output());
-    let interfaces = house.ok(&["ls", "/sys/class/net"]);
+    let interfaces = sandbox.ok(&["ls", "/sys/class/net"]);
     assert!(!interfaces.contains("berth0"), "{interfaces}");
     for hierarchy in std::fs::read_dir("/sys/fs/cgroup").unwrap() {
         let parent = hierarchy.unwrap().path().join(scratch.name());
@@ -160,30 +160,30 @@ fn a_day_with_dev_on_its_defaults() {
 }
 
 /// The process that speaks with clients for `dev`.
-fn front(dev: &Process) -> u32 {
+fn front_pid(dev: &Process) -> u32 {
     let id = dev.id();
     let children = std::fs::read_dir(format!("/proc/{id}/task")).unwrap();
     let children =
         children.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
     let children: Vec<String> = children.collect();
-    let found: Vec<u32> = children
+    let pids: Vec<u32> = children
         .iter()
         .flat_map(|line| line.split_whitespace())
         .filter_map(|id| id.parse().ok())
         .filter(|id| {
-            let words = std::fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-            words.split(|byte| *byte == 0).nth(1) == Some(b"__front")
+            let cmdline = std::fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            cmdline.split(|byte| *byte == 0).nth(1) == Some(b"__front")
         })
         .collect();
-    assert_eq!(found.len(), 1, "{found:?}");
-    found[0]
+    assert_eq!(pids.len(), 1, "{pids:?}");
+    pids[0]
 }
 
 #[test]
-fn dev_with_a_front_without_rights() {
+fn dev_runs_an_unprivileged_front_process() {
     need_root();
     let scratch = Scratch::new();
-    let house = House::new(&scratch);
+    let sandbox = Sandbox::new(&scratch);
     let split = ["--privilege-split"];
     let help = berth().run(&["dev", "--help"]);
     assert!(
@@ -191,8 +191,8 @@ fn dev_with_a_front_without_rights() {
         "{}",
         help.stdout
     );
-    let mut dev = house.dev(&scratch, "first.log", &split);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", front(&dev))).unwrap();
+    let mut dev = sandbox.dev(&scratch, "first.log", &split);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", front_pid(&dev))).unwrap();
     for line in [
         "CapEff:\t0000000000000000",
         "NoNewPrivs:\t1",
@@ -202,30 +202,30 @@ fn dev_with_a_front_without_rights() {
         assert!(status.contains(line), "{line}: {status}");
     }
     let rootfs = busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
-    house.docker(&["import", &rootfs, "app"]);
-    house.docker(&[
+    sandbox.docker(&["import", &rootfs, "app"]);
+    sandbox.docker(&[
         "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
     ]);
-    let address = house.registered("");
-    assert_eq!(house.docker(&["exec", "web", "echo", "in"]), "in");
+    let address = sandbox.wait_for_registration("");
+    assert_eq!(sandbox.docker(&["exec", "web", "echo", "in"]), "in");
 
     // Nobody could reach the engine any more: all of dev ends, and says why. The container runs on.
-    let front = i32::try_from(front(&dev)).unwrap();
+    let front = i32::try_from(front_pid(&dev)).unwrap();
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(front),
         nix::sys::signal::Signal::SIGKILL,
     )
     .unwrap();
-    let status = until("the end of dev", SOON, || dev.ended());
+    let status = until("the end of dev", TIMEOUT, || dev.exit_status());
     assert_eq!(status.code(), Some(1), "{}", dev.output());
-    let said = dev.output();
+    let output = dev.output();
     assert!(
-        said.contains("the process that clients talk to has ended"),
-        "{said}"
+        output.contains("the process that clients talk to has ended"),
+        "{output}"
     );
-    let mut dev = house.dev(&scratch, "second.log", &split);
-    assert_eq!(house.registered(""), address, "the container ran on");
-    house.docker(&["rm", "-f", "web"]);
-    house.is_gone();
+    let mut dev = sandbox.dev(&scratch, "second.log", &split);
+    assert_eq!(sandbox.wait_for_registration(""), address, "the container ran on");
+    sandbox.docker(&["rm", "-f", "web"]);
+    sandbox.wait_for_deregistration();
     assert!(dev.stop().success(), "{}", dev.output());
 }

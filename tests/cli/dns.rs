@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, free_port, need_root, own_network,
+    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, enter_new_netns, free_port, need_root,
     srv_zone, until,
 };
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
@@ -19,11 +19,11 @@ use serde_json::json;
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who answers by DNS, as its log says.
-pub(crate) fn server(log: impl Fn() -> String) -> SocketAddr {
-    until("the address of the DNS server", PATIENCE, || {
+pub(crate) fn dns_address(log: impl Fn() -> String) -> SocketAddr {
+    until("the address of the DNS server", TIMEOUT, || {
         let log = log();
         let (_, rest) = log.rsplit_once("dns=")?;
         rest.split_whitespace().next()?.parse().ok()
@@ -37,74 +37,74 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 }
 
 /// Asks by UDP, again when a datagram was lost.
-fn ask(server: SocketAddr, name: &str, kind: RecordType) -> Message {
+fn query_udp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(server).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
-    let mut answer = [0; 4096];
-    let length = until(&format!("an answer about {name}"), PATIENCE, || {
+    let mut response = [0; 4096];
+    let length = until(&format!("an answer about {name}"), TIMEOUT, || {
         socket.send(&question(name, kind)).unwrap();
-        socket.recv(&mut answer).ok()
+        socket.recv(&mut response).ok()
     });
-    Message::from_vec(&answer[..length]).unwrap()
+    Message::from_vec(&response[..length]).unwrap()
 }
 
-fn ask_by_tcp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
+fn query_tcp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     let question = question(name, kind);
     let mut stream = TcpStream::connect(server).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = u16::try_from(question.len()).unwrap();
     stream.write_all(&length.to_be_bytes()).unwrap();
     stream.write_all(&question).unwrap();
     let mut length = [0; 2];
     stream.read_exact(&mut length).unwrap();
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut answer).unwrap();
-    Message::from_vec(&answer).unwrap()
+    let mut response = vec![0; usize::from(u16::from_be_bytes(length))];
+    stream.read_exact(&mut response).unwrap();
+    Message::from_vec(&response).unwrap()
 }
 
-fn data(message: &Message) -> Vec<String> {
-    let answers = message.answers.iter();
-    answers.map(|record| record.data.to_string()).collect()
+fn record_data(message: &Message) -> Vec<String> {
+    let records = message.answers.iter();
+    records.map(|record| record.data.to_string()).collect()
 }
 
 /// Waits until a service has these addresses, in any order; none means that there is no such name.
-fn wait(server: SocketAddr, name: &str, addresses: &[&str]) {
-    until(&format!("{name} at {addresses:?}"), PATIENCE, || {
-        let message = ask(server, name, RecordType::A);
-        let mut found = data(&message);
-        found.sort();
+fn wait_for_addresses(server: SocketAddr, name: &str, addresses: &[&str]) {
+    until(&format!("{name} at {addresses:?}"), TIMEOUT, || {
+        let message = query_udp(server, name, RecordType::A);
+        let mut actual = record_data(&message);
+        actual.sort();
         let is_missing = message.metadata.response_code == ResponseCode::NXDomain;
-        (found == addresses && is_missing == addresses.is_empty()).then_some(())
+        (actual == addresses && is_missing == addresses.is_empty()).then_some(())
     });
 }
 
 fn set(store: &Store, key: &str, value: &str) {
-    let words = ["--endpoints", &store.url(), "set", key, value];
-    berth().run(&words).ok();
+    let args = ["--endpoints", &store.url(), "set", key, value];
+    berth().run(&args).ok();
 }
 
 /// Whoever asks takes an answer only from there; of all addresses the kernel would choose another one.
 #[test]
-fn answers_come_from_the_address_that_was_asked() {
+fn responses_come_from_the_queried_address() {
     need_root();
-    let asked = std::thread::spawn(|| {
-        own_network();
-        for everywhere in ["0.0.0.0:0", "[::]:0"] {
+    let thread = std::thread::spawn(|| {
+        enter_new_netns();
+        for wildcard in ["0.0.0.0:0", "[::]:0"] {
             let scratch = Scratch::new();
-            let flags = ["--listen-dns", everywhere];
+            let flags = ["--listen-dns", wildcard];
             let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
             set(&store, "/services/web/80-tcp", "10.0.0.2:80");
-            let at = |host| SocketAddr::from((host, server(|| store.log()).port()));
+            let at = |host| SocketAddr::from((host, dns_address(|| store.log()).port()));
             for host in [[127, 0, 0, 1], [127, 0, 0, 7]] {
-                wait(at(host), "web.berth.", &["10.0.0.2"]);
+                wait_for_addresses(at(host), "web.berth.", &["10.0.0.2"]);
                 // This is answered on another way, for others would have to be asked.
-                let other = ask(at(host), "example.com.", RecordType::A);
+                let other = query_udp(at(host), "example.com.", RecordType::A);
                 assert_eq!(other.metadata.response_code, ResponseCode::ServFail);
             }
         }
     });
-    asked.join().unwrap();
+    thread.join().unwrap();
 }
 
 #[test]
@@ -115,55 +115,61 @@ fn a_container_is_found_by_dns() {
     let url = store.url();
     let flags = ["--store", &url, "--listen-dns", "127.0.0.1:0"];
     let mut engine = Engine::start(&berth(), &scratch, &flags);
-    let server = server(|| engine.log());
+    let server = dns_address(|| engine.log());
     let host = engine.host();
-    let run = |words: &[&str]| berth().run(&[&["--host", &host], words].concat()).ok().to_owned();
-    wait(server, "web.berth.", &[]);
+    let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat()).ok().to_owned();
+    wait_for_addresses(server, "web.berth.", &[]);
     let rootfs = busybox_rootfs(scratch.path());
     run(&["import", &rootfs.to_string_lossy(), "app"]);
     run(&[
         "run", "-d", "--name", "web", "--expose", "80", "app", "sleep", "1000",
     ]);
-    let place = until("the container's key", PATIENCE, || {
-        let found = berth().run(&["--endpoints", &url, "lookup", "web"]);
-        (found.code == 0).then(|| found.ok().to_owned())
+    let endpoint = until("the container's key", TIMEOUT, || {
+        let lookup = berth().run(&["--endpoints", &url, "lookup", "web"]);
+        (lookup.code == 0).then(|| lookup.ok().to_owned())
     });
-    let address = place.strip_suffix(":80").unwrap();
-    wait(server, "web.berth.", &[address]);
-    let ports = ask(server, "_80._tcp.web.berth.", RecordType::SRV);
+    let address = endpoint.strip_suffix(":80").unwrap();
+    wait_for_addresses(server, "web.berth.", &[address]);
+    let ports = query_udp(server, "_80._tcp.web.berth.", RecordType::SRV);
     let target = format!("{}.web.berth.", address.replace('.', "-"));
-    assert_eq!(data(&ports), [format!("0 1 80 {target}")]);
+    assert_eq!(record_data(&ports), [format!("0 1 80 {target}")]);
     assert_eq!(ports.additionals[0].data.to_string(), address);
-    assert_eq!(data(&ask(server, &target, RecordType::A)), [address]);
-    assert_eq!(data(&ask_by_tcp(server, "WEB.berth.", RecordType::A)), [address]);
+    assert_eq!(record_data(&query_udp(server, &target, RecordType::A)), [address]);
+    assert_eq!(
+        record_data(&query_tcp(server, "WEB.berth.", RecordType::A)),
+        [address]
+    );
     // What was known is answered while the store is away; what comes after its return is seen.
     store.kill();
-    assert_eq!(data(&ask(server, "web.berth.", RecordType::A)), [address]);
+    assert_eq!(
+        record_data(&query_udp(server, "web.berth.", RecordType::A)),
+        [address]
+    );
     store.restart();
     set(&store, "/services/api/80-tcp", "10.9.0.2:80");
-    wait(server, "api.berth.", &["10.9.0.2"]);
+    wait_for_addresses(server, "api.berth.", &["10.9.0.2"]);
     run(&["rm", "-f", "web"]);
-    wait(server, "web.berth.", &[]);
+    wait_for_addresses(server, "web.berth.", &[]);
     engine.teardown();
     drop(store);
     engine.leftovers().expect_none();
 }
 
 #[test]
-fn a_store_answers_from_its_own_keys() {
+fn store_serves_dns_from_its_own_keys() {
     let scratch = Scratch::new();
     let flags = ["--listen-dns", "127.0.0.1:0", "--prefix", "/apps"];
     let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
-    let server = server(|| store.log());
+    let server = dns_address(|| store.log());
     set(&store, "/apps/web/80-tcp", "10.9.0.2:80");
     set(&store, "/apps/web/80-tcp.0123456789ab", "10.9.0.3:80");
-    wait(server, "web.berth.", &["10.9.0.2", "10.9.0.3"]);
-    let firsts = [(); 2].map(|()| data(&ask(server, "web.berth.", RecordType::A))[0].clone());
+    wait_for_addresses(server, "web.berth.", &["10.9.0.2", "10.9.0.3"]);
+    let firsts = [(); 2].map(|()| record_data(&query_udp(server, "web.berth.", RecordType::A))[0].clone());
     assert_ne!(firsts[0], firsts[1]);
     berth()
         .run(&["--endpoints", &store.url(), "rm", "--recursive", "/apps"])
         .ok();
-    wait(server, "web.berth.", &[]);
+    wait_for_addresses(server, "web.berth.", &[]);
     for at in 0..40 {
         set(
             &store,
@@ -171,18 +177,18 @@ fn a_store_answers_from_its_own_keys() {
             &format!("10.9.0.{at}:80"),
         );
     }
-    until("all forty", PATIENCE, || {
-        let whole = ask_by_tcp(server, "many.berth.", RecordType::A);
-        (whole.answers.len() == 40).then_some(())
+    until("all forty", TIMEOUT, || {
+        let response = query_tcp(server, "many.berth.", RecordType::A);
+        (response.answers.len() == 40).then_some(())
     });
     // Some clients ask no other way.
-    let cut = ask(server, "many.berth.", RecordType::A);
-    assert!(cut.metadata.truncation && cut.answers.len() >= 30);
+    let truncated = query_udp(server, "many.berth.", RecordType::A);
+    assert!(truncated.metadata.truncation && truncated.answers.len() >= 30);
     // Those who say nothing, or nothing that can be read, keep nobody out.
     let silent = [(); 300].map(|()| TcpStream::connect(server).unwrap());
     let noise = UdpSocket::bind("127.0.0.1:0").unwrap();
     noise.send_to(&[0xff; 600], server).unwrap();
-    assert_eq!(ask_by_tcp(server, "many.berth.", RecordType::A).answers.len(), 40);
+    assert_eq!(query_tcp(server, "many.berth.", RecordType::A).answers.len(), 40);
     drop(silent);
     // The port is taken.
     let data = scratch.join("other").display().to_string();
@@ -197,25 +203,25 @@ fn a_store_answers_from_its_own_keys() {
 }
 
 /// The servers of haproxy that have an address.
-fn servers_of_haproxy(socket: &Path) -> usize {
-    let mut said = String::new();
-    let asked = UnixStream::connect(socket).and_then(|mut stream| {
+fn resolved_haproxy_servers(socket: &Path) -> usize {
+    let mut output = String::new();
+    let result = UnixStream::connect(socket).and_then(|mut stream| {
         stream.write_all(b"show servers state\n")?;
-        stream.read_to_string(&mut said)
+        stream.read_to_string(&mut output)
     });
-    let addresses = said.lines().skip(2).filter_map(|line| line.split(' ').nth(4));
-    asked.map_or(0, |_| {
+    let addresses = output.lines().skip(2).filter_map(|line| line.split(' ').nth(4));
+    result.map_or(0, |_| {
         addresses.filter(|address| address.starts_with("127.")).count()
     })
 }
 
 /// It asks for 512 bytes unless it is told otherwise, and never by TCP.
 #[test]
-fn haproxy_finds_servers_beyond_the_twelfth() {
+fn haproxy_discovers_more_than_twelve_servers() {
     let scratch = Scratch::new();
     let flags = ["--listen-dns", "127.0.0.1:0"];
     let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
-    let server = server(|| store.log());
+    let server = dns_address(|| store.log());
     for at in 1..=14 {
         let (key, value) = (format!("/services/web/80-tcp.{at}"), format!("127.0.1.{at}:80"));
         set(&store, &key, &value);
@@ -232,13 +238,13 @@ fn haproxy_finds_servers_beyond_the_twelfth() {
     let mut haproxy = Command::new("haproxy");
     haproxy.args(["-db", "-f"]).arg(&file);
     let _haproxy = Process::start(&mut haproxy, &scratch.join("haproxy.log"));
-    until("all servers", PATIENCE, || {
-        (servers_of_haproxy(&socket) == 14).then_some(())
+    until("all servers", TIMEOUT, || {
+        (resolved_haproxy_servers(&socket) == 14).then_some(())
     });
 }
 
 /// The binary with another file of name servers in the place of the host's.
-fn berth_with_servers(scratch: &Scratch, text: &str) -> Berth {
+fn berth_with_resolv_conf(scratch: &Scratch, text: &str) -> Berth {
     let (file, program) = (scratch.join("resolv.conf"), scratch.join("berth"));
     std::fs::write(&file, text).unwrap();
     let line = format!(
@@ -252,24 +258,24 @@ fn berth_with_servers(scratch: &Scratch, text: &str) -> Berth {
 }
 
 /// What dig says in its short form, with these words.
-fn dig(server: SocketAddr, words: &[&str]) -> String {
+fn dig(server: SocketAddr, args: &[&str]) -> String {
     let (at, port) = (format!("@{}", server.ip()), server.port().to_string());
     let mut dig = Command::new("dig");
-    let said = dig
+    let output = dig
         .args([&at, "-p", &port, "+time=10", "+tries=3"])
-        .args(words)
+        .args(args)
         .output()
         .unwrap();
-    String::from_utf8(said.stdout).unwrap()
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
-fn other_names_are_asked_of_the_hosts_servers_and_services_of_nobody() {
+fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     need_root();
     let scratch = Scratch::new();
     // Addresses of loopback that no other test has: one answers, the other is the store's own.
-    let place = scratch.subnet().replacen("10.", "127.", 1);
-    let at = |last: &str| place.replace("0/24", last);
+    let subnet = scratch.subnet().replacen("10.", "127.", 1);
+    let at = |last: &str| subnet.replace("0/24", last);
     let mut zone = srv_zone("etcd.test", &[1]);
     // The type A.
     zone.insert(("h1.test".to_owned(), 1), vec![vec![192, 0, 2, 9]]);
@@ -278,32 +284,32 @@ fn other_names_are_asked_of_the_hosts_servers_and_services_of_nobody() {
     let own = format!("{}:53", at("1"));
     let flags = ["--listen-dns", &own, "--dns-suffix", "svc.test"];
     let store = Store::start_in(
-        &berth_with_servers(&scratch, &servers),
+        &berth_with_resolv_conf(&scratch, &servers),
         &scratch.join("store"),
         &flags,
     );
-    let server = server(|| store.log());
+    let server = dns_address(|| store.log());
     set(&store, "/services/web/80-tcp", "10.9.0.2:80");
-    wait(server, "web.svc.test.", &["10.9.0.2"]);
-    let asked = host.asked();
+    wait_for_addresses(server, "web.svc.test.", &["10.9.0.2"]);
+    let queries_before = host.query_count();
     assert!(dig(server, &["none.svc.test"]).contains("NXDOMAIN"));
     assert!(dig(server, &["+short", "_status.svc.test", "txt"]).contains("state=current"));
-    assert_eq!(host.asked(), asked, "nobody else knows services");
+    assert_eq!(host.query_count(), queries_before, "nobody else knows services");
     assert_eq!(dig(server, &["+short", "LocalHost", "a"]), "127.0.0.1\n");
     assert_eq!(dig(server, &["+short", "-x", "10.9.0.2"]), "web.svc.test.\n");
-    assert_eq!(host.asked(), asked + 1);
-    let documented = json!({"name": "web1", "id": "0123456789ab", "tags": ["blue"], "state": "healthy",
+    assert_eq!(host.query_count(), queries_before + 1);
+    let instance = json!({"name": "web1", "id": "0123456789ab", "tags": ["blue"], "state": "healthy",
         "ports": [{"port": 80, "protocol": "tcp", "address": "10.9.0.2:80"}]});
     set(
         &store,
         "/services/_instances/web/0123456789ab",
-        &documented.to_string(),
+        &instance.to_string(),
     );
-    wait(server, "blue.web.svc.test.", &["10.9.0.2"]);
+    wait_for_addresses(server, "blue.web.svc.test.", &["10.9.0.2"]);
     assert!(dig(server, &["+short", "web1.web.svc.test", "txt"]).contains("tag=blue"));
     // A host that has a name for the others: its address belongs to the answer, or programs find none.
     set(&store, "/services/far/80-tcp", "h1.test:80");
-    until("the address of a host", PATIENCE, || {
+    until("the address of a host", TIMEOUT, || {
         (dig(server, &["+short", "far.svc.test", "a"]) == "h1.test.\n192.0.2.9\n").then_some(())
     });
     let ports = dig(server, &["far.svc.test", "srv"]);
@@ -328,18 +334,18 @@ fn the_default_port_is_on_loopback_and_other_machines_get_no_resolver() {
     let lan = Lan::new(&scratch, 2);
     let local = SocketAddr::from(([127, 0, 0, 1], 8600));
     let public = SocketAddr::new(lan.address(0), 8600);
-    let (data, everywhere) = (scratch.join("store"), ["--listen-dns", "0.0.0.0:8600"]);
-    lan.on(0, || {
-        for (flags, wanted) in [(&[][..], [true, false]), (&["--dns-suffix", ""], [false, false])] {
+    let (data, wildcard) = (scratch.join("store"), ["--listen-dns", "0.0.0.0:8600"]);
+    lan.on_host(0, || {
+        for (flags, expected) in [(&[][..], [true, false]), (&["--dns-suffix", ""], [false, false])] {
             let mut store = Store::start_in(&berth(), &data, flags);
             let open = [local, public].map(|address| TcpStream::connect(address).is_ok());
-            assert_eq!(open, wanted, "{flags:?}");
+            assert_eq!(open, expected, "{flags:?}");
             store.stop();
         }
-        let store = Store::start_in(&berth(), &data, &everywhere);
+        let store = Store::start_in(&berth(), &data, &wildcard);
         set(&store, "/services/web/80-tcp", "10.9.0.2:80");
-        wait(local, "web.berth.", &["10.9.0.2"]);
-        let other = lan.on(1, || ask_by_tcp(public, "other.test.", RecordType::A));
+        wait_for_addresses(local, "web.berth.", &["10.9.0.2"]);
+        let other = lan.on_host(1, || query_tcp(public, "other.test.", RecordType::A));
         assert_eq!(other.metadata.response_code, ResponseCode::Refused);
     });
 }

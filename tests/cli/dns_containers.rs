@@ -6,16 +6,16 @@ use berth_harness::{DockerCli, Engine, Scratch, Store, busybox_rootfs, clients, 
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest time in which it is known that nobody has a name: no server is waited for.
-const AT_ONCE: Duration = Duration::from_secs(4);
+const MAX_FAILED_LOOKUP_TIME: Duration = Duration::from_secs(4);
 
 /// A container with a web server, and one that asks, in each of these networks.
 const NETWORKS: [&str; 3] = ["bridge", "front", "inner"];
 
-fn run(docker: &DockerCli, name: &str, words: &[&str]) {
-    let run = [&["run", "-d", "--name", name, "--expose", "80"], words].concat();
+fn run(docker: &DockerCli, name: &str, args: &[&str]) {
+    let run = [&["run", "-d", "--name", name, "--expose", "80"], args].concat();
     let serve = ["app", "busybox", "httpd", "-f", "-p", "80", "-h", "/www"];
     docker.ok(&[&run[..], &serve].concat());
 }
@@ -27,8 +27,8 @@ fn fetch(docker: &DockerCli, from: &str, service: &str) -> String {
     docker.run(&[&["exec", from], &fetch[..]].concat()).stdout
 }
 
-fn reaches(docker: &DockerCli, from: &str, service: &str) {
-    until(&format!("{service}.berth answers {from}"), PATIENCE, || {
+fn wait_until_reachable(docker: &DockerCli, from: &str, service: &str) {
+    until(&format!("{service}.berth answers {from}"), TIMEOUT, || {
         fetch(docker, from, service).contains("hello").then_some(())
     });
 }
@@ -42,7 +42,7 @@ fn containers_find_services_by_name() {
     let mut engine = Engine::start(&berth(), &scratch, &flags);
     let docker = clients(&engine.socket(), &scratch.join("docker")).remove(0);
     docker.ok(&["import", &busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
-    let part = |number: u8| {
+    let subnet = |number: u8| {
         let own = scratch.subnet();
         let second: u8 = own.split('.').nth(1).unwrap().parse().unwrap();
         own.replacen(
@@ -51,8 +51,8 @@ fn containers_find_services_by_name() {
             1,
         )
     };
-    docker.ok(&["network", "create", "--subnet", &part(1), "front"]);
-    docker.ok(&["network", "create", "--internal", "--subnet", &part(2), "inner"]);
+    docker.ok(&["network", "create", "--subnet", &subnet(1), "front"]);
+    docker.ok(&["network", "create", "--internal", "--subnet", &subnet(2), "inner"]);
     for network in NETWORKS {
         run(&docker, &format!("web-{network}"), &["--network", network]);
         run(&docker, &format!("user-{network}"), &["--network", network]);
@@ -61,32 +61,36 @@ fn containers_find_services_by_name() {
     let file = docker.ok(&["exec", "own", "cat", "/etc/resolv.conf"]);
     assert!(file.lines().any(|line| line == "nameserver 192.0.2.53"), "{file}");
     assert_eq!(file.matches("nameserver").count(), 1, "{file}");
-    let all_reach = || {
+    let assert_all_reachable = || {
         for network in NETWORKS {
-            reaches(&docker, &format!("user-{network}"), &format!("web-{network}"));
+            wait_until_reachable(&docker, &format!("user-{network}"), &format!("web-{network}"));
         }
     };
-    all_reach();
+    assert_all_reachable();
     // Nobody's name, and an address that leads nowhere, which is none.
     for (user, service) in [
         ("user-bridge", "nobody"),
         ("user-inner", "nobody"),
         ("user-front", "web-inner"),
     ] {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert_eq!(fetch(&docker, user, service), "");
-        assert!(begun.elapsed() < AT_ONCE, "{user} waits {:?}", begun.elapsed());
+        assert!(
+            started.elapsed() < MAX_FAILED_LOOKUP_TIME,
+            "{user} waits {:?}",
+            started.elapsed()
+        );
     }
     engine.kill();
     engine.restart();
-    all_reach();
+    assert_all_reachable();
     // Without an engine the host's servers are asked again.
     let servers = || docker.ok(&["exec", "user-bridge", "cat", "/etc/resolv.conf"]);
-    let asks_engine = servers();
+    let with_engine = servers();
     engine.stop();
     engine.restart();
-    assert_eq!(servers(), asks_engine);
-    reaches(&docker, "user-bridge", "web-bridge");
+    assert_eq!(servers(), with_engine);
+    wait_until_reachable(&docker, "user-bridge", "web-bridge");
     engine.teardown();
     drop(store);
     engine.leftovers().expect_none();

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Process, Scratch, Store, request, until};
 
-use crate::{berth, printed};
+use crate::{berth, output_without_diagnostics};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
-    let words = [
+    let args = [
         "--endpoints",
         endpoints,
         "elect",
@@ -19,27 +19,27 @@ fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
         name,
     ];
     let output = scratch.join(name.trim_matches('-'));
-    Process::start(&mut berth().command(&words), &output)
+    Process::start(&mut berth().command(&args), &output)
 }
 
 /// The leader that the module tells of.
 fn leader(store: &Store) -> String {
-    let answer = request(store.address(), "GET", "/mod/v2/leader/who/leads", &[], b"");
-    answer.unwrap().text()
+    let response = request(store.address(), "GET", "/mod/v2/leader/who/leads", &[], b"");
+    response.unwrap().text()
 }
 
-fn places(store: &Store) -> usize {
+fn candidate_count(store: &Store) -> usize {
     let target = "/v2/keys/_etcd/mod/lock/who/leads";
     let listed = request(store.address(), "GET", target, &[], b"").unwrap();
     listed.text().matches("\"value\"").count()
 }
 
 fn wait_leader(store: &Store, name: &str) {
-    until(name, LIMIT, || (leader(store) == name).then_some(()));
+    until(name, TIMEOUT, || (leader(store) == name).then_some(()));
 }
 
 #[test]
-fn the_next_in_the_queue_leads_when_the_leader_is_killed() {
+fn next_candidate_leads_when_the_leader_is_killed() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
@@ -47,30 +47,32 @@ fn the_next_in_the_queue_leads_when_the_leader_is_killed() {
     let mut one = elect(&scratch, &url, "one");
     wait_leader(&store, "one");
     let mut two = elect(&scratch, &url, "two");
-    until("the place of two", LIMIT, || (places(&store) == 2).then_some(()));
+    until("the place of two", TIMEOUT, || {
+        (candidate_count(&store) == 2).then_some(())
+    });
     let mut three = elect(&scratch, &url, "three");
-    until("the place of three", LIMIT, || {
-        (places(&store) == 3).then_some(())
+    until("the place of three", TIMEOUT, || {
+        (candidate_count(&store) == 3).then_some(())
     });
     for contender in [&one, &two, &three, &watching] {
-        until("the leader to be printed", LIMIT, || {
+        until("the leader to be printed", TIMEOUT, || {
             (contender.output() == "one\n").then_some(())
         });
     }
     one.kill();
     wait_leader(&store, "two");
     for contender in [&three, &watching] {
-        until("the next leader to be printed", LIMIT, || {
+        until("the next leader to be printed", TIMEOUT, || {
             (contender.output() == "one\ntwo\n").then_some(())
         });
     }
     assert!(two.stop().success(), "{}", two.output());
     // Without waiting for the end of its time.
     wait_leader(&store, "three");
-    until("all leaders to be printed", LIMIT, || {
+    until("all leaders to be printed", TIMEOUT, || {
         (watching.output() == "one\ntwo\nthree\n").then_some(())
     });
-    until("the leader to know", LIMIT, || {
+    until("the leader to know", TIMEOUT, || {
         (three.output() == "one\ntwo\nthree\n").then_some(())
     });
     assert!(three.stop().success());
@@ -86,26 +88,28 @@ fn the_next_in_the_queue_leads_when_the_leader_is_killed() {
 }
 
 #[test]
-fn whoever_loses_the_place_stands_again() {
+fn removed_leader_campaigns_again() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let mut one = elect(&scratch, &url, "one");
     wait_leader(&store, "one");
     let mut two = elect(&scratch, &url, "two");
-    until("the place of two", LIMIT, || (places(&store) == 2).then_some(()));
+    until("the place of two", TIMEOUT, || {
+        (candidate_count(&store) == 2).then_some(())
+    });
     let target = "/mod/v2/leader/who/leads?name=one";
-    let put_out = request(store.address(), "DELETE", target, &[], b"").unwrap();
-    assert_eq!(put_out.status, 200);
+    let removed = request(store.address(), "DELETE", target, &[], b"").unwrap();
+    assert_eq!(removed.status, 200);
     wait_leader(&store, "two");
-    until("one to know", LIMIT, || {
+    until("one to know", TIMEOUT, || {
         one.output().contains("one leads no longer").then_some(())
     });
-    until("one to stand again", LIMIT, || {
-        (places(&store) == 2).then_some(())
+    until("one to stand again", TIMEOUT, || {
+        (candidate_count(&store) == 2).then_some(())
     });
     two.kill();
-    until("one to lead again", LIMIT, || {
+    until("one to lead again", TIMEOUT, || {
         one.output().ends_with("two\none\n").then_some(())
     });
     assert_eq!(leader(&store), "one");
@@ -114,7 +118,7 @@ fn whoever_loses_the_place_stands_again() {
 
 /// The store may know that it leads before it does.
 #[test]
-fn whoever_ends_while_becoming_the_leader_leaves_nothing() {
+fn candidate_stopped_while_being_elected_leaves_no_leader() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     for round in 0..5 {
@@ -127,7 +131,7 @@ fn whoever_ends_while_becoming_the_leader_leaves_nothing() {
 }
 
 #[test]
-fn an_election_goes_on_when_members_go() {
+fn election_survives_member_failure() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &[]);
     assert!(cluster.leader() < 3);
@@ -138,17 +142,19 @@ fn an_election_goes_on_when_members_go() {
         .collect();
     let urls = urls.join(",");
     let mut one = elect(&scratch, &urls, "one");
-    until("one to lead", LIMIT, || {
-        assert!(one.ended().is_none(), "{}", one.output());
-        (printed(&one) == "one\n").then_some(())
+    until("one to lead", TIMEOUT, || {
+        assert!(one.exit_status().is_none(), "{}", one.output());
+        (output_without_diagnostics(&one) == "one\n").then_some(())
     });
     let mut two = elect(&scratch, &urls, "two");
-    until("two to stand", LIMIT, || (printed(&two) == "one\n").then_some(()));
+    until("two to stand", TIMEOUT, || {
+        (output_without_diagnostics(&two) == "one\n").then_some(())
+    });
     // Both talk to the first member of the list.
     cluster.kill(0);
     one.kill();
-    until("two to lead", LIMIT, || {
-        (printed(&two) == "one\ntwo\n").then_some(())
+    until("two to lead", TIMEOUT, || {
+        (output_without_diagnostics(&two) == "one\ntwo\n").then_some(())
     });
     assert!(two.stop().success(), "{}", two.output());
 }

@@ -10,10 +10,10 @@ use berth_harness::{Process, Scratch, Store, free_port, request, run, until};
 
 use crate::berth;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Flags that have no effect, with values that they have nowhere by default.
-const IDLE: &[&str] = &[
+const NO_OP_FLAGS: &[&str] = &[
     "--max-snapshots=3",
     "--max-wals=3",
     "--backend-batch-interval=1s",
@@ -41,7 +41,7 @@ const IDLE: &[&str] = &[
 ];
 
 /// Flags that are refused, and the reason.
-const REFUSED: &[(&str, &str)] = &[
+const REJECTED_FLAGS: &[(&str, &str)] = &[
     ("--wal-dir=x", "log and images are in --data-dir"),
     ("--experimental-enable-v2v3=/x", "v2 has keys of its own"),
     ("--enable-v2=false", "the v2 API is always served"),
@@ -58,20 +58,20 @@ const REFUSED: &[(&str, &str)] = &[
     ("grpc-proxy start", "'etcd grpc-proxy' is not supported"),
 ];
 
-struct Named {
+struct EtcdSymlink {
     scratch: Scratch,
     program: PathBuf,
 }
 
-impl Named {
-    fn new() -> Named {
+impl EtcdSymlink {
+    fn new() -> EtcdSymlink {
         let scratch = Scratch::new();
         let program = scratch.join("etcd");
         symlink(berth().program(), &program).unwrap();
-        Named { scratch, program }
+        EtcdSymlink { scratch, program }
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
             command.env_remove(name);
@@ -79,18 +79,18 @@ impl Named {
         command
             .current_dir(self.scratch.path())
             .stdin(Stdio::null())
-            .args(words);
+            .args(args);
         command
     }
 }
 
 /// The names in the help of the real one.
-fn names_of_etcd() -> Vec<String> {
-    let told = run(
+fn etcd_flag_names() -> Vec<String> {
+    let output = run(
         Command::new("/usr/bin/etcd").arg("--help").stdin(Stdio::null()),
-        LIMIT,
+        TIMEOUT,
     );
-    let lines = told.stdout.lines().chain(told.stderr.lines());
+    let lines = output.stdout.lines().chain(output.stderr.lines());
     lines
         .filter_map(|line| line.strip_prefix("  --"))
         .filter_map(|line| line.split_whitespace().next())
@@ -99,107 +99,107 @@ fn names_of_etcd() -> Vec<String> {
 }
 
 #[test]
-fn every_flag_of_etcd_is_known() {
-    let named = Named::new();
-    let names = names_of_etcd();
+fn every_etcd_flag_is_recognized() {
+    let etcd = EtcdSymlink::new();
+    let names = etcd_flag_names();
     assert!(names.len() > 70, "the help of etcd was not read: {names:?}");
     for name in names {
-        let word = format!("--{name}=\u{1}");
+        let arg = format!("--{name}=\u{1}");
         // What follows is none: nothing is started. A flag that is not known is told of first.
-        let said = run(&mut named.command(&[&word, "--no-such-flag"]), LIMIT);
-        assert_eq!(said.code, 2, "{name}: {}", said.stderr);
+        let output = run(&mut etcd.command(&[&arg, "--no-such-flag"]), TIMEOUT);
+        assert_eq!(output.code, 2, "{name}: {}", output.stderr);
         assert!(
-            !said.stderr.contains(&format!("not defined: -{name}\n")),
+            !output.stderr.contains(&format!("not defined: -{name}\n")),
             "{}",
-            said.stderr
+            output.stderr
         );
     }
 }
 
 #[test]
-fn what_has_no_effect_says_so() {
-    let named = Named::new();
+fn no_op_flags_log_a_warning() {
+    let etcd = EtcdSymlink::new();
     // It ends when it finds the address in use.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", taken.local_addr().unwrap());
-    let mut words = vec!["--listen-client-urls", &url, "--advertise-client-urls", &url];
-    words.extend(IDLE);
-    let said = run(&mut named.command(&words), LIMIT);
-    assert_eq!(said.code, 1, "{}", said.stderr);
-    for word in IDLE {
-        let name = word.split('=').next().unwrap();
+    let mut args = vec!["--listen-client-urls", &url, "--advertise-client-urls", &url];
+    args.extend(NO_OP_FLAGS);
+    let output = run(&mut etcd.command(&args), TIMEOUT);
+    assert_eq!(output.code, 1, "{}", output.stderr);
+    for arg in NO_OP_FLAGS {
+        let name = arg.split('=').next().unwrap();
         let line = format!("{name} has no effect: ");
-        assert!(said.stderr.contains(&line), "no {line:?} in {}", said.stderr);
+        assert!(output.stderr.contains(&line), "no {line:?} in {}", output.stderr);
     }
     // What asks for how it is anyway needs no word.
-    words.truncate(4);
-    words.extend([
+    args.truncate(4);
+    args.extend([
         "--pre-vote",
         "--strict-reconfig-check=true",
         "--metrics=extensive",
         "--enable-v2",
     ]);
-    let said = run(&mut named.command(&words), LIMIT);
+    let output = run(&mut etcd.command(&args), TIMEOUT);
     assert!(
-        said.code == 1 && !said.stderr.contains("no effect"),
+        output.code == 1 && !output.stderr.contains("no effect"),
         "{}",
-        said.stderr
+        output.stderr
     );
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_reason() {
-    let named = Named::new();
-    for (words, why) in REFUSED {
-        let words: Vec<&str> = words.split(' ').collect();
-        let said = run(&mut named.command(&words), LIMIT);
-        assert!(said.code == 1 || said.code == 2, "{words:?}: {said:?}");
+fn unsupported_flags_are_rejected_with_a_reason() {
+    let etcd = EtcdSymlink::new();
+    for (args, why) in REJECTED_FLAGS {
+        let args: Vec<&str> = args.split(' ').collect();
+        let output = run(&mut etcd.command(&args), TIMEOUT);
+        assert!(output.code == 1 || output.code == 2, "{args:?}: {output:?}");
         assert!(
-            said.stderr.contains(why),
-            "{words:?}: no {why:?} in {}",
-            said.stderr
+            output.stderr.contains(why),
+            "{args:?}: no {why:?} in {}",
+            output.stderr
         );
     }
-    assert!(!named.scratch.join("default.etcd").exists());
+    assert!(!etcd.scratch.join("default.etcd").exists());
 }
 
 /// The status of a request that names a host.
-fn status(at: SocketAddr, host: &str) -> u16 {
+fn status(address: SocketAddr, host: &str) -> u16 {
     // A header of the request counts before the one that the client would put in.
     let mut command = Command::new("curl");
     command.args(["-s", "-o", "/dev/null", "-w", "%{http_code}", "-H"]);
-    command.args([format!("Host: {host}"), format!("http://{at}/v2/keys/")]);
-    run(command.stdin(Stdio::null()), LIMIT).stdout.parse().unwrap()
+    command.args([format!("Host: {host}"), format!("http://{address}/v2/keys/")]);
+    run(command.stdin(Stdio::null()), TIMEOUT).stdout.parse().unwrap()
 }
 
 #[test]
-fn hosts_are_listed_and_figures_have_an_address_of_their_own() {
-    let named = Named::new();
-    let [client, peer, figures] = [free_port(), free_port(), free_port()];
+fn host_whitelist_is_enforced_and_metrics_have_own_listener() {
+    let etcd = EtcdSymlink::new();
+    let [client, peer, metrics] = [free_port(), free_port(), free_port()];
     let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-    let words = [
+    let args = [
         format!("--listen-client-urls=http://127.0.0.1:{client}"),
         format!("--advertise-client-urls=http://127.0.0.1:{client}"),
         format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-        format!("--listen-metrics-urls=http://127.0.0.1:{figures}"),
+        format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
         "--host-whitelist=a.example,127.0.0.1".to_owned(),
     ];
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let mut process = Process::start(&mut named.command(&words), &named.scratch.join("log"));
-    until("a member", LIMIT, || {
-        assert_eq!(process.ended(), None, "{}", process.output());
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let mut process = Process::start(&mut etcd.command(&args), &etcd.scratch.join("log"));
+    until("a member", TIMEOUT, || {
+        assert_eq!(process.exit_status(), None, "{}", process.output());
         (status(local(client), "a.example") == 200).then_some(())
     });
-    for (host, wanted) in [
+    for (host, expected) in [
         ("a.example:1", 200),
         ("127.0.0.1", 200),
         ("evil.example", 421),
         ("evil.example:2379", 421),
         ("[::1]:2379", 421),
     ] {
-        assert_eq!(status(local(client), host), wanted, "{host}");
+        assert_eq!(status(local(client), host), expected, "{host}");
     }
-    for (method, path, wanted) in [
+    for (method, path, expected) in [
         ("GET", "/health", 200),
         ("GET", "/metrics", 200),
         ("POST", "/health", 405),
@@ -208,31 +208,31 @@ fn hosts_are_listed_and_figures_have_an_address_of_their_own() {
         ("PUT", "/v2/keys/k", 404),
         ("GET", "/v2/members", 404),
     ] {
-        let answer = request(local(figures), method, path, &[], b"").unwrap();
-        assert_eq!(answer.status, wanted, "{method} {path}: {}", answer.text());
+        let response = request(local(metrics), method, path, &[], b"").unwrap();
+        assert_eq!(response.status, expected, "{method} {path}: {}", response.text());
     }
     assert!(process.stop().success(), "{}", process.output());
 }
 
 #[test]
-fn stores_have_the_same_two_flags() {
+fn store_command_supports_host_whitelist_and_metrics_listener() {
     let scratch = Scratch::new();
-    let figures = format!("127.0.0.1:{}", free_port());
-    let words = ["--host-whitelist", "a.example", "--listen-metrics", &figures];
-    let store = Store::start_in(&berth(), &scratch.join("store"), &words);
+    let metrics = format!("127.0.0.1:{}", free_port());
+    let args = ["--host-whitelist", "a.example", "--listen-metrics", &metrics];
+    let store = Store::start_in(&berth(), &scratch.join("store"), &args);
     assert_eq!(status(store.address(), "a.example"), 200);
     assert_eq!(status(store.address(), "b.example"), 421);
-    let answer = request(figures.parse().unwrap(), "GET", "/health", &[], b"").unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = request(metrics.parse().unwrap(), "GET", "/health", &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
     // Without a certificate nothing can be served over TLS.
-    let words = [
+    let args = [
         "store",
         "--data-dir",
         "/nonexistent/x",
         "--listen-metrics",
         "https://127.0.0.1:0",
     ];
-    let refused = berth().run(&words);
+    let refused = berth().run(&args);
     assert!(
         refused.code == 1 && refused.stderr.contains("--cert-file"),
         "{}",

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Finished, Process, Scratch, Store, free_port, request, run, until};
+use berth_harness::{CommandOutput, Process, Scratch, Store, free_port, request, run, until};
 
 use crate::berth;
 
 /// From exec to the first answer, on a busy machine: an idle one needs a fifth of a second.
-const LONGEST_START: Duration = Duration::from_secs(10);
+const MAX_STARTUP_TIME: Duration = Duration::from_secs(10);
 /// Longest time of anything else.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// berth in a directory of its own, called etcd.
-struct Named {
+struct EtcdSymlink {
     scratch: Scratch,
     program: PathBuf,
 }
 
-impl Named {
+impl EtcdSymlink {
     fn new() -> Self {
         let scratch = Scratch::new();
         let program = scratch.join("etcd");
@@ -32,7 +32,7 @@ impl Named {
     }
 
     /// A command line with none of the caller's settings; `$NAME=VALUE` is a variable.
-    fn command(&self, words: &str) -> Command {
+    fn command(&self, args: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.current_dir(self.scratch.path()).stdin(Stdio::null());
         for (name, _) in std::env::vars() {
@@ -43,29 +43,29 @@ impl Named {
                 command.env_remove(name);
             }
         }
-        for word in words.split_whitespace() {
-            match word.strip_prefix('$').and_then(|word| word.split_once('=')) {
+        for arg in args.split_whitespace() {
+            match arg.strip_prefix('$').and_then(|arg| arg.split_once('=')) {
                 Some((name, value)) => command.env(name, value),
-                None => command.arg(word),
+                None => command.arg(arg),
             };
         }
         command
     }
 
-    fn run(&self, words: &str) -> Finished {
-        run(&mut self.command(words), LIMIT)
+    fn run(&self, args: &str) -> CommandOutput {
+        run(&mut self.command(args), TIMEOUT)
     }
 
     /// Starts it, and waits until it is healthy.
-    fn start(&self, words: &str, client: u16) -> Process {
-        let begun = Instant::now();
-        let mut process = Process::start(&mut self.command(words), &self.scratch.join("log"));
-        until(words, LIMIT, || {
-            assert_eq!(process.ended(), None, "{words}: {}", process.output());
+    fn start(&self, args: &str, client: u16) -> Process {
+        let started = Instant::now();
+        let mut process = Process::start(&mut self.command(args), &self.scratch.join("log"));
+        until(args, TIMEOUT, || {
+            assert_eq!(process.exit_status(), None, "{args}: {}", process.output());
             healthy(client).then_some(())
         });
-        let took = begun.elapsed();
-        assert!(took < LONGEST_START, "ready after {took:?}: {words}");
+        let took = started.elapsed();
+        assert!(took < MAX_STARTUP_TIME, "ready after {took:?}: {args}");
         process
     }
 }
@@ -75,33 +75,33 @@ fn local(port: u16) -> SocketAddr {
 }
 
 fn healthy(port: u16) -> bool {
-    request(local(port), "GET", "/health", &[], b"").is_ok_and(|answer| answer.text().contains("true"))
+    request(local(port), "GET", "/health", &[], b"").is_ok_and(|response| response.text().contains("true"))
 }
 
 /// As with Go's programs, which etcd is one of.
 #[test]
-fn the_wildcard_of_ipv4_is_that_of_ipv6_too() {
+fn ipv4_wildcard_also_listens_on_ipv6() {
     if !Path::new("/proc/net/if_inet6").exists() {
         eprintln!("not tried: this machine has no IPv6");
         return;
     }
-    let named = Named::new();
+    let etcd = EtcdSymlink::new();
     let (client, peer) = (free_port(), free_port());
-    let words = format!(
+    let args = format!(
         "--listen-client-urls http://0.0.0.0:{client} --advertise-client-urls http://127.0.0.1:{client} \
          --listen-peer-urls http://0.0.0.0:{peer} --initial-advertise-peer-urls http://127.0.0.1:{peer} \
          --initial-cluster default=http://127.0.0.1:{peer}"
     );
-    let _etcd = named.start(&words, client);
+    let _etcd = etcd.start(&args, client);
     for port in [client, peer] {
         let address = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
-        let answer = request(address, "GET", "/version", &[], b"").unwrap();
-        assert_eq!(answer.status, 200, "{address}");
+        let response = request(address, "GET", "/version", &[], b"").unwrap();
+        assert_eq!(response.status, 200, "{address}");
     }
 }
 
 /// Command lines with `C` for the client's port and `P` for the other one, and the directory of their data.
-const STARTS: [(&str, &str); 6] = [
+const COMMAND_LINES: [(&str, &str); 6] = [
     (
         "--name m0 --data-dir data --listen-client-urls http://127.0.0.1:C --advertise-client-urls http://127.0.0.1:C \
          --listen-peer-urls http://127.0.0.1:P --initial-advertise-peer-urls http://127.0.0.1:P --initial-cluster \
@@ -136,22 +136,19 @@ const STARTS: [(&str, &str); 6] = [
 
 #[test]
 fn known_command_lines_start_a_member_that_etcdctl_can_use() {
-    for (words, data) in STARTS {
-        let named = Named::new();
+    for (args, data) in COMMAND_LINES {
+        let etcd = EtcdSymlink::new();
         let (client, peer) = (free_port(), free_port());
-        let words = words
+        let args = args
             .replace(":C", &format!(":{client}"))
             .replace(":P", &format!(":{peer}"));
-        let mut process = named.start(&words, client);
-        assert!(
-            named.scratch.join(data).join("member").is_file(),
-            "{data}: {words}"
-        );
+        let mut process = etcd.start(&args, client);
+        assert!(etcd.scratch.join(data).join("member").is_file(), "{data}: {args}");
         let ctl = |line: &str| {
             let mut command = Command::new("/usr/bin/etcdctl");
             let url = format!("http://127.0.0.1:{client}");
             command.args(["--endpoints", &url]).args(line.split(' '));
-            run(command.env("ETCDCTL_API", "2").stdin(Stdio::null()), LIMIT)
+            run(command.env("ETCDCTL_API", "2").stdin(Stdio::null()), TIMEOUT)
         };
         assert_eq!(ctl("set /message Hello").ok(), "Hello");
         assert_eq!(ctl("get /message").ok(), "Hello");
@@ -166,30 +163,30 @@ fn known_command_lines_start_a_member_that_etcdctl_can_use() {
 }
 
 #[test]
-fn a_second_start_goes_on_where_it_was_whatever_the_bootstrap_flags_say() {
-    let named = Named::new();
+fn restart_keeps_data_and_ignores_bootstrap_flags() {
+    let etcd = EtcdSymlink::new();
     let (client, peer) = (free_port(), free_port());
     let urls = format!(
         "--listen-client-urls http://127.0.0.1:{client} --advertise-client-urls http://127.0.0.1:{client} \
          --listen-peer-urls http://127.0.0.1:{peer}"
     );
-    let mut process = named.start(&urls, client);
+    let mut process = etcd.start(&urls, client);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(local(client), "PUT", "/v2/keys/k", &form, b"value=kept").unwrap();
     assert!(process.stop().success());
     let again =
         format!("{urls} --initial-cluster-state existing --initial-cluster a=http://h:1,b=http://i:1");
-    let mut process = named.start(&again, client);
+    let mut process = etcd.start(&again, client);
     let kept = request(local(client), "GET", "/v2/keys/k", &[], b"").unwrap();
     assert!(kept.text().contains("\"kept\""), "{}", kept.text());
     assert!(process.stop().success());
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_before_a_port_is_bound() {
-    let named = Named::new();
-    std::fs::create_dir_all(named.scratch.join("real/member/wal")).unwrap();
-    for (words, code, text) in [
+fn invalid_flags_are_rejected_before_binding_a_port() {
+    let etcd = EtcdSymlink::new();
+    std::fs::create_dir_all(etcd.scratch.join("real/member/wal")).unwrap();
+    for (args, code, text) in [
         ("--nonsense", 2, "flag provided but not defined: -nonsense"),
         ("help", 2, "'help' is not a valid flag"),
         ("--name", 2, "flag needs an argument: -name"),
@@ -237,38 +234,38 @@ fn what_cannot_be_done_is_refused_before_a_port_is_bound() {
         ),
         ("$ETCD_PROXY=on", 1, "--proxy"),
     ] {
-        let refused = named.run(words);
-        assert_eq!(refused.code, code, "{words}: {}", refused.stderr);
-        assert!(refused.stderr.contains(text), "{words}: {}", refused.stderr);
+        let refused = etcd.run(args);
+        assert_eq!(refused.code, code, "{args}: {}", refused.stderr);
+        assert!(refused.stderr.contains(text), "{args}: {}", refused.stderr);
     }
-    assert!(!named.scratch.join("default.etcd").exists());
+    assert!(!etcd.scratch.join("default.etcd").exists());
 }
 
 #[test]
-fn version_and_help_are_told() {
-    let named = Named::new();
-    for words in ["--version", "-version"] {
-        let told = named.run(words);
-        let lines: Vec<&str> = told.ok().lines().collect();
+fn prints_version_and_help() {
+    let etcd = EtcdSymlink::new();
+    for args in ["--version", "-version"] {
+        let output = etcd.run(args);
+        let lines: Vec<&str> = output.ok().lines().collect();
         assert!(lines[0].starts_with("etcd Version: 3.5."), "{lines:?}");
         let names = lines[1..].iter().map(|line| line.split(": ").next().unwrap());
         assert!(names.eq(["Git SHA", "Go Version", "Go OS/Arch"]), "{lines:?}");
     }
-    assert!(named.run("-h").ok().contains("--listen-client-urls"));
+    assert!(etcd.run("-h").ok().contains("--listen-client-urls"));
 }
 
 #[test]
-fn a_service_manager_is_told_when_it_is_ready() {
-    let named = Named::new();
-    let socket = named.scratch.join("notify");
+fn notifies_systemd_when_ready() {
+    let etcd = EtcdSymlink::new();
+    let socket = etcd.scratch.join("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
-    manager.set_read_timeout(Some(LIMIT)).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (client, peer) = (free_port(), free_port());
-    let words = format!(
+    let args = format!(
         "$NOTIFY_SOCKET={} -addr 127.0.0.1:{client} -peer-addr 127.0.0.1:{peer}",
         socket.display()
     );
-    let process = Process::start(&mut named.command(&words), &named.scratch.join("log"));
+    let process = Process::start(&mut etcd.command(&args), &etcd.scratch.join("log"));
     let mut message = [0; 32];
     let length = manager.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
@@ -276,18 +273,18 @@ fn a_service_manager_is_told_when_it_is_ready() {
 }
 
 #[test]
-fn pages_may_read_answers_and_the_level_of_the_log_changes() {
+fn supports_cors_and_runtime_log_level_change() {
     let scratch = Scratch::new();
     let store = Store::start_in(&berth(), &scratch.join("store"), &["--cors", "http://a.b"]);
-    let page = [("Origin", "http://a.b")];
-    let answer = request(store.address(), "GET", "/version", &page, b"").unwrap();
-    assert_eq!(answer.header("access-control-allow-origin"), Some("http://a.b"));
+    let origin = [("Origin", "http://a.b")];
+    let response = request(store.address(), "GET", "/version", &origin, b"").unwrap();
+    assert_eq!(response.header("access-control-allow-origin"), Some("http://a.b"));
     assert!(!store.log().contains("DEBUG"), "{}", store.log());
     let level = br#"{"Level":"DEBUG"}"#;
     let changed = request(store.address(), "PUT", "/config/local/log", &[], level).unwrap();
     assert_eq!(changed.status, 204);
     // A connection that is cut off is told of at this level.
-    until("a line at the new level", LIMIT, || {
+    until("a line at the new level", TIMEOUT, || {
         drop(
             std::net::TcpStream::connect(store.address())
                 .map(|mut socket| std::io::Write::write_all(&mut socket, b"nonsense\r\n\r\n")),
@@ -309,12 +306,12 @@ fn pages_may_read_answers_and_the_level_of_the_log_changes() {
 }
 
 #[test]
-fn holders_of_a_lock_take_turns_in_the_lock_module() {
+fn lock_module_provides_mutual_exclusion() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let lock = |name: &str, script: &str| {
-        let words = [
+        let args = [
             "--endpoints",
             &url,
             "lock",
@@ -325,9 +322,9 @@ fn holders_of_a_lock_take_turns_in_the_lock_module() {
             "-c",
             script,
         ];
-        Process::start(&mut berth().command(&words), &scratch.join(name))
+        Process::start(&mut berth().command(&args), &scratch.join(name))
     };
-    let places = || {
+    let queue_len = || {
         let listed = berth().run(&["--endpoints", &url, "ls", "/_etcd/mod/lock/lock"]);
         listed.stdout.lines().count()
     };
@@ -337,26 +334,26 @@ fn holders_of_a_lock_take_turns_in_the_lock_module() {
         "first",
         &format!("echo in >>{log}; while ! [ -e {go} ]; do sleep 0.05; done; echo out >>{log}; exit 7"),
     );
-    until("the first holder", LIMIT, || std::fs::read_to_string(log).ok());
+    until("the first holder", TIMEOUT, || std::fs::read_to_string(log).ok());
     let mut gone = lock("gone", &format!("echo never >>{log}"));
-    until("the second place", LIMIT, || (places() == 2).then_some(()));
+    until("the second place", TIMEOUT, || (queue_len() == 2).then_some(()));
     let mut last = lock("last", &format!("echo next >>{log}"));
-    until("the third place", LIMIT, || (places() == 3).then_some(()));
+    until("the third place", TIMEOUT, || (queue_len() == 3).then_some(()));
     gone.kill();
-    until("the end of the second place", LIMIT, || {
-        (places() == 2).then_some(())
+    until("the end of the second place", TIMEOUT, || {
+        (queue_len() == 2).then_some(())
     });
     std::fs::write(go, "").unwrap();
-    assert_eq!(first.wait(LIMIT).code(), Some(7));
-    assert_eq!(last.wait(LIMIT).code(), Some(0));
+    assert_eq!(first.wait(TIMEOUT).code(), Some(7));
+    assert_eq!(last.wait(TIMEOUT).code(), Some(0));
     assert_eq!(std::fs::read_to_string(log).unwrap(), "in\nout\nnext\n");
-    assert_eq!(places(), 0);
+    assert_eq!(queue_len(), 0);
     // The store may know who holds the lock before the holder does.
     for _ in 0..5 {
         let mut brief = lock("brief", "exec sleep 60");
-        until("its place", LIMIT, || (places() == 1).then_some(()));
+        until("its place", TIMEOUT, || (queue_len() == 1).then_some(()));
         brief.signal(nix::sys::signal::Signal::SIGTERM);
-        brief.wait(LIMIT);
-        assert_eq!(places(), 0, "{}", brief.output());
+        brief.wait(TIMEOUT);
+        assert_eq!(queue_len(), 0, "{}", brief.output());
     }
 }

@@ -6,65 +6,69 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Etcd, Finished, Process, Scratch, run, until};
+use berth_harness::{CommandOutput, Etcd, Process, Scratch, run, until};
 
 use crate::berth;
 
 /// The reference.
-pub(crate) const REAL: &str = "/usr/bin/etcdctl";
+pub(crate) const REAL_ETCDCTL: &str = "/usr/bin/etcdctl";
 
 /// Longest time of one command.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Command lines in the order in which they run. `@` is a directory of its own for each program, `^` the index at which
 /// the program's run begins. A line in front of which `TEXT |` stands gets the text on standard input.
 const TABLE: &str = include_str!("etcdctl/table.txt");
 
-pub(crate) struct Ctl {
+pub(crate) struct Etcdctl {
     pub(crate) program: PathBuf,
     pub(crate) prefix: &'static str,
-    pub(crate) base: u64,
+    pub(crate) base_index: u64,
 }
 
-impl Ctl {
-    pub(crate) fn run(&self, url: &str, line: &str) -> Finished {
+impl Etcdctl {
+    pub(crate) fn run(&self, url: &str, line: &str) -> CommandOutput {
         let (input, line) = match line.split_once(" | ") {
             Some((input, line)) => (Some(input.replace("\\n", "\n")), line),
             None => (None, line),
         };
         let line = line
             .replace('@', self.prefix)
-            .replace('^', &self.base.to_string());
-        let mut words: Vec<&str> = line
+            .replace('^', &self.base_index.to_string());
+        let mut args: Vec<&str> = line
             .split(' ')
-            .map(|word| if word == "''" { "" } else { word })
+            .map(|arg| if arg == "''" { "" } else { arg })
             .collect();
-        if !words.iter().any(|word| word.starts_with("--endpoint")) {
-            words.splice(0..0, ["--endpoints", url]);
+        if !args.iter().any(|arg| arg.starts_with("--endpoint")) {
+            args.splice(0..0, ["--endpoints", url]);
         }
         let mut command = Command::new(&self.program);
-        command.args(words).env("ETCDCTL_API", "2").stdin(Stdio::null());
+        command.args(args).env("ETCDCTL_API", "2").stdin(Stdio::null());
         let scratch = Scratch::new();
         if let Some(input) = input {
             std::fs::write(scratch.join("input"), input).unwrap();
             command.stdin(std::fs::File::open(scratch.join("input")).unwrap());
         }
-        run(&mut command, LIMIT)
+        run(&mut command, TIMEOUT)
     }
 
     /// What is to be the same: names, indexes and times of the run are taken out, and of a help only the first line
     /// counts, for its sentences are berth's own.
-    pub(crate) fn normal(&self, finished: &Finished) -> (i32, String, String) {
+    pub(crate) fn normalize(&self, finished: &CommandOutput) -> (i32, String, String) {
         let stdout = if finished.stdout.starts_with("Incorrect Usage") || finished.stdout.starts_with("NAME:")
         {
             finished.stdout.lines().next().unwrap_or_default()
         } else {
             &finished.stdout
         };
-        (finished.code, self.plain(stdout), self.plain(&finished.stderr))
+        (
+            finished.code,
+            self.normalize_text(stdout),
+            self.normalize_text(&finished.stderr),
+        )
     }
 
-    fn plain(&self, text: &str) -> String {
+    fn normalize_text(&self, text: &str) -> String {
         let text = text.replace(self.prefix, "@");
         let mut plain = String::new();
         let mut rest = text.as_str();
@@ -86,8 +90,8 @@ impl Ctl {
             if plain.ends_with("\"ttl\":") || plain.ends_with("TTL: ") {
                 // It runs down, and a busy machine takes its time between a write and a look.
                 plain.push_str(&number.next_multiple_of(10).to_string());
-            } else if alone && index && number >= self.base {
-                plain.push_str(&format!("+{}", number - self.base));
+            } else if alone && index && number >= self.base_index {
+                plain.push_str(&format!("+{}", number - self.base_index));
             } else {
                 plain.push_str(&rest[..end]);
             }
@@ -98,27 +102,27 @@ impl Ctl {
 }
 
 fn index(etcd: &Etcd) -> u64 {
-    let answer = berth_harness::request(etcd.address(), "GET", "/v2/keys/", &[], b"").unwrap();
-    answer.header("x-etcd-index").unwrap().parse().unwrap()
+    let response = berth_harness::request(etcd.address(), "GET", "/v2/keys/", &[], b"").unwrap();
+    response.header("x-etcd-index").unwrap().parse().unwrap()
 }
 
-pub(crate) fn named_etcdctl(folder: &Path) -> PathBuf {
-    let link = folder.join("etcdctl");
+pub(crate) fn etcdctl_symlink(dir: &Path) -> PathBuf {
+    let link = dir.join("etcdctl");
     symlink(berth().program(), &link).unwrap();
     link
 }
 
 #[test]
-fn every_line_does_what_it_does_under_the_real_etcdctl() {
+fn every_command_matches_real_etcdctl() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
     let programs = [
-        (PathBuf::from(REAL), "/table-r"),
-        (named_etcdctl(scratch.path()), "/table-b"),
+        (PathBuf::from(REAL_ETCDCTL), "/table-r"),
+        (etcdctl_symlink(scratch.path()), "/table-b"),
     ];
     // Indexes begin above every number that stands in the table for itself.
-    until("an index above 500", LIMIT, || {
+    until("an index above 500", TIMEOUT, || {
         for _ in 0..50 {
             berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();
         }
@@ -130,13 +134,13 @@ fn every_line_does_what_it_does_under_the_real_etcdctl() {
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
     };
     let [real, ours] = programs.map(|(program, prefix)| {
-        let ctl = Ctl {
+        let ctl = Etcdctl {
             program,
             prefix,
-            base: index(&etcd),
+            base_index: index(&etcd),
         };
         lines()
-            .map(|line| ctl.normal(&ctl.run(&url, line)))
+            .map(|line| ctl.normalize(&ctl.run(&url, line)))
             .collect::<Vec<_>>()
     });
     let mut differences = String::new();
@@ -150,16 +154,16 @@ fn every_line_does_what_it_does_under_the_real_etcdctl() {
 }
 
 #[test]
-fn what_berth_is_not_is_refused_by_name() {
+fn errors_name_the_unsupported_option() {
     let scratch = Scratch::new();
-    let link = named_etcdctl(scratch.path());
-    let refused = |variable: (&str, &str), words: &[&str]| {
+    let link = etcdctl_symlink(scratch.path());
+    let refused = |variable: (&str, &str), args: &[&str]| {
         let mut command = Command::new(&link);
         command
-            .args(words)
+            .args(args)
             .env(variable.0, variable.1)
             .stdin(Stdio::null());
-        run(&mut command, LIMIT)
+        run(&mut command, TIMEOUT)
     };
     let api = refused(("ETCDCTL_API", "3"), &["get", "/a"]);
     assert!(
@@ -188,25 +192,25 @@ fn what_berth_is_not_is_refused_by_name() {
 }
 
 #[test]
-fn the_environment_names_the_endpoints() {
+fn endpoints_are_read_from_environment() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
-    let link = named_etcdctl(scratch.path());
+    let link = etcdctl_symlink(scratch.path());
     for name in ["ETCDCTL_ENDPOINTS", "ETCDCTL_ENDPOINT", "ETCDCTL_PEERS"] {
         let mut command = Command::new(&link);
         command
             .args(["set", "/e", name])
             .env(name, format!("http://{}", etcd.address()));
-        assert_eq!(run(&mut command, LIMIT).ok(), name);
+        assert_eq!(run(&mut command, TIMEOUT).ok(), name);
     }
 }
 
 #[test]
-fn a_watch_runs_a_command_and_ends_with_an_interrupt() {
+fn exec_watch_runs_command_and_exits_on_sigint() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
-    let words = [
+    let args = [
         "--endpoints",
         &url,
         "exec-watch",
@@ -220,31 +224,31 @@ fn a_watch_runs_a_command_and_ends_with_an_interrupt() {
     ];
     let script = "echo $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE";
     let mut watch = Process::start(
-        &mut berth().command(&[&words[..], &[script]].concat()),
+        &mut berth().command(&[&args[..], &[script]].concat()),
         &scratch.join("watch.out"),
     );
     berth().run(&["--endpoints", &url, "set", "/w/k", "seen"]).ok();
-    until("the command's output", LIMIT, || {
+    until("the command's output", TIMEOUT, || {
         watch.output().contains("set /w/k seen").then_some(())
     });
     watch.signal(nix::sys::signal::Signal::SIGINT);
-    assert_eq!(watch.wait(LIMIT).code(), Some(0));
+    assert_eq!(watch.wait(TIMEOUT).code(), Some(0));
 }
 
 #[test]
-fn keys_are_imported_as_editors_save_them() {
+fn import_accepts_bom_crlf_and_utf16() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     let text = "\u{feff}{\"key\":\"/saved\",\"value\":\"VALUE é\"}\r\n";
     type Bytes = fn(u16) -> [u8; 2];
-    let ways: [(&str, Option<Bytes>); 3] = [
+    let encodings: [(&str, Option<Bytes>); 3] = [
         ("utf-8", None),
         ("utf-16le", Some(u16::to_le_bytes)),
         ("utf-16be", Some(u16::to_be_bytes)),
     ];
-    for (name, bytes) in ways {
+    for (name, bytes) in encodings {
         let text = text.replace("VALUE", name);
         let saved = match bytes {
             None => text.into_bytes(),
@@ -258,11 +262,11 @@ fn keys_are_imported_as_editors_save_them() {
 }
 
 #[test]
-fn what_is_exported_can_be_imported() {
+fn export_and_import_round_trip() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     run(&["set", "/x/a", "line\nand <markup> \"é\""]).ok();
     run(&["set", "--ttl", "1000", "/x/d/t", "-"]).ok();
     run(&["mkdir", "--ttl", "2000", "/x/empty"]).ok();
@@ -270,8 +274,8 @@ fn what_is_exported_can_be_imported() {
     let file = file.to_str().unwrap();
     run(&["export", "--file", file, "/x"]).ok();
     run(&["import", "--keys", "--prefix", "/copy", file]).ok();
-    let picture = |key: &str| run(&["tree", "--values", key]).ok().replace(key, "");
-    assert_eq!(picture("/copy/x"), picture("/x"));
+    let tree = |key: &str| run(&["tree", "--values", key]).ok().replace(key, "");
+    assert_eq!(tree("/copy/x"), tree("/x"));
     let lines = |key: &str| -> Vec<(serde_json::Value, bool)> {
         let exported = run(&["export", key]);
         let line = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap();
@@ -303,12 +307,12 @@ fn what_is_exported_can_be_imported() {
 }
 
 #[test]
-fn holders_of_a_lock_take_turns() {
+fn lock_provides_mutual_exclusion() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
     let lock = |name: &str, script: &str| {
-        let words = [
+        let args = [
             "--endpoints",
             &url,
             "lock",
@@ -319,7 +323,7 @@ fn holders_of_a_lock_take_turns() {
             "-c",
             script,
         ];
-        Process::start(&mut berth().command(&words), &scratch.join(name))
+        Process::start(&mut berth().command(&args), &scratch.join(name))
     };
     let (log, go) = (scratch.join("log"), scratch.join("go"));
     let (log, go) = (log.to_str().unwrap(), go.to_str().unwrap());
@@ -327,48 +331,48 @@ fn holders_of_a_lock_take_turns() {
         "first",
         &format!("echo in >>{log}; while ! [ -e {go} ]; do sleep 0.05; done; echo out >>{log}; exit 7"),
     );
-    until("the first holder", LIMIT, || std::fs::read_to_string(log).ok());
+    until("the first holder", TIMEOUT, || std::fs::read_to_string(log).ok());
     let mut second = lock("second", &format!("echo next >>{log}"));
-    until("the second place", LIMIT, || {
+    until("the second place", TIMEOUT, || {
         let listed = berth().run(&["--endpoints", &url, "ls", "/lock"]);
         (listed.ok().lines().count() == 2).then_some(())
     });
     std::fs::write(go, "").unwrap();
-    assert_eq!(first.wait(LIMIT).code(), Some(7));
-    assert_eq!(second.wait(LIMIT).code(), Some(0));
+    assert_eq!(first.wait(TIMEOUT).code(), Some(7));
+    assert_eq!(second.wait(TIMEOUT).code(), Some(0));
     assert_eq!(std::fs::read_to_string(log).unwrap(), "in\nout\nnext\n");
     assert_eq!(berth().run(&["--endpoints", &url, "ls", "/lock"]).ok(), "");
 }
 
 #[test]
-fn the_next_one_leads_when_the_leader_is_killed() {
+fn next_candidate_is_elected_when_leader_is_killed() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
-    let stand = |name: &str| {
-        let words = ["--endpoints", &url, "elect", "--ttl", "2", "/leader", name];
-        Process::start(&mut berth().command(&words), &scratch.join(name))
+    let campaign = |name: &str| {
+        let args = ["--endpoints", &url, "elect", "--ttl", "2", "/leader", name];
+        Process::start(&mut berth().command(&args), &scratch.join(name))
     };
-    let leads = |name: &str| {
-        until(name, LIMIT, || {
+    let wait_for_leader = |name: &str| {
+        until(name, TIMEOUT, || {
             let leader = berth().run(&["--endpoints", &url, "get", "/leader"]);
             (leader.stdout.trim() == name).then_some(())
         });
     };
-    let mut one = stand("one");
-    leads("one");
-    let mut two = stand("two");
-    until("two sees one", LIMIT, || {
+    let mut one = campaign("one");
+    wait_for_leader("one");
+    let mut two = campaign("two");
+    until("two sees one", TIMEOUT, || {
         two.output().contains("one").then_some(())
     });
     one.kill();
-    leads("two");
+    wait_for_leader("two");
     // Before it says so it may not know it yet, and would leave the key to its time to live.
-    until("two knows that it leads", LIMIT, || {
+    until("two knows that it leads", TIMEOUT, || {
         (two.output().lines().last() == Some("two")).then_some(())
     });
     two.signal(nix::sys::signal::Signal::SIGTERM);
-    assert_eq!(two.wait(LIMIT).code(), Some(0));
+    assert_eq!(two.wait(TIMEOUT).code(), Some(0));
     let gone = berth().run(&["--endpoints", &url, "get", "/leader"]);
     assert_eq!(gone.code, 4, "the key goes with its leader: {}", gone.stderr);
 }

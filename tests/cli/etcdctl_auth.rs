@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use berth_harness::{Etcd, Finished, Scratch, Store};
+use berth_harness::{CommandOutput, Etcd, Scratch, Store};
 
 use crate::berth;
-use crate::etcdctl::{Ctl, REAL, named_etcdctl};
+use crate::etcdctl::{Etcdctl, REAL_ETCDCTL, etcdctl_symlink};
 
 /// Command lines in the order in which they run. A line in front of which `TEXT |` stands gets the text on standard input.
 const TABLE: &str = include_str!("etcdctl/auth.txt");
@@ -22,14 +22,14 @@ fn lines() -> impl Iterator<Item = &'static str> {
 
 /// What each line comes to on a fresh store. Debian's etcdctl runs stty, which complains where there is no terminal.
 fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
-    let ctl = Ctl {
+    let ctl = Etcdctl {
         program,
         prefix: "/none",
-        base: u64::MAX,
+        base_index: u64::MAX,
     };
     lines()
         .map(|line| {
-            let (code, stdout, stderr) = ctl.normal(&ctl.run(url, line));
+            let (code, stdout, stderr) = ctl.normalize(&ctl.run(url, line));
             let stderr: String = stderr
                 .split_inclusive('\n')
                 .filter(|line| !line.starts_with("stty: "))
@@ -39,35 +39,38 @@ fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
         .collect()
 }
 
-fn differences(real: &[(i32, String, String)], seen: &[(i32, String, String)]) -> String {
+fn differences(real: &[(i32, String, String)], actual: &[(i32, String, String)]) -> String {
     let mut differences = String::new();
-    for ((line, real), seen) in lines().zip(real).zip(seen) {
-        if real != seen {
-            differences.push_str(&format!("etcdctl {line}\n  real {real:?}\n  seen {seen:?}\n"));
+    for ((line, real), actual) in lines().zip(real).zip(actual) {
+        if real != actual {
+            differences.push_str(&format!("etcdctl {line}\n  real {real:?}\n  seen {actual:?}\n"));
         }
     }
     differences
 }
 
 #[test]
-fn users_and_roles_are_those_of_the_real_etcdctl_and_etcd() {
+fn users_and_roles_match_real_etcdctl_and_etcd() {
     let (one, other, third) = (Scratch::new(), Scratch::new(), Scratch::new());
     let etcd = Etcd::start(&one);
-    let real = run(PathBuf::from(REAL), &format!("http://{}", etcd.address()));
+    let real = run(PathBuf::from(REAL_ETCDCTL), &format!("http://{}", etcd.address()));
     assert!(real.len() > 80, "only {} lines", real.len());
     let etcd = Etcd::start(&other);
-    let ours = run(named_etcdctl(other.path()), &format!("http://{}", etcd.address()));
+    let ours = run(
+        etcdctl_symlink(other.path()),
+        &format!("http://{}", etcd.address()),
+    );
     let wrong = differences(&real, &ours);
     assert!(wrong.is_empty(), "berth's etcdctl on etcd\n{wrong}");
     let store = Store::start(&berth(), &third);
-    let theirs = run(PathBuf::from(REAL), &store.url());
+    let theirs = run(PathBuf::from(REAL_ETCDCTL), &store.url());
     let wrong = differences(&real, &theirs);
     assert!(wrong.is_empty(), "Debian's etcdctl on berth's store\n{wrong}");
 }
 
 /// Runs berth with a text on standard input.
-fn with_input(words: &[&str], input: &str) -> Finished {
-    let mut command = berth().command(words);
+fn with_input(args: &[&str], input: &str) -> CommandOutput {
+    let mut command = berth().command(args);
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -75,7 +78,7 @@ fn with_input(words: &[&str], input: &str) -> Finished {
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
-    Finished {
+    CommandOutput {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8(output.stdout).unwrap(),
         stderr: String::from_utf8(output.stderr).unwrap(),
@@ -83,12 +86,13 @@ fn with_input(words: &[&str], input: &str) -> Finished {
 }
 
 #[test]
-fn berths_own_words_work_on_a_guarded_store() {
+fn native_commands_work_with_auth_enabled() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
-    let fed = |input: &str, words: &[&str]| with_input(&[&["--endpoints", &url], words].concat(), input);
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
+    let run_with_input =
+        |input: &str, args: &[&str]| with_input(&[&["--endpoints", &url], args].concat(), input);
     assert_eq!(run(&["user", "add", "root:pw"]).ok(), "User root created");
     let again = run(&["user", "add", "root:other"]);
     assert_eq!(
@@ -96,7 +100,7 @@ fn berths_own_words_work_on_a_guarded_store() {
         (1, "berth: User root already exists")
     );
     assert_eq!(
-        fed("wr\n", &["user", "add", "writer"]).ok(),
+        run_with_input("wr\n", &["user", "add", "writer"]).ok(),
         "User writer created"
     );
     run(&["role", "add", "app"]).ok();
@@ -126,7 +130,10 @@ fn berths_own_words_work_on_a_guarded_store() {
     assert_eq!(guest.code, 4, "{}", guest.stderr);
     assert!(guest.stderr.contains("110"), "{}", guest.stderr);
     assert_eq!(run(&["-u", "writer:wr", "set", "/app/k", "1"]).ok(), "1");
-    assert_eq!(fed("wr\n", &["-u", "writer", "get", "/app/k"]).ok(), "1");
+    assert_eq!(
+        run_with_input("wr\n", &["-u", "writer", "get", "/app/k"]).ok(),
+        "1"
+    );
     assert_eq!(run(&["-u", "writer:wr", "set", "/other", "1"]).code, 4);
 
     let mut command = berth().command(&["--endpoints", &url, "get", "/app/k"]);
@@ -139,12 +146,12 @@ fn berths_own_words_work_on_a_guarded_store() {
     assert!(!help.stdout.contains("writer:wr"));
 
     assert_eq!(
-        fed("new\n", &["-u", "root:pw", "user", "passwd", "writer"]).ok(),
+        run_with_input("new\n", &["-u", "root:pw", "user", "passwd", "writer"]).ok(),
         "Password updated"
     );
     assert_eq!(run(&["-u", "writer:wr", "get", "/app/k"]).code, 4);
     assert_eq!(run(&["-u", "writer:new", "get", "/app/k"]).ok(), "1");
-    let missing = fed("new\n", &["-u", "root:pw", "user", "passwd", "nobody"]);
+    let missing = run_with_input("new\n", &["-u", "root:pw", "user", "passwd", "nobody"]);
     assert_eq!(missing.code, 1, "{}", missing.stderr);
     let dump = run(&["-u", "writer:new", "export", "/app/"]);
     assert!(dump.ok().contains("/app/k"), "{}", dump.stdout);

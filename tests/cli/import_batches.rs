@@ -10,7 +10,7 @@ const KEYS: usize = 1250;
 
 /// A bad key in a batch costs only its own line, and the later of two lines of one key counts.
 fn import_twice(url: &str, scratch: &Scratch) {
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", url], args].concat());
     let line = |key: &str, value: &str| format!(r#"{{"key":"{key}","value":"{value}","ttl":900}}"#);
     let mut lines: Vec<String> = (0..KEYS).map(|at| line(&format!("/many/{at}"), "ä &=")).collect();
     lines.insert(1150, line("/file/below", "refused"));
@@ -21,11 +21,11 @@ fn import_twice(url: &str, scratch: &Scratch) {
 
     let first = run(&["import", "--keys", &file]);
     assert_eq!(first.code, 1, "{}", first.stderr);
-    for said in [
+    for expected in [
         r#"line 1151: key "/file/below""#,
         "1251 keys and 0 directories written, 0 left alone, 1 lines failed",
     ] {
-        assert!(first.stderr.contains(said), "{}", first.stderr);
+        assert!(first.stderr.contains(expected), "{}", first.stderr);
     }
     assert_eq!(run(&["get", "/many/1249"]).ok(), "later");
     let exported = run(&["export", "/many"]).stdout;
@@ -33,19 +33,19 @@ fn import_twice(url: &str, scratch: &Scratch) {
 
     run(&["rm", "/many/1040"]).ok();
     let second = run(&["import", "--keys", "--skip-existing", &file]);
-    let sum = "1 keys and 0 directories written, 1250 left alone, 1 lines failed";
-    assert!(second.stderr.contains(sum), "{}", second.stderr);
+    let summary = "1 keys and 0 directories written, 1250 left alone, 1 lines failed";
+    assert!(second.stderr.contains(summary), "{}", second.stderr);
 }
 
 #[test]
-fn batches_of_an_import_do_what_single_writes_do() {
+fn batched_import_behaves_like_single_writes() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     import_twice(&store.url(), &scratch);
 }
 
 #[test]
-fn a_store_without_transactions_gets_single_writes() {
+fn import_falls_back_to_single_writes_without_transactions() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     import_twice(&format!("http://{}", etcd.address()), &scratch);

@@ -11,7 +11,7 @@ fn keys_are_set_read_listed_and_removed() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     assert_eq!(run(&["set", "/message", "Hello"]).ok(), "Hello");
     assert_eq!(run(&["get", "/message"]).ok(), "Hello");
     run(&["set", "/dir/one", "1"]).ok();
@@ -41,13 +41,13 @@ fn a_watch_prints_the_next_change() {
     );
     until("the watched change", Duration::from_secs(20), || {
         berth().run(&["--endpoints", &url, "set", "/k", "seen"]).ok();
-        watch.ended()
+        watch.exit_status()
     });
     assert!(watch.output().contains("seen"), "{}", watch.output());
 }
 
 #[test]
-fn a_store_that_is_not_there_is_named() {
+fn error_names_the_unreachable_store() {
     let url = format!("http://127.0.0.1:{}", berth_harness::free_port());
     let refused = berth().run(&["--endpoints", &url, "get", "/k"]);
     assert_ne!(refused.code, 0);
@@ -55,7 +55,7 @@ fn a_store_that_is_not_there_is_named() {
 }
 
 #[test]
-fn a_key_without_its_slash_is_told_of() {
+fn rm_suggests_leading_slash_for_a_key() {
     let removed = berth().run(&["rm", "services/api"]);
     assert_eq!(removed.code, 1);
     assert!(

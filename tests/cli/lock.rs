@@ -5,18 +5,18 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Process, Scratch, Store, Typed, until};
+use berth_harness::{Process, PtyClient, Scratch, Store, until};
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::berth;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A script that goes on for a minute in a child of its own, in a daemon and by itself. All of them have a file open, which is locked
 /// for as long as one of them runs.
-fn busy(file: &Path) -> String {
+fn sleeper_script(file: &Path) -> String {
     let file = file.display();
     format!(
         "exec 9>{file}; flock -n 9 || exit 9; sleep 60 & setsid sleep 60 & echo >&9 ready; sleep 60; true"
@@ -24,39 +24,39 @@ fn busy(file: &Path) -> String {
 }
 
 /// Whether something of a busy script runs.
-fn runs(file: &Path) -> bool {
+fn is_running(file: &Path) -> bool {
     let file = File::open(file).unwrap();
     Flock::lock(file, FlockArg::LockExclusiveNonblock).is_err()
 }
 
 fn wait_ready(file: &Path, process: &mut Process) {
-    until("the command", LIMIT, || {
-        assert_eq!(process.ended(), None, "{}", process.output());
+    until("the command", TIMEOUT, || {
+        assert_eq!(process.exit_status(), None, "{}", process.output());
         (std::fs::read_to_string(file).ok()? == "ready\n").then_some(())
     });
 }
 
 #[test]
-fn a_command_ends_before_the_next_one_holds_its_lock() {
+fn command_exits_before_next_holder_acquires_lock() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let lock = |key: &str, script: &str, output: &str| {
-        let words = ["--endpoints", &url, "lock", "--ttl", "5", key, "sh", "-c", script];
-        Process::start(&mut berth().command(&words), &scratch.join(output))
+        let args = ["--endpoints", &url, "lock", "--ttl", "5", key, "sh", "-c", script];
+        Process::start(&mut berth().command(&args), &scratch.join(output))
     };
-    let ends = [
+    let signals = [
         Signal::SIGTERM,
         Signal::SIGHUP,
         Signal::SIGQUIT,
         Signal::SIGKILL,
         Signal::SIGSTOP,
     ];
-    let held: Vec<_> = ends
+    let held: Vec<_> = signals
         .into_iter()
         .map(|signal| {
             let file = scratch.join(&format!("{signal}.file"));
-            let mut first = lock(signal.as_str(), &busy(&file), &format!("{signal}.out"));
+            let mut first = lock(signal.as_str(), &sleeper_script(&file), &format!("{signal}.out"));
             wait_ready(&file, &mut first);
             (signal, file, first)
         })
@@ -70,16 +70,16 @@ fn a_command_ends_before_the_next_one_holds_its_lock() {
         })
         .collect();
     for (signal, mut next) in next {
-        let ended = next.wait(LIMIT);
+        let status = next.wait(TIMEOUT);
         assert!(
-            ended.success(),
+            status.success(),
             "two ran at once after {signal}: {}",
             next.output()
         );
     }
     for (signal, _, mut first) in held {
         first.signal(Signal::SIGCONT);
-        let code = first.wait(LIMIT).code();
+        let code = first.wait(TIMEOUT).code();
         let said = first.output();
         if signal == Signal::SIGKILL {
             assert_eq!(code, None);
@@ -95,11 +95,11 @@ fn a_command_ends_before_the_next_one_holds_its_lock() {
 }
 
 #[test]
-fn a_command_knows_its_lock_and_ends_when_somebody_takes_it_away() {
+fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     let index = |key: &str| {
         let held = run(&["lock", key, "sh", "-c", "echo $BERTH_LOCK_INDEX; exit 7"]);
         assert_eq!(held.code, 7, "{}", held.stderr);
@@ -122,17 +122,17 @@ fn a_command_knows_its_lock_and_ends_when_somebody_takes_it_away() {
     }
     // Somebody has removed the place of the holder.
     let file = scratch.join("file");
-    let words = ["--endpoints", &url, "lock", "--ttl", "2", "/l", "sh", "-c"];
+    let args = ["--endpoints", &url, "lock", "--ttl", "2", "/l", "sh", "-c"];
     let mut lost = Process::start(
-        berth().command(&words).arg(busy(&file)),
+        berth().command(&args).arg(sleeper_script(&file)),
         &scratch.join("lost.out"),
     );
     wait_ready(&file, &mut lost);
     run(&["rm", "--recursive", "/_etcd/mod/lock/l"]).ok();
-    assert_eq!(lost.wait(LIMIT).code(), Some(1));
+    assert_eq!(lost.wait(TIMEOUT).code(), Some(1));
     let why = "the lock is lost: the store does not know it any more";
     assert!(lost.output().contains(why), "{}", lost.output());
-    assert!(!runs(&file));
+    assert!(!is_running(&file));
 }
 
 #[test]
@@ -140,19 +140,27 @@ fn a_command_does_not_outlive_its_guard() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let (url, file) = (store.url(), scratch.join("file"));
-    let words = ["--endpoints", &url, "lock", "/l", "sh", "-c", &busy(&file)];
-    let mut held = Process::start(&mut berth().command(&words), &scratch.join("out"));
+    let args = [
+        "--endpoints",
+        &url,
+        "lock",
+        "/l",
+        "sh",
+        "-c",
+        &sleeper_script(&file),
+    ];
+    let mut held = Process::start(&mut berth().command(&args), &scratch.join("out"));
     wait_ready(&file, &mut held);
     let children = format!("/proc/{0}/task/{0}/children", held.id());
     let guard = std::fs::read_to_string(children).unwrap();
     kill(Pid::from_raw(guard.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
-    assert_eq!(held.wait(LIMIT).code(), Some(1));
+    assert_eq!(held.wait(TIMEOUT).code(), Some(1));
     assert!(held.output().contains("all was killed"), "{}", held.output());
-    assert!(!runs(&file));
+    assert!(!is_running(&file));
 }
 
 #[test]
-fn a_server_that_a_command_has_started_stays() {
+fn background_server_started_by_command_keeps_running() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let file = scratch.join("file");
@@ -160,14 +168,14 @@ fn a_server_that_a_command_has_started_stays() {
     let script = format!("sh -c '{server}' >/dev/null 2>&1 & echo $!");
     let started = berth().run(&["--endpoints", &store.url(), "lock", "/l", "sh", "-c", &script]);
     let (_, server) = started.ok().split_once('\n').unwrap();
-    until("the server", LIMIT, || {
-        (file.exists() && runs(&file)).then_some(())
+    until("the server", TIMEOUT, || {
+        (file.exists() && is_running(&file)).then_some(())
     });
     kill(Pid::from_raw(server.parse().unwrap()), Signal::SIGKILL).unwrap();
 }
 
 #[test]
-fn commands_end_with_the_process_that_they_run_for() {
+fn commands_exit_with_their_berth_parent() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
@@ -177,13 +185,15 @@ fn commands_end_with_the_process_that_they_run_for() {
     ];
     for (command, signal) in commands.into_iter().zip([Signal::SIGKILL, Signal::SIGTERM]) {
         let file = scratch.join(command[0]);
-        let script = busy(&file);
-        let words = [&["--endpoints", &url], &command[..], &["sh", "-c", &script]].concat();
-        let mut process = Process::start(&mut berth().command(&words), &scratch.join("out"));
+        let script = sleeper_script(&file);
+        let args = [&["--endpoints", &url], &command[..], &["sh", "-c", &script]].concat();
+        let mut process = Process::start(&mut berth().command(&args), &scratch.join("out"));
         wait_ready(&file, &mut process);
         process.signal(signal);
-        process.wait(LIMIT);
-        until("the end of the command", LIMIT, || (!runs(&file)).then_some(()));
+        process.wait(TIMEOUT);
+        until("the end of the command", TIMEOUT, || {
+            (!is_running(&file)).then_some(())
+        });
     }
 }
 
@@ -197,29 +207,29 @@ fn a_command_keeps_its_terminal() {
         .env("PS1", "<\\#>")
         .env("berth", berth().program())
         .env("BERTH_ENDPOINTS", store.url());
-    let mut shell = Typed::start(&bash);
-    shell.shows("<1>");
+    let mut shell = PtyClient::start(&bash);
+    shell.expect_output("<1>");
     // Both sides of a pipe read keys. What is typed has quotes in it, so that it is told from what is printed.
     let reads = |name: &str| format!("sh -c 'read a </dev/tty; echo {name}\"\"=$a; exec cat'");
-    shell.types(&format!(
+    shell.send_keys(&format!(
         "$berth lock --ttl 60 /l {} | {}\n",
         reads("left"),
         reads("right")
     ));
-    shell.types("x\nx\n");
-    shell.shows("left=x");
-    shell.shows("right=x");
-    shell.types("\x1a");
-    shell.shows("<2>");
-    shell.types("fg\n");
-    until("the job to go on", LIMIT, || {
-        shell.types("y\n");
+    shell.send_keys("x\nx\n");
+    shell.expect_output("left=x");
+    shell.expect_output("right=x");
+    shell.send_keys("\x1a");
+    shell.expect_output("<2>");
+    shell.send_keys("fg\n");
+    until("the job to go on", TIMEOUT, || {
+        shell.send_keys("y\n");
         shell.text().contains("y\r\ny\r\n").then_some(())
     });
-    shell.types("\x03");
-    shell.shows("<3>");
-    shell.types("echo co\"\"de ${PIPESTATUS[0]}\n");
-    shell.shows("code 130");
-    shell.types("exit\n");
-    assert_eq!(shell.code(), 0);
+    shell.send_keys("\x03");
+    shell.expect_output("<3>");
+    shell.send_keys("echo co\"\"de ${PIPESTATUS[0]}\n");
+    shell.expect_output("code 130");
+    shell.send_keys("exit\n");
+    assert_eq!(shell.exit_code(), 0);
 }

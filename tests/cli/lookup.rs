@@ -3,15 +3,15 @@
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, Process, Scratch, Store, until};
+use berth_harness::{CommandOutput, Process, Scratch, Store, until};
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs berth on the store.
-fn run(store: &Store, words: &[&str]) -> Finished {
-    berth().run(&[&["--endpoints", &store.url()], words].concat())
+fn run(store: &Store, args: &[&str]) -> CommandOutput {
+    berth().run(&[&["--endpoints", &store.url()], args].concat())
 }
 
 /// A store with keys as engines write them, and some that mean nothing to a look-up.
@@ -36,7 +36,7 @@ fn start(scratch: &Scratch) -> Store {
 fn addresses_are_printed() {
     let scratch = Scratch::new();
     let store = start(&scratch);
-    let lookup = |words: &[&str]| run(&store, &[&["lookup"], words].concat()).ok().to_owned();
+    let lookup = |args: &[&str]| run(&store, &[&["lookup"], args].concat()).ok().to_owned();
     assert_eq!(
         lookup(&["web"]),
         "10.0.0.2:53\n10.0.0.2:80\n10.0.0.3:80\n10.0.0.2:443"
@@ -58,7 +58,7 @@ fn addresses_are_printed() {
 }
 
 #[test]
-fn only_what_is_meant_is_printed() {
+fn filters_by_tag_and_reachability() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let mut addresses = ["10.0.0.2:80", "10.0.0.3:80", "127.0.0.9:80"].into_iter();
@@ -72,10 +72,10 @@ fn only_what_is_meant_is_printed() {
         let document = serde_json::json!({"service": "db", "id": id, "tags": [tag], "network": network, "state": "healthy",
             "ports": [{"port": 80, "protocol": "tcp", "address": address, "bridge": true}]});
         run(&store, &["set", &format!("/services/db/{key}"), address]).ok();
-        let place = format!("/services/_instances/db/{id}");
-        run(&store, &["set", &place, &document.to_string()]).ok();
+        let instance_key = format!("/services/_instances/db/{id}");
+        run(&store, &["set", &instance_key, &document.to_string()]).ok();
     }
-    let lookup = |words: &[&str]| run(&store, &[&["lookup", "db"], words].concat());
+    let lookup = |args: &[&str]| run(&store, &[&["lookup", "db"], args].concat());
     assert_eq!(lookup(&["--tag", "shop"]).ok(), "10.0.0.2:80");
     assert_eq!(lookup(&["--tag", "blog"]).ok(), "10.0.0.3:80");
     let missing = lookup(&["--tag", "other"]);
@@ -89,10 +89,10 @@ fn only_what_is_meant_is_printed() {
 }
 
 #[test]
-fn nothing_is_a_failure() {
+fn fails_when_nothing_matches() {
     let scratch = Scratch::new();
     let store = start(&scratch);
-    for (words, said) in [
+    for (args, expected) in [
         (&["other"][..], "no running container is registered as \"other\""),
         (
             &["web", "--port", "81"],
@@ -101,9 +101,9 @@ fn nothing_is_a_failure() {
         (&["web", "--port", "80/udp"], "with port 80/udp"),
         (&["../elsewhere"], "it has a slash"),
     ] {
-        let missing = run(&store, &[&["lookup"], words].concat());
-        assert_eq!((missing.code, missing.stdout.as_str()), (1, ""), "{words:?}");
-        assert!(missing.stderr.contains(said), "{}", missing.stderr);
+        let missing = run(&store, &[&["lookup"], args].concat());
+        assert_eq!((missing.code, missing.stdout.as_str()), (1, ""), "{args:?}");
+        assert!(missing.stderr.contains(expected), "{}", missing.stderr);
     }
     assert_eq!(run(&store, &["lookup", "web", "--port", "http"]).code, 2);
     let nowhere = format!("http://127.0.0.1:{}", berth_harness::free_port());
@@ -111,23 +111,23 @@ fn nothing_is_a_failure() {
 }
 
 #[test]
-fn the_list_is_printed_anew_at_each_change() {
+fn watch_reprints_the_list_on_each_change() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let mut words = vec!["--endpoints".to_owned(), store.url()];
-    words.extend(["lookup", "web", "--watch"].map(str::to_owned));
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let mut watch = Process::start(&mut berth().command(&words), &scratch.join("watch.out"));
-    let mut wanted = "\n".to_owned();
-    let shows = |watch: &Process, wanted: &str| {
-        until(&format!("{wanted:?}"), PATIENCE, || {
-            (watch.output() == wanted).then_some(())
+    let mut args = vec!["--endpoints".to_owned(), store.url()];
+    args.extend(["lookup", "web", "--watch"].map(str::to_owned));
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let mut watch = Process::start(&mut berth().command(&args), &scratch.join("watch.out"));
+    let mut expected = "\n".to_owned();
+    let wait_for_output = |watch: &Process, expected: &str| {
+        until(&format!("{expected:?}"), TIMEOUT, || {
+            (watch.output() == expected).then_some(())
         });
     };
-    shows(&watch, &wanted);
+    wait_for_output(&watch, &expected);
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]).ok();
-    wanted += "10.0.0.2:80\n\n";
-    shows(&watch, &wanted);
+    expected += "10.0.0.2:80\n\n";
+    wait_for_output(&watch, &expected);
     // What is no address changes nothing.
     run(&store, &["set", "/services/web/notes", "see the wiki"]).ok();
     run(
@@ -135,17 +135,17 @@ fn the_list_is_printed_anew_at_each_change() {
         &["set", "/services/web/80-tcp.0123456789ab", "10.0.0.3:80"],
     )
     .ok();
-    wanted += "10.0.0.2:80\n10.0.0.3:80\n\n";
-    shows(&watch, &wanted);
+    expected += "10.0.0.2:80\n10.0.0.3:80\n\n";
+    wait_for_output(&watch, &expected);
     run(&store, &["rm", "--recursive", "/services"]).ok();
-    wanted += "\n";
-    shows(&watch, &wanted);
+    expected += "\n";
+    wait_for_output(&watch, &expected);
     watch.signal(nix::sys::signal::Signal::SIGINT);
-    assert_eq!(watch.wait(PATIENCE).code(), Some(0));
+    assert_eq!(watch.wait(TIMEOUT).code(), Some(0));
 }
 
 #[test]
-fn names_of_services_are_completed() {
+fn shell_completes_service_names() {
     let scratch = Scratch::new();
     let store = start(&scratch);
     // What bash does when somebody presses the key.
@@ -153,11 +153,11 @@ fn names_of_services_are_completed() {
                   _clap_complete_berth berth we; printf '%s\\n' \"${COMPREPLY[@]}\"";
     let programs = berth().program().parent().unwrap().display().to_string();
     // A store that is slow to answer completes nothing.
-    until("the name of the service", PATIENCE, || {
+    until("the name of the service", TIMEOUT, || {
         let mut bash = Command::new("bash");
         bash.args(["-c", script])
             .env("PATH", format!("{programs}:/usr/bin:/bin"))
             .env("BERTH_ENDPOINTS", store.url());
-        (berth_harness::run(&mut bash, PATIENCE).ok() == "web").then_some(())
+        (berth_harness::run(&mut bash, TIMEOUT).ok() == "web").then_some(())
     });
 }

@@ -5,8 +5,8 @@
 mod ambassador;
 mod backup;
 mod compose;
-mod compose_both;
-mod compose_words;
+mod compose_commands;
+mod compose_interop;
 mod config_file;
 mod containers;
 mod demo;
@@ -37,14 +37,14 @@ fn berth() -> Berth {
 }
 
 /// What a client printed, without what it said to people.
-fn printed(client: &Process) -> String {
+fn output_without_diagnostics(client: &Process) -> String {
     let output = client.output();
     let lines = output.lines().filter(|line| !line.starts_with("berth: "));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
 #[test]
-fn help_names_every_command() {
+fn help_lists_every_command() {
     let help = berth().run(&["--help"]);
     for command in [
         "dev",
@@ -88,7 +88,7 @@ fn help_names_every_command() {
 }
 
 #[test]
-fn completion_is_made_for_the_usual_shells() {
+fn generates_completion_for_common_shells() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(
             berth().run(&["completion", shell]).ok().contains("berth"),
@@ -98,7 +98,7 @@ fn completion_is_made_for_the_usual_shells() {
 }
 
 #[test]
-fn wrong_words_are_refused_with_the_usage() {
+fn invalid_arguments_are_rejected_with_usage() {
     let unknown = berth().run(&["frobnicate"]);
     assert_eq!(unknown.code, 2);
     assert!(

@@ -10,44 +10,44 @@ use std::time::Duration;
 use berth_harness::{Engine, Scratch, Store, busybox_rootfs, need_root, request, run};
 
 use crate::berth;
-use crate::etcdctl::REAL;
+use crate::etcdctl::REAL_ETCDCTL;
 
 /// Longest time of a client that is refused.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn etcdctl_works_as_debian_installs_it() {
+fn debian_etcdctl_works_with_default_settings() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    for (words, wanted) in [
+    for (args, expected) in [
         (&["put", "/a", "1"][..], "OK"),
         (&["get", "/a"], "/a\n1"),
         (&["endpoint", "health"], "is healthy"),
         (&["member", "list"], "started, default"),
     ] {
-        let mut etcdctl = Command::new(REAL);
+        let mut etcdctl = Command::new(REAL_ETCDCTL);
         etcdctl
             .args(["--endpoints", &store.url()])
-            .args(words)
+            .args(args)
             .env_remove("ETCDCTL_API");
         let done = run(&mut etcdctl, Duration::from_secs(20));
-        let said = format!("{}{}", done.stdout, done.stderr);
-        assert!(done.code == 0 && said.contains(wanted), "{words:?}: {said}");
+        let output = format!("{}{}", done.stdout, done.stderr);
+        assert!(done.code == 0 && output.contains(expected), "{args:?}: {output}");
     }
     let url = store.url();
     assert_eq!(berth().run(&["--endpoints", &url, "set", "/a", "2"]).ok(), "2");
 }
 
 #[test]
-fn keys_are_imported_from_answers_and_formatted_json() {
+fn imports_keys_from_v2_responses_and_pretty_json() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     run(&["set", "/old/a", "one \"node\": {"]).ok();
     run(&["set", "/old/b/c", "2", "--ttl", "450"]).ok();
     run(&["mkdir", "/old/empty"]).ok();
-    let answer = request(store.address(), "GET", "/v2/keys/?recursive=true", &[], b"").unwrap();
+    let response = request(store.address(), "GET", "/v2/keys/?recursive=true", &[], b"").unwrap();
     let lines = run(&["export", "/old"]).stdout;
     let lines: Vec<serde_json::Value> = lines
         .lines()
@@ -55,8 +55,8 @@ fn keys_are_imported_from_answers_and_formatted_json() {
         .collect();
     let formatted: String = lines.iter().map(|line| format!("{line:#}\n")).collect();
     for (name, text) in [
-        ("answer", answer.text()),
-        ("formatted-answer", format!("{:#}", answer.json())),
+        ("answer", response.text()),
+        ("formatted-answer", format!("{:#}", response.json())),
         ("formatted", formatted),
         ("list", serde_json::to_string(&lines).unwrap()),
     ] {
@@ -82,7 +82,7 @@ fn keys_are_imported_from_answers_and_formatted_json() {
         );
         run(&["rm", "--recursive", &prefix]).ok();
     }
-    for (name, text, words) in [
+    for (name, text, args) in [
         (
             "v3",
             "{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}]}",
@@ -95,47 +95,56 @@ fn keys_are_imported_from_answers_and_formatted_json() {
         fs::write(&file, text).unwrap();
         let refused = run(&["import", "--keys", file.to_str().unwrap()]);
         assert_eq!(refused.code, 1, "{name}");
-        for words in [words, "what `berth export` writes"] {
-            assert!(refused.stderr.contains(words), "{name}: {}", refused.stderr);
+        for fragment in [args, "what `berth export` writes"] {
+            assert!(refused.stderr.contains(fragment), "{name}: {}", refused.stderr);
         }
         assert!(!refused.stderr.contains("struct"), "{name}: {}", refused.stderr);
     }
 }
 
 #[test]
-fn a_command_that_asks_for_a_missing_program_says_which() {
+fn error_names_the_missing_interpreter_or_program() {
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
     let host = engine.host();
-    let run = |words: &[&str]| berth().run(&[&["--host", &host], words].concat());
-    let folder = scratch.join("scripts");
-    fs::create_dir(&folder).unwrap();
+    let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
+    let dir = scratch.join("scripts");
+    fs::create_dir(&dir).unwrap();
     for (name, text) in [
         ("windows", "#!/bin/sh\r\necho hi\r\n"),
         ("bash", "#!/bin/nobash\necho hi\n"),
     ] {
-        let script = folder.join(name);
+        let script = dir.join(name);
         fs::write(&script, text).unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     }
     fs::write(
-        folder.join("Dockerfile"),
+        dir.join("Dockerfile"),
         "FROM app\nCOPY windows /entry\nENTRYPOINT [\"/entry\"]\n",
     )
     .unwrap();
-    run(&["build", "-t", "windows", folder.to_str().unwrap()]).ok();
-    let below = format!("{}:/scripts", folder.display());
-    let alone = format!("{}:/one", folder.join("windows").display());
-    let of_windows = ["\"/bin/sh\\r\"", "those of Windows"];
-    for (words, wanted) in [
-        (&["run", "--rm", "windows"][..], &of_windows[..]),
+    run(&["build", "-t", "windows", dir.to_str().unwrap()]).ok();
+    let dir_mount = format!("{}:/scripts", dir.display());
+    let file_mount = format!("{}:/one", dir.join("windows").display());
+    let crlf_hints = ["\"/bin/sh\\r\"", "those of Windows"];
+    for (args, expected) in [
+        (&["run", "--rm", "windows"][..], &crlf_hints[..]),
         (
-            &["run", "--rm", "-v", &below, "-w", "/scripts", "app", "./windows"],
-            &of_windows,
+            &[
+                "run",
+                "--rm",
+                "-v",
+                &dir_mount,
+                "-w",
+                "/scripts",
+                "app",
+                "./windows",
+            ],
+            &crlf_hints,
         ),
-        (&["run", "--rm", "-v", &alone, "app", "/one"], &of_windows),
+        (&["run", "--rm", "-v", &file_mount, "app", "/one"], &crlf_hints),
         (
-            &["run", "--rm", "-v", &below, "app", "/scripts/bash"],
+            &["run", "--rm", "-v", &dir_mount, "app", "/scripts/bash"],
             &["\"/bin/nobash\", which is not there"],
         ),
         (
@@ -143,13 +152,16 @@ fn a_command_that_asks_for_a_missing_program_says_which() {
             &["stat /nothing: no such file or directory"],
         ),
     ] {
-        let refused = run(words);
-        assert_eq!(refused.code, 127, "{words:?}: {}", refused.stderr);
-        for part in wanted {
-            assert!(refused.stderr.contains(part), "{words:?}: {}", refused.stderr);
+        let refused = run(args);
+        assert_eq!(refused.code, 127, "{args:?}: {}", refused.stderr);
+        for part in expected {
+            assert!(refused.stderr.contains(part), "{args:?}: {}", refused.stderr);
         }
     }
-    run(&["run", "-d", "--name", "up", "-v", &below, "app", "sleep", "1000"]).ok();
+    run(&[
+        "run", "-d", "--name", "up", "-v", &dir_mount, "app", "sleep", "1000",
+    ])
+    .ok();
     // As with docker it is the output of the command.
     let refused = run(&["exec", "up", "/scripts/windows"]);
     assert_eq!(refused.code, 127);
@@ -160,8 +172,8 @@ fn a_command_that_asks_for_a_missing_program_says_which() {
 }
 
 #[test]
-fn words_of_other_programs_lead_to_ours() {
-    for (words, answer) in [
+fn commands_of_other_tools_suggest_berth_equivalent() {
+    for (args, hint) in [
         (&["put", "/a", "1"][..], "'set'"),
         (&["del", "/a"], "'rm'"),
         (
@@ -177,12 +189,12 @@ fn words_of_other_programs_lead_to_ours() {
         (&["get", "/a", "--prefix"], "berth tree KEY"),
         (&["watch", "--prefix", "/a"], "--recursive"),
     ] {
-        let refused = berth().run(words);
-        assert!(matches!(refused.code, 1 | 2), "{words:?}: {}", refused.code);
-        assert!(refused.stderr.contains(answer), "{words:?}: {}", refused.stderr);
+        let refused = berth().run(args);
+        assert!(matches!(refused.code, 1 | 2), "{args:?}: {}", refused.code);
+        assert!(refused.stderr.contains(hint), "{args:?}: {}", refused.stderr);
         assert!(
             !refused.stderr.contains("similar"),
-            "{words:?}: {}",
+            "{args:?}: {}",
             refused.stderr
         );
     }
@@ -196,16 +208,16 @@ fn words_of_other_programs_lead_to_ours() {
 }
 
 #[test]
-fn usage_lines_show_what_has_to_be_typed() {
-    let with_variables = |words: &[&str]| {
-        let mut command = berth().command(words);
+fn usage_lines_show_only_required_arguments() {
+    let with_variables = |args: &[&str]| {
+        let mut command = berth().command(args);
         command
             .env("BERTH_HOST", "unix:///nowhere")
             .env("BERTH_ENDPOINTS", "http://127.0.0.1:1")
             .env("BERTH_OUTPUT", "json");
-        run(&mut command, PATIENCE).stderr
+        run(&mut command, TIMEOUT).stderr
     };
-    for (words, usage) in [
+    for (args, usage) in [
         (&["get"][..], "Usage: berth get [OPTIONS] <KEY>\n"),
         (&["tag", "a"], "Usage: berth tag [OPTIONS] <IMAGE> <NAME[:TAG]>\n"),
         (
@@ -218,16 +230,16 @@ fn usage_lines_show_what_has_to_be_typed() {
         ),
         (&["frobnicate"], "Usage: berth [OPTIONS] <COMMAND>\n"),
     ] {
-        let said = with_variables(words);
-        assert!(said.contains(usage), "{words:?}: {said}");
+        let output = with_variables(args);
+        assert!(output.contains(usage), "{args:?}: {output}");
     }
 }
 
 #[test]
-fn a_server_that_does_not_run_is_asked_for() {
+fn connection_error_asks_whether_server_is_running() {
     let scratch = Scratch::new();
     let socket = format!("unix://{}", scratch.join("none").display());
-    for words in [
+    for args in [
         &["ps"][..],
         &["run", "app"],
         &["rm", "web"],
@@ -235,14 +247,14 @@ fn a_server_that_does_not_run_is_asked_for() {
         &["version"],
     ] {
         let refused =
-            berth().run(&[&["--host", &socket, "--endpoints", "http://127.0.0.1:1"], words].concat());
-        assert!(refused.code > 0, "{words:?}");
+            berth().run(&[&["--host", &socket, "--endpoints", "http://127.0.0.1:1"], args].concat());
+        assert!(refused.code > 0, "{args:?}");
         for part in [
             "no such file or directory",
             "is the engine running?",
             "`berth dev`",
         ] {
-            assert!(refused.stderr.contains(part), "{words:?}: {}", refused.stderr);
+            assert!(refused.stderr.contains(part), "{args:?}: {}", refused.stderr);
         }
     }
     let refused = berth().run(&["--endpoints", "http://127.0.0.1:1", "get", "/a"]);
@@ -253,7 +265,7 @@ fn a_server_that_does_not_run_is_asked_for() {
 }
 
 #[test]
-fn a_closed_socket_says_who_may_use_it() {
+fn socket_permission_error_says_who_has_access() {
     need_root();
     const NOBODY: u32 = 65_534;
     let scratch = Scratch::new();
@@ -267,7 +279,7 @@ fn a_closed_socket_says_who_may_use_it() {
     let socket = scratch.join("s");
     let _listener = UnixListener::bind(&socket).unwrap();
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o660)).unwrap();
-    let said = || {
+    let output = || {
         let mut client = Command::new(&program);
         client
             .args(["--host", &format!("unix://{}", socket.display()), "ps"])
@@ -275,23 +287,23 @@ fn a_closed_socket_says_who_may_use_it() {
             .stdin(Stdio::null())
             .uid(NOBODY)
             .gid(NOBODY);
-        run(&mut client, PATIENCE).stderr
+        run(&mut client, TIMEOUT).stderr
     };
     assert!(
-        said().contains("permission denied: only root may use it"),
+        output().contains("permission denied: only root may use it"),
         "{}",
-        said()
+        output()
     );
     std::os::unix::fs::chown(&socket, None, Some(1)).unwrap();
     assert!(
-        said().contains("only root and members of the group daemon may use it"),
+        output().contains("only root and members of the group daemon may use it"),
         "{}",
-        said()
+        output()
     );
 }
 
 #[test]
-fn help_is_short_at_first_and_whole_on_request() {
+fn help_is_short_by_default_and_full_on_request() {
     let first = berth().run(&[]);
     assert_eq!((first.code, first.stdout.as_str()), (2, ""));
     let commands = first.stderr.lines().filter(|line| line.starts_with("  ")).count();
@@ -301,8 +313,8 @@ fn help_is_short_at_first_and_whole_on_request() {
         "{}",
         first.stderr
     );
-    for words in [&["--help"][..], &["-h"], &["help"]] {
-        let whole = berth().run(words).ok().to_owned();
+    for args in [&["--help"][..], &["-h"], &["help"]] {
+        let full = berth().run(args).ok().to_owned();
         for part in [
             "Containers:\n  run ",
             "Images:\n",
@@ -310,9 +322,9 @@ fn help_is_short_at_first_and_whole_on_request() {
             "Services:\n",
             "Connections:\n",
         ] {
-            assert!(whole.contains(part), "{words:?} without {part:?}:\n{whole}");
+            assert!(full.contains(part), "{args:?} without {part:?}:\n{full}");
         }
-        assert!(!whole.contains("Commands:\n"), "{whole}");
+        assert!(!full.contains("Commands:\n"), "{full}");
     }
     assert!(
         berth()
@@ -327,38 +339,34 @@ fn engine_with_app(scratch: &Scratch) -> Engine {
     need_root();
     let engine = Engine::start(&berth(), scratch, &[]);
     let rootfs = busybox_rootfs(scratch.path());
-    let made = berth().run(&[
+    let imported = berth().run(&[
         "--host",
         &engine.host(),
         "import",
         rootfs.to_str().unwrap(),
         "app",
     ]);
-    assert!(made.ok().starts_with("sha256:"));
+    assert!(imported.ok().starts_with("sha256:"));
     engine
 }
 
 #[test]
-fn archives_are_written_to_the_file_that_docker_would_write() {
+fn save_and_export_accept_docker_output_flags() {
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
     let host = engine.host();
-    let run = |words: &[&str]| berth().run(&[&["--host", &host], words].concat());
+    let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
     let file = |name: &str| scratch.join(name).to_str().unwrap().to_owned();
-    for (words, name) in [
+    for (args, name) in [
         (&["save", "-o"][..], "a"),
         (&["save", "--output"], "b"),
         (&["save", "-f"], "c"),
         (&["image", "save", "--file"], "d"),
     ] {
-        assert_eq!(
-            run(&[words, &[&file(name), "app"]].concat()).ok(),
-            "",
-            "{words:?}"
-        );
+        assert_eq!(run(&[args, &[&file(name), "app"]].concat()).ok(), "", "{args:?}");
         assert!(
             run(&["load", "-i", &file(name)]).ok().contains("app:latest"),
-            "{words:?}"
+            "{args:?}"
         );
     }
     run(&["create", "--name", "web", "app", "true"]).ok();
@@ -370,14 +378,14 @@ fn archives_are_written_to_the_file_that_docker_would_write() {
 }
 
 #[test]
-fn flags_of_docker_mean_the_same() {
+fn docker_flags_have_the_same_meaning() {
     const OPTION: &str = "com.docker.network.bridge.enable_icc";
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
     let host = engine.host();
     let run = |line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        berth().run(&[&["--host", &host], &words[..]].concat())
+        let args: Vec<&str> = line.split(' ').collect();
+        berth().run(&[&["--host", &host], &args[..]].concat())
     };
     let script = "trap 'exit 7' TERM; while :; do sleep 0.1; done";
     let web = [
@@ -401,7 +409,7 @@ fn flags_of_docker_mean_the_same() {
             .contains("\"type\":\"tmpfs\"")
     );
     run(&format!("network create -o {OPTION}=false net")).ok();
-    for (line, wanted) in [
+    for (line, expected) in [
         ("ps -l --format {{.Names}}", "web"),
         ("stop -s TERM -t 30 web", "web"),
         ("inspect --type container -f {{.State.ExitCode}} web", "7"),
@@ -419,7 +427,7 @@ fn flags_of_docker_mean_the_same() {
         ("rm web", "web"),
         ("volume rm vol", "vol"),
     ] {
-        assert_eq!(run(line).ok(), wanted, "{line}");
+        assert_eq!(run(line).ok(), expected, "{line}");
     }
     assert_eq!(run("inspect --type image web").code, 1);
     engine.teardown();

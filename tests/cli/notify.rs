@@ -11,22 +11,20 @@ use serde_json::Value;
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn start(store: &Store, scratch: &Scratch, words: &[&str]) -> Process {
+fn start(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
-    let words = [&["--endpoints", &url], words].concat();
-    Process::start(&mut berth().command(&words), &scratch.join("notify.log"))
+    let args = [&["--endpoints", &url], args].concat();
+    Process::start(&mut berth().command(&args), &scratch.join("notify.log"))
 }
 
-fn run(store: &Store, words: &[&str]) {
-    berth()
-        .run(&[&["--endpoints", &store.url()], words].concat())
-        .ok();
+fn run(store: &Store, args: &[&str]) {
+    berth().run(&[&["--endpoints", &store.url()], args].concat()).ok();
 }
 
 /// A server that hands on the bodies of requests; the first request fails.
-fn hook() -> (String, mpsc::Receiver<Value>) {
+fn start_webhook() -> (String, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hooks/ops?x=1", listener.local_addr().unwrap());
     let (sender, bodies) = mpsc::channel();
@@ -50,25 +48,25 @@ fn hook() -> (String, mpsc::Receiver<Value>) {
 
 fn read_request(stream: &mut TcpStream) -> (String, Vec<u8>) {
     let mut lines = BufReader::new(stream);
-    let mut head = Vec::new();
+    let mut header_lines = Vec::new();
     loop {
         let mut line = String::new();
         lines.read_line(&mut line).unwrap();
         if line.trim().is_empty() {
             break;
         }
-        head.push(line.trim().to_owned());
+        header_lines.push(line.trim().to_owned());
     }
-    let length = head
+    let length = header_lines
         .iter()
         .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap()];
     lines.read_exact(&mut body).unwrap();
-    (head.remove(0), body)
+    (header_lines.remove(0), body)
 }
 
 #[test]
-fn losses_are_told_once() {
+fn lost_instances_are_reported_once() {
     let scratch = Scratch::new();
     let mut store = Store::start(&berth(), &scratch);
     for (key, address) in [
@@ -81,7 +79,7 @@ fn losses_are_told_once() {
             &["set", "--ttl", "600", &format!("/services/{key}"), address],
         );
     }
-    let (url, bodies) = hook();
+    let (url, bodies) = start_webhook();
     let file = scratch.join("notices");
     let command = format!("cat >> {0}; echo >> {0}", file.display());
     let notify = start(
@@ -89,24 +87,24 @@ fn losses_are_told_once() {
         &scratch,
         &["notify", "--url", &url, "--command", &command],
     );
-    until("its first look", PATIENCE, || {
+    until("its first look", TIMEOUT, || {
         notify.output().contains("2 services are followed").then_some(())
     });
     // One goes, and the other one takes its place; another host vanishes.
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.3:80"]);
     run(&store, &["rm", "/services/web/80-tcp.1"]);
     run(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);
-    until("the notices", PATIENCE, || {
+    until("the notices", TIMEOUT, || {
         let text = fs::read_to_string(&file).unwrap_or_default();
         (text.contains("web (1 left): 10.0.0.2:80 is gone") && text.contains("its host is gone"))
             .then_some(())
     });
     store.kill();
     let store_lost = |document: &Value| document["notices"][0]["what"] == "store";
-    until("the end of the store at the hook", PATIENCE, || {
-        bodies.recv_timeout(PATIENCE).ok().filter(store_lost)
+    until("the end of the store at the hook", TIMEOUT, || {
+        bodies.recv_timeout(TIMEOUT).ok().filter(store_lost)
     });
-    until("the end of the store at the command", PATIENCE, || {
+    until("the end of the store at the command", TIMEOUT, || {
         fs::read_to_string(&file)
             .unwrap()
             .contains("the store has no majority")
@@ -118,51 +116,51 @@ fn losses_are_told_once() {
 }
 
 #[test]
-fn a_notice_on_its_way_is_handed_over_before_the_end() {
+fn in_flight_notice_is_delivered_before_exit() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
-    let [gate, begun, file] = ["gate", "begun", "notice"].map(|name| scratch.join(name));
+    let [gate, started, file] = ["gate", "begun", "notice"].map(|name| scratch.join(name));
     nix::unistd::mkfifo(&gate, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let command = format!(
         "touch {}; read -r word < {}; cat > {}",
-        begun.display(),
+        started.display(),
         gate.display(),
         file.display()
     );
     let mut notify = start(&store, &scratch, &["notify", "--command", &command]);
-    until("its first look", PATIENCE, || {
+    until("its first look", TIMEOUT, || {
         notify.output().contains("1 services are followed").then_some(())
     });
     run(&store, &["rm", "/services/web/80-tcp"]);
-    until("the receiver", PATIENCE, || begun.exists().then_some(()));
+    until("the receiver", TIMEOUT, || started.exists().then_some(()));
     notify.signal(nix::sys::signal::Signal::SIGTERM);
     fs::write(&gate, "go\n").unwrap();
-    assert_eq!(notify.wait(PATIENCE).code(), Some(0), "{}", notify.output());
+    assert_eq!(notify.wait(TIMEOUT).code(), Some(0), "{}", notify.output());
     let notice = fs::read_to_string(&file).unwrap();
     assert!(notice.contains("10.0.0.2:80 is gone"), "{notice}");
 }
 
 #[test]
-fn a_command_gets_the_places_of_a_service() {
+fn exec_watch_passes_service_addresses_to_command() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
     run(&store, &["set", "/services/web/443-tcp", "10.0.0.2:443"]);
-    let words = ["exec-watch", "--service", "web", "--port", "80", "--"];
+    let args = ["exec-watch", "--service", "web", "--port", "80", "--"];
     let script = ["sh", "-c", "echo \"$BERTH_SERVICE: $BERTH_ADDRESSES\""];
-    let mut watch = start(&store, &scratch, &[&words[..], &script].concat());
-    let says = |wanted: &str| {
-        until(&format!("{wanted:?}"), PATIENCE, || {
-            (watch.output() == wanted).then_some(())
+    let mut watch = start(&store, &scratch, &[&args[..], &script].concat());
+    let wait_for_output = |expected: &str| {
+        until(&format!("{expected:?}"), TIMEOUT, || {
+            (watch.output() == expected).then_some(())
         });
     };
-    says("web: 10.0.0.2:80\n");
+    wait_for_output("web: 10.0.0.2:80\n");
     run(&store, &["rm", "/services/web/443-tcp"]);
     run(&store, &["set", "/services/web/80-tcp.1", "10.0.0.3:80"]);
-    says("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\n");
+    wait_for_output("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\n");
     run(&store, &["rm", "--recursive", "/services/web"]);
-    says("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\nweb: \n");
+    wait_for_output("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\nweb: \n");
     watch.signal(nix::sys::signal::Signal::SIGINT);
-    assert_eq!(watch.wait(PATIENCE).code(), Some(0));
+    assert_eq!(watch.wait(TIMEOUT).code(), Some(0));
 }

@@ -22,7 +22,7 @@ fn the_reference_has_every_setting() {
         let own = help.ok().split("\nConnections:").next().unwrap();
         for setting in settings(own) {
             seen += 1;
-            let stands = page.lines().any(|row| {
+            let is_documented = page.lines().any(|row| {
                 let name = row
                     .strip_prefix("| `")
                     .and_then(|row| row.split(['`', ' ']).next());
@@ -31,7 +31,7 @@ fn the_reference_has_every_setting() {
                         .default
                         .is_none_or(|value| row.contains(&format!("| `{value}` |")))
             });
-            if !stands {
+            if !is_documented {
                 missing.push(format!("{command} {} {:?}", setting.flag, setting.default));
             }
         }

@@ -8,34 +8,34 @@ use nix::sys::signal::Signal;
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many signals a command gets while checks start.
-const SIGNALS: usize = 200;
+const SIGNAL_COUNT: usize = 200;
 
-fn register(store: &Store, scratch: &Scratch, words: &[&str]) -> Process {
+fn register(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
-    let words = [&["--endpoints", &url, "register"], words].concat();
-    Process::start(&mut berth().command(&words), &scratch.join("register.log"))
+    let args = [&["--endpoints", &url, "register"], args].concat();
+    Process::start(&mut berth().command(&args), &scratch.join("register.log"))
 }
 
 /// Waits until a service answers at these addresses, and nowhere else.
-fn wait(store: &Store, service: &str, wanted: &str) {
-    until(&format!("{service} at {wanted:?}"), PATIENCE, || {
+fn wait_for_addresses(store: &Store, service: &str, expected: &str) {
+    until(&format!("{service} at {expected:?}"), TIMEOUT, || {
         let found = berth().run(&["--endpoints", &store.url(), "lookup", service]);
         let mut found: Vec<&str> = found.stdout.lines().collect();
         found.sort_unstable();
-        (found.join(" ") == wanted).then_some(())
+        (found.join(" ") == expected).then_some(())
     });
 }
 
 #[test]
-fn a_process_is_found_while_it_works() {
+fn process_is_registered_while_healthy() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = "10.0.0.5:5432";
-    let works = scratch.join("works");
-    let check = format!("script:test -e {}", works.display());
+    let healthy_marker = scratch.join("works");
+    let check = format!("script:test -e {}", healthy_marker.display());
     let last = scratch.join("last");
     // On SIGTERM it notes what the store knows of it. It does not outlive a `berth register` that is killed.
     let script = format!(
@@ -43,7 +43,7 @@ fn a_process_is_found_while_it_works() {
         store.url(),
         last.display()
     );
-    let words = [
+    let args = [
         "--name",
         "db",
         "--addr",
@@ -58,22 +58,22 @@ fn a_process_is_found_while_it_works() {
     let mut process = register(
         &store,
         &scratch,
-        &[&words[..], &["--", "sh", "-c", &script]].concat(),
+        &[&args[..], &["--", "sh", "-c", &script]].concat(),
     );
-    fs::write(&works, "").unwrap();
-    wait(&store, "db", address);
-    fs::remove_file(&works).unwrap();
-    wait(&store, "db", "");
-    fs::write(&works, "").unwrap();
-    wait(&store, "db", address);
+    fs::write(&healthy_marker, "").unwrap();
+    wait_for_addresses(&store, "db", address);
+    fs::remove_file(&healthy_marker).unwrap();
+    wait_for_addresses(&store, "db", "");
+    fs::write(&healthy_marker, "").unwrap();
+    wait_for_addresses(&store, "db", address);
     process.signal(Signal::SIGTERM);
-    assert_eq!(process.wait(PATIENCE).code(), Some(7), "{}", process.output());
+    assert_eq!(process.wait(TIMEOUT).code(), Some(7), "{}", process.output());
     let last = fs::read_to_string(&last).unwrap();
     assert!(last.contains("\"errorCode\":100"), "its keys go first: {last}");
 }
 
 #[test]
-fn a_signal_goes_to_the_command_while_a_check_starts() {
+fn signals_are_forwarded_while_a_check_is_spawning() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let got = scratch.join("got");
@@ -82,7 +82,7 @@ fn a_signal_goes_to_the_command_while_a_check_starts() {
         got.display()
     );
     // Checks start again and again: there is always one that is about to.
-    let words = [
+    let args = [
         "--name",
         "db",
         "--addr",
@@ -96,20 +96,20 @@ fn a_signal_goes_to_the_command_while_a_check_starts() {
         "-c",
         &script,
     ];
-    let mut process = register(&store, &scratch, &words);
+    let mut process = register(&store, &scratch, &args);
     let lines = || fs::read(&got).map_or(0, |lines| lines.len());
-    for signals in 1..=SIGNALS {
-        until("the signal to be handed on", PATIENCE, || {
+    for signals in 1..=SIGNAL_COUNT {
+        until("the signal to be handed on", TIMEOUT, || {
             (lines() >= signals).then_some(())
         });
         process.signal(Signal::SIGUSR1);
     }
     process.signal(Signal::SIGTERM);
-    assert!(process.wait(PATIENCE).success(), "{}", process.output());
+    assert!(process.wait(TIMEOUT).success(), "{}", process.output());
 }
 
 #[test]
-fn services_of_a_host_stand_in_a_file() {
+fn registers_services_from_a_file_and_reloads_it() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let file = scratch.join("services.yaml");
@@ -117,40 +117,40 @@ fn services_of_a_host_stand_in_a_file() {
     let save = |text: &str| fs::write(&file, text).unwrap();
     save("db:\n  addr: x\n");
     let refused = berth().run(&["register", "--file", &path]);
-    refused.refused("services.yaml line 2: db: invalid value 'x'");
+    refused.assert_fails("services.yaml line 2: db: invalid value 'x'");
     let two =
         "db:\n  addr: [10.0.0.5:5432, 10.0.0.6:5432]\nweb:\n  addr: 10.0.0.5:80\n  check: 'script:test -e ";
     let marker = scratch.join("works").display().to_string();
     save(&format!("\u{feff}{two}{marker}'\n").replace('\n', "\r\n"));
     let mut process = register(&store, &scratch, &["--file", &path]);
-    wait(&store, "db", "10.0.0.5:5432 10.0.0.6:5432");
-    wait(&store, "web", "");
+    wait_for_addresses(&store, "db", "10.0.0.5:5432 10.0.0.6:5432");
+    wait_for_addresses(&store, "web", "");
     fs::write(&marker, "").unwrap();
-    wait(&store, "web", "10.0.0.5:80");
+    wait_for_addresses(&store, "web", "10.0.0.5:80");
     save("db:\n  port: 1\n");
-    until("the mistake to be told", PATIENCE, || {
-        let said = "stay as they are: ";
-        let said = process.output().contains(said)
+    until("the mistake to be told", TIMEOUT, || {
+        let logged = "stay as they are: ";
+        let logged = process.output().contains(logged)
             && process.output().contains("line 2: db: there is no setting port");
-        said.then_some(())
+        logged.then_some(())
     });
-    wait(&store, "web", "10.0.0.5:80");
+    wait_for_addresses(&store, "web", "10.0.0.5:80");
     save("db:\n  addr: 10.0.0.6:5432\n");
     process.signal(Signal::SIGHUP);
-    wait(&store, "web", "");
-    wait(&store, "db", "10.0.0.6:5432");
+    wait_for_addresses(&store, "web", "");
+    wait_for_addresses(&store, "db", "10.0.0.6:5432");
     assert!(process.stop().success());
-    wait(&store, "db", "");
+    wait_for_addresses(&store, "db", "");
 }
 
 #[test]
-fn a_check_that_fails_from_the_start_is_told() {
+fn initially_failing_check_is_reported() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let closed = berth_harness::free_port();
     let url = |port: u16, path: &str| format!("http://127.0.0.1:{port}/{path}");
     let start = |name: &str, check: &str| {
-        let words = [
+        let args = [
             "--name",
             name,
             "--addr",
@@ -161,22 +161,19 @@ fn a_check_that_fails_from_the_start_is_told() {
             "50ms",
         ];
         let url = store.url();
-        let words = [&["--endpoints", &url, "register"], &words[..]].concat();
-        Process::start(
-            &mut berth().command(&words),
-            &scratch.join(&format!("{name}.log")),
-        )
+        let args = [&["--endpoints", &url, "register"], &args[..]].concat();
+        Process::start(&mut berth().command(&args), &scratch.join(&format!("{name}.log")))
     };
     // A whole URL, as consul has it: another server than the one that is registered.
     let _works = start("works", &url(store.address().port(), "health"));
-    wait(&store, "works", "10.0.0.5:80");
+    wait_for_addresses(&store, "works", "10.0.0.5:80");
     let fails = start("fails", &url(closed, "health"));
-    until("the reason on standard error", PATIENCE, || {
-        let said = fails.output();
-        let is_told = said.contains("not found until its check succeeds") && said.contains("refused");
-        is_told.then_some(())
+    until("the reason on standard error", TIMEOUT, || {
+        let output = fails.output();
+        let is_reported = output.contains("not found until its check succeeds") && output.contains("refused");
+        is_reported.then_some(())
     });
-    let why = until("the reason by berth why", PATIENCE, || {
+    let why = until("the reason by berth why", TIMEOUT, || {
         let nowhere = [
             "--endpoints",
             &store.url(),
@@ -187,17 +184,17 @@ fn a_check_that_fails_from_the_start_is_told() {
         why.stdout.contains("unhealthy").then_some(why)
     });
     assert!(why.code == 1 && why.stdout.contains("refused"), "{}", why.stdout);
-    wait(&store, "fails", "");
+    wait_for_addresses(&store, "fails", "");
 }
 
 #[test]
 fn a_process_that_is_killed_leaves_no_files() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let folder = scratch.join("temporary");
-    fs::create_dir(&folder).unwrap();
+    let dir = scratch.join("temporary");
+    fs::create_dir(&dir).unwrap();
     let url = store.url();
-    let words = [
+    let args = [
         "--endpoints",
         &url,
         "register",
@@ -206,10 +203,10 @@ fn a_process_that_is_killed_leaves_no_files() {
         "--addr",
         "10.0.0.5:5432",
     ];
-    let mut command = berth().command(&words);
-    command.env("TMPDIR", &folder);
+    let mut command = berth().command(&args);
+    command.env("TMPDIR", &dir);
     let mut process = Process::start(&mut command, &scratch.join("register.log"));
-    wait(&store, "db", "10.0.0.5:5432");
+    wait_for_addresses(&store, "db", "10.0.0.5:5432");
     process.kill();
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }

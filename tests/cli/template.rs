@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use berth_harness::{Finished, Process, Scratch, Store, free_port, request, until};
+use berth_harness::{CommandOutput, Process, Scratch, Store, free_port, request, until};
 
 use crate::berth;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn run(store: &Store, words: &[&str]) -> Finished {
-    berth().run(&[&["--endpoints", &store.url()], words].concat())
+fn run(store: &Store, args: &[&str]) -> CommandOutput {
+    berth().run(&[&["--endpoints", &store.url()], args].concat())
 }
 
 fn set(store: &Store, key: &str, value: &str) {
@@ -25,20 +25,20 @@ fn set(store: &Store, key: &str, value: &str) {
 }
 
 /// `berth template` that goes on, with its output in a file.
-fn follow(store: &Store, scratch: &Scratch, words: &[&str]) -> Process {
+fn start_template(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
-    let words = [&["--endpoints", &url, "template", "--wait", "20ms:1s"], words].concat();
-    Process::start(&mut berth().command(&words), &scratch.join("template.log"))
+    let args = [&["--endpoints", &url, "template", "--wait", "20ms:1s"], args].concat();
+    Process::start(&mut berth().command(&args), &scratch.join("template.log"))
 }
 
-fn wait_file(path: &std::path::Path, wanted: &str) {
-    until(&format!("{wanted:?} in {}", path.display()), PATIENCE, || {
-        (fs::read_to_string(path).unwrap_or_default() == wanted).then_some(())
+fn wait_file(path: &std::path::Path, expected: &str) {
+    until(&format!("{expected:?} in {}", path.display()), TIMEOUT, || {
+        (fs::read_to_string(path).unwrap_or_default() == expected).then_some(())
     });
 }
 
 #[test]
-fn files_are_made_whole_or_not_at_all() {
+fn files_are_replaced_atomically() {
     let scratch = Scratch::new();
     let mut store = Store::start(&berth(), &scratch);
     let (source, target, reloads) = (
@@ -56,13 +56,13 @@ fn files_are_made_whole_or_not_at_all() {
     let pair = format!("{}:{}", source.display(), target.display());
     let reload = format!("echo x >> {}", reloads.display());
     let check = "! grep bad {{.src}}";
-    let template = follow(&store, &scratch, &["--check", check, "--reload", &reload, &pair]);
-    let says = |words: &str| {
-        until(words, PATIENCE, || {
-            template.output().contains(words).then_some(())
+    let template = start_template(&store, &scratch, &["--check", check, "--reload", &reload, &pair]);
+    let wait_for_log = |message: &str| {
+        until(message, TIMEOUT, || {
+            template.output().contains(message).then_some(())
         });
     };
-    says("a.tmpl line 1: getv: there is no key /app/port");
+    wait_for_log("a.tmpl line 1: getv: there is no key /app/port");
     assert_eq!(fs::read_to_string(&target).unwrap(), "old\n");
     set(&store, "/app/port", "1");
     wait_file(&target, "port 1\n");
@@ -73,41 +73,41 @@ fn files_are_made_whole_or_not_at_all() {
         0o640
     );
     set(&store, "/app/port", "bad");
-    says("port bad");
+    wait_for_log("port bad");
     assert_eq!(fs::read_to_string(&target).unwrap(), "port 1\n10.0.0.2 80\n");
     store.kill();
-    says("the files stay as they are until the store is back");
+    wait_for_log("the files stay as they are until the store is back");
     store.restart();
     // What is as it was reloads nothing.
     set(&store, "/app/port", "1");
     set(&store, "/app/port", "2");
     wait_file(&target, "port 2\n10.0.0.2 80\n");
-    until("three reloads", PATIENCE, || {
+    until("three reloads", TIMEOUT, || {
         (fs::read_to_string(&reloads).unwrap_or_default() == "x\nx\nx\n").then_some(())
     });
-    let beside = fs::read_dir(scratch.path())
+    let siblings = fs::read_dir(scratch.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name());
     assert!(
-        !beside
+        !siblings
             .into_iter()
             .any(|name| name.to_string_lossy().ends_with(".berth"))
     );
 }
 
 #[test]
-fn templates_are_read_as_people_save_them() {
+fn templates_accept_bom_crlf_and_utf16() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     set(&store, "/app/name", "größe");
     set(&store, "/app/x/y", "1");
     let source = scratch.join("a.tmpl");
-    let made = |bytes: &[u8]| {
+    let render = |bytes: &[u8]| {
         fs::write(&source, bytes).unwrap();
         run(&store, &["template", &source.to_string_lossy()])
     };
     let text = "{{range gets \"/app/*\"}}{{base .Key}}={{.Value}}\n{{end}}{{lsdir \"/app\" | len}}\n{{with ls \"/app\"}}{{join . \",\"}}{{end}}";
-    let wide: Vec<u8> = format!("\u{feff}{text}")
+    let utf16: Vec<u8> = format!("\u{feff}{text}")
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
@@ -116,28 +116,28 @@ fn templates_are_read_as_people_save_them() {
         format!("{text}\n").as_bytes(),
         text.replace('\n', "\r\n").as_bytes(),
         format!("\u{feff}{}", text.replace('\n', "\r\n")).as_bytes(),
-        &wide,
+        &utf16,
     ] {
-        assert_eq!(made(bytes).stdout, "name=größe\n1\nname,x\n", "{bytes:?}");
+        assert_eq!(render(bytes).stdout, "name=größe\n1\nname,x\n", "{bytes:?}");
     }
-    made(b"\n").refused("a.tmpl: it is empty");
-    made(b"\n{{getvv \"/x\"}}").refused("a.tmpl line 2: there is no function \"getvv\"");
-    made(b"\n\n{{if}}").refused("a.tmpl line 3: ");
-    made(b"global\n{{end}}\nlisten web\n").refused("a.tmpl line 2: {{end}} is one too many");
-    made(b"global\n{{if true}}\nlisten web\n").refused("a.tmpl line 2: {{if}} has no {{end}}");
-    made(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}")
-        .refused("line 2: there is no .Valu, only .Key, .Value");
-    made(b"\n{{with json \"{}\"}}{{else}}{{(json \"{}\").x}}{{end}}")
-        .refused("line 2: (json \"{}\").x has no value");
-    made(b"\n{{getv \"/x\"}}").refused("a.tmpl line 2: getv: there is no key /x");
+    render(b"\n").assert_fails("a.tmpl: it is empty");
+    render(b"\n{{getvv \"/x\"}}").assert_fails("a.tmpl line 2: there is no function \"getvv\"");
+    render(b"\n\n{{if}}").assert_fails("a.tmpl line 3: ");
+    render(b"global\n{{end}}\nlisten web\n").assert_fails("a.tmpl line 2: {{end}} is one too many");
+    render(b"global\n{{if true}}\nlisten web\n").assert_fails("a.tmpl line 2: {{if}} has no {{end}}");
+    render(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}")
+        .assert_fails("line 2: there is no .Valu, only .Key, .Value");
+    render(b"\n{{with json \"{}\"}}{{else}}{{(json \"{}\").x}}{{end}}")
+        .assert_fails("line 2: (json \"{}\").x has no value");
+    render(b"\n{{getv \"/x\"}}").assert_fails("a.tmpl line 2: getv: there is no key /x");
     let nowhere = scratch.join("no/such/file");
     let pair = format!("{}:{}", source.display(), nowhere.display());
     fs::write(&source, "x").unwrap();
-    run(&store, &["template", "--once", &pair]).refused("no/such/file: No such file");
+    run(&store, &["template", "--once", &pair]).assert_fails("no/such/file: No such file");
 }
 
 #[test]
-fn words_of_consul_template_mean_what_they_mean_there() {
+fn consul_template_syntax_is_compatible() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     for (last, tag) in [(1, "release"), (2, "beta")] {
@@ -155,47 +155,48 @@ fn words_of_consul_template_mean_what_they_mean_there() {
     }
     set(&store, "/services/a.b/80-tcp", "10.0.0.3:80");
     let source = scratch.join("a.tmpl");
-    let made = |text: &str| {
+    let render = |text: &str| {
         fs::write(&source, text).unwrap();
         run(&store, &["template", &source.to_string_lossy()])
     };
     let list = |service: &str| {
-        made(&format!(
+        render(&format!(
             "{{{{range service {service}}}}}{{{{.Address}}}} {{{{end}}}}"
         ))
     };
-    for (service, wanted) in [
+    for (service, expected) in [
         ("\"release.web\"", "10.0.0.1 "),
         ("\"other.web\"", ""),
         ("\"a.b\"", "10.0.0.3 "),
         ("\"web|passing\"", "10.0.0.1 10.0.0.2 "),
         ("\"beta.web\" \"passing\"", "10.0.0.2 "),
     ] {
-        assert_eq!(list(service).ok(), wanted, "{service}");
+        assert_eq!(list(service).ok(), expected, "{service}");
     }
-    list("\"web|any\"").refused("a.tmpl line 1: service: \"web|any\": only instances that work");
-    list("\"web@dc1\"").refused("write \"web\" without \"@dc1\"");
+    list("\"web|any\"").assert_fails("a.tmpl line 1: service: \"web|any\": only instances that work");
+    list("\"web@dc1\"").assert_fails("write \"web\" without \"@dc1\"");
     let chosen = "{{range service \"web\"}}{{if .Tags | contains \"beta\"}}{{.Address}}{{end}}{{end}}";
-    assert_eq!(made(chosen).ok(), "10.0.0.2");
-    made("{{range service \"web\"}}\n{{.NodeAddress}}{{end}}")
-        .refused("a.tmpl line 2: there is no .NodeAddress");
-    made("{{range services}}\n{{.Adress}}{{end}}").refused("a.tmpl line 2: there is no .Adress, only .name");
-    made("{{range tree \"/x\"}}{{end}}").refused("no function \"tree\": write gets \"/dir/*\"");
+    assert_eq!(render(chosen).ok(), "10.0.0.2");
+    render("{{range service \"web\"}}\n{{.NodeAddress}}{{end}}")
+        .assert_fails("a.tmpl line 2: there is no .NodeAddress");
+    render("{{range services}}\n{{.Adress}}{{end}}")
+        .assert_fails("a.tmpl line 2: there is no .Adress, only .name");
+    render("{{range tree \"/x\"}}{{end}}").assert_fails("no function \"tree\": write gets \"/dir/*\"");
 }
 
 #[test]
-fn resources_of_confd_run() {
+fn renders_confd_template_resources() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     set(&store, "/prod/web/port", "80");
     set(&store, "/prod/db/port", "5432");
     set(&store, "/web/port", "1");
-    let folder = scratch.join("confd");
-    let place = |name: &str| scratch.join(name).display().to_string();
-    for below in ["conf.d", "templates"] {
-        fs::create_dir_all(folder.join(below)).unwrap();
+    let dir = scratch.join("confd");
+    let scratch_path = |name: &str| scratch.join(name).display().to_string();
+    for subdir in ["conf.d", "templates"] {
+        fs::create_dir_all(dir.join(subdir)).unwrap();
     }
-    let save = |name: &str, text: &str| fs::write(folder.join(name), text).unwrap();
+    let save = |name: &str, text: &str| fs::write(dir.join(name), text).unwrap();
     save(
         "templates/web.tmpl",
         "{{getv \"/web/port\"}}{{range gets \"/*/port\"}} {{.Key}}{{end}}",
@@ -207,10 +208,13 @@ fn resources_of_confd_run() {
     let resource = |src: &str, dest: &str, more: &str| {
         format!(
             "# ours\n[template]\nsrc = \"{src}\"\ndest = \"{}\"\n{more}",
-            place(dest)
+            scratch_path(dest)
         )
     };
-    let reload = format!("reload_cmd = \"cat {{{{.src}}}} >> {}\"\n", place("reloads"));
+    let reload = format!(
+        "reload_cmd = \"cat {{{{.src}}}} >> {}\"\n",
+        scratch_path("reloads")
+    );
     let web = "prefix = \"/prod\"\nkeys = [\"/web\"]\nmode = \"0600\"\ncheck_cmd = \"grep -q 80 {{.src}}\"\n";
     save(
         "conf.d/web.toml",
@@ -220,7 +224,7 @@ fn resources_of_confd_run() {
         "conf.d/all.toml",
         &resource("all.tmpl", "all.conf", "prefix = \"/prod\"\nkeys = [\"/\"]\n"),
     );
-    let path = folder.display().to_string();
+    let path = dir.display().to_string();
     run(&store, &["template", "--once", &path]).ok();
     let read = |name: &str| fs::read_to_string(scratch.join(name)).unwrap();
     assert_eq!(read("web.conf"), "80 /web/port");
@@ -233,9 +237,9 @@ fn resources_of_confd_run() {
     assert_eq!(mode & 0o7777, 0o600);
     // confd's own prefix goes before; it follows as other templates do.
     save("confd.toml", "backend = \"etcdv2\"\nprefix = \"/test\"\n");
-    let all = folder.join("conf.d/all.toml").display().to_string();
-    let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", place("copy"));
-    let template = follow(&store, &scratch, &["--reload", &reload, &all]);
+    let all = dir.join("conf.d/all.toml").display().to_string();
+    let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", scratch_path("copy"));
+    let template = start_template(&store, &scratch, &["--reload", &reload, &all]);
     set(&store, "/test/a/port", "2");
     wait_file(&scratch.join("copy"), " /a/port=2");
     drop(template);
@@ -243,47 +247,47 @@ fn resources_of_confd_run() {
         "conf.d/web.toml",
         &resource("web.tmpl", "web.conf", "owners = 1\n"),
     );
-    run(&store, &["template", "--once", &path]).refused("web.toml line 5: unknown field `owners`");
-    let pair = format!("{all}:{}", place("x"));
+    run(&store, &["template", "--once", &path]).assert_fails("web.toml line 5: unknown field `owners`");
+    let pair = format!("{all}:{}", scratch_path("x"));
     run(
         &store,
         &["template", "--once", "--reload", "echo {{.scr}}", &pair],
     )
-    .refused("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
+    .assert_fails("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
 }
 
 /// A server that answers each request with its name.
 struct Backend {
     address: SocketAddr,
     requests: Arc<AtomicUsize>,
-    end: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     server: Option<JoinHandle<()>>,
 }
 
 impl Backend {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (requests, end) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
+        let (requests, stop) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
         let address = listener.local_addr().unwrap();
-        let (counted, ends) = (Arc::clone(&requests), Arc::clone(&end));
+        let (counted, should_stop) = (Arc::clone(&requests), Arc::clone(&stop));
         let server = std::thread::spawn(move || {
             for stream in listener.incoming() {
-                if ends.load(Ordering::SeqCst) {
+                if should_stop.load(Ordering::SeqCst) {
                     return;
                 }
                 let mut stream = stream.unwrap();
                 // Whether it is there at all is asked without a request.
                 if stream.read(&mut [0; 4096]).is_ok_and(|length| length > 0) {
                     counted.fetch_add(1, Ordering::SeqCst);
-                    let answer = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok";
-                    drop(stream.write_all(answer.as_bytes()));
+                    let response = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok";
+                    drop(stream.write_all(response.as_bytes()));
                 }
             }
         });
         Self {
             address,
             requests,
-            end,
+            stop,
             server: Some(server),
         }
     }
@@ -295,7 +299,7 @@ impl Backend {
 
 impl Drop for Backend {
     fn drop(&mut self) {
-        self.end.store(true, Ordering::SeqCst);
+        self.stop.store(true, Ordering::SeqCst);
         drop(TcpStream::connect(self.address));
         if let Some(server) = self.server.take() {
             drop(server.join());
@@ -316,7 +320,7 @@ listen web
 {{end}}"#;
 
 #[test]
-fn haproxy_serves_while_backends_come_and_go() {
+fn haproxy_keeps_serving_while_backends_change() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let (source, target, pid) = (
@@ -332,36 +336,36 @@ fn haproxy_serves_while_backends_come_and_go() {
     set(&store, &key(0), &backends[0].address.to_string());
     let pair = format!("{}:{}", source.display(), target.display());
     let reload = format!("! test -e {0} || kill -USR2 $(cat {0})", pid.display());
-    let words = ["--check", "haproxy -c -f {{.src}}", "--reload", &reload, &pair];
-    let _template = follow(&store, &scratch, &words);
-    until("the first file", PATIENCE, || target.exists().then_some(()));
+    let args = ["--check", "haproxy -c -f {{.src}}", "--reload", &reload, &pair];
+    let _template = start_template(&store, &scratch, &args);
+    until("the first file", TIMEOUT, || target.exists().then_some(()));
     let mut haproxy = Command::new("haproxy");
     haproxy.args(["-W", "-f"]).arg(&target);
     let mut haproxy = Process::start(&mut haproxy, &scratch.join("haproxy.log"));
-    until("haproxy", PATIENCE, || TcpStream::connect(front).ok());
+    until("haproxy", TIMEOUT, || TcpStream::connect(front).ok());
     fs::write(&pid, haproxy.id().to_string()).unwrap();
-    let (served, end) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (served, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
-            while !end.load(Ordering::SeqCst) {
-                let answer = request(front, "GET", "/", &[], b"").unwrap();
-                assert_eq!((answer.status, answer.text().as_str()), (200, "ok"));
+            while !stop.load(Ordering::SeqCst) {
+                let response = request(front, "GET", "/", &[], b"").unwrap();
+                assert_eq!((response.status, response.text().as_str()), (200, "ok"));
                 served.fetch_add(1, Ordering::SeqCst);
             }
         });
-        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for at in 1..5 {
                 let next = Backend::start();
                 set(&store, &key(at), &next.address.to_string());
-                until("requests for the new backend", PATIENCE, || {
+                until("requests for the new backend", TIMEOUT, || {
                     (next.count() > 0).then_some(())
                 });
                 run(&store, &["rm", &key(at - 1)]).ok();
                 let old = backends.remove(0);
-                until("no more requests for the old backend", PATIENCE, || {
+                until("no more requests for the old backend", TIMEOUT, || {
                     assert!(!client.is_finished(), "a request has failed");
                     let (seen, all) = (old.count(), served.load(Ordering::SeqCst));
-                    until("more requests", PATIENCE, || {
+                    until("more requests", TIMEOUT, || {
                         (client.is_finished() || served.load(Ordering::SeqCst) > all + 30).then_some(())
                     });
                     (old.count() == seen).then_some(())
@@ -370,9 +374,9 @@ fn haproxy_serves_while_backends_come_and_go() {
                 backends.push(next);
             }
         }));
-        end.store(true, Ordering::SeqCst);
+        stop.store(true, Ordering::SeqCst);
         client.join().unwrap();
-        ended.unwrap();
+        result.unwrap();
     });
     haproxy.stop();
 }

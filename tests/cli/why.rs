@@ -1,6 +1,6 @@
 //! `berth why`: what the documents and keys of engines come to in words.
 
-use berth_harness::{Finished, Scratch, Store};
+use berth_harness::{CommandOutput, Scratch, Store};
 use serde_json::{Value, json};
 
 use crate::berth;
@@ -53,23 +53,23 @@ fn start(scratch: &Scratch) -> Store {
 }
 
 /// Runs berth on the store, where no engine is.
-fn run(store: &Store, words: &[&str]) -> Finished {
+fn run(store: &Store, args: &[&str]) -> CommandOutput {
     let common = [
         "--endpoints",
         &store.url(),
         "--host",
         "unix:///nowhere/berth.sock",
     ];
-    berth().run(&[&common[..], words].concat())
+    berth().run(&[&common[..], args].concat())
 }
 
 #[test]
-fn each_instance_has_its_line() {
+fn prints_one_line_per_instance() {
     let scratch = Scratch::new();
     let store = start(&scratch);
     let why = |name: &str| {
-        let said = run(&store, &["why", name]);
-        (said.code, said.stdout)
+        let output = run(&store, &["why", name]);
+        (output.code, output.stdout)
     };
     let all = "web1 on h1: found at 10.0.0.2:80\n\
         web2 on h1: not found: unhealthy since 2020-01-02 03:12, connection refused\n\
@@ -77,7 +77,7 @@ fn each_instance_has_its_line() {
         2020-01-02 03:12 web2 on h1: unhealthy: \\u{1b}[2J\n  \
         2020-01-02 03:00 web1 on h1: healthy\n";
     assert_eq!(why("api"), (0, all.to_owned()));
-    for (name, code, words) in [
+    for (name, code, expected) in [
         ("web1", 0, "web1 on h1: found at 10.0.0.2:80\n"),
         ("bbbb", 1, "not found: unhealthy since"),
         (
@@ -111,17 +111,20 @@ fn each_instance_has_its_line() {
             "\"../x\": not found: no service can have this name: it has a slash",
         ),
     ] {
-        let said = why(name);
-        assert!(said.0 == code && said.1.contains(words), "{name}: {said:?}");
+        let output = why(name);
+        assert!(
+            output.0 == code && output.1.contains(expected),
+            "{name}: {output:?}"
+        );
     }
 }
 
 #[test]
-fn programs_get_documents() {
+fn supports_json_output() {
     let scratch = Scratch::new();
     let store = start(&scratch);
-    let said = run(&store, &["why", "api", "--output", "json"]);
-    let document: Value = serde_json::from_str(said.ok()).unwrap();
+    let output = run(&store, &["why", "api", "--output", "json"]);
+    let document: Value = serde_json::from_str(output.ok()).unwrap();
     assert_eq!(document["found"], true);
     assert_eq!(document["instances"][0]["addresses"], json!(["10.0.0.2:80"]));
     assert_eq!(document["instances"][1]["reason"], "connection refused");

@@ -5,18 +5,18 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use berth_harness::{Finished, Gate, Registry, Rules, full, run};
+use berth_harness::{CommandOutput, ProxyRules, Registry, RegistryProxy, is_full_run, run};
 
-use crate::debian13::Bench;
-use crate::programs::{LONG, clean, need};
+use crate::debian13::DockerFixture;
+use crate::programs::{LONG_TIMEOUT, clean_command, require_package};
 
-fn contains(text: &str, words: &[&str]) {
-    for word in words {
-        assert!(text.contains(word), "{word:?} is missing in:\n{text}");
+fn assert_contains_all(text: &str, fragments: &[&str]) {
+    for fragment in fragments {
+        assert!(text.contains(fragment), "{fragment:?} is missing in:\n{text}");
     }
 }
 
-const APP: &str = "\
+const APP_DOCKERFILE: &str = "\
 # syntax=docker/dockerfile:1
 FROM base AS tools
 RUN echo tool > /tool
@@ -35,12 +35,12 @@ CMD [\"cat\", \"/tool\", \"/version\", \"/app/kept\"]
 ";
 
 #[test]
-fn buildx_builds_a_folder() {
-    let bench = Bench::new();
-    let folder = bench.folder(
+fn buildx_builds_a_directory() {
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files(
         "app",
         &[
-            ("Dockerfile", APP),
+            ("Dockerfile", APP_DOCKERFILE),
             (".dockerignore", "# what stays here\n*.log\nbig/\n!big/needed\n"),
             ("kept", "kept\n"),
             ("no.log", "x"),
@@ -49,8 +49,8 @@ fn buildx_builds_a_folder() {
             ("many/ümlaut", "x"),
         ],
     );
-    let token = bench.folder("secrets", &[("token", "abcdef")]);
-    let (id, metadata) = (bench.scratch.join("id"), bench.scratch.join("metadata"));
+    let token = fixture.dir_with_files("secrets", &[("token", "abcdef")]);
+    let (id, metadata) = (fixture.scratch.join("id"), fixture.scratch.join("metadata"));
     let secret = format!("id=token,src={token}/token");
     let build = [
         "buildx",
@@ -68,11 +68,11 @@ fn buildx_builds_a_folder() {
         "--add-host=outside:host-gateway",
         "-t=app",
         "-t=other:2",
-        &folder,
+        &dir,
     ];
-    let first = bench.docker(&build);
+    let first = fixture.docker(&build);
     first.ok();
-    contains(
+    assert_contains_all(
         &first.stderr,
         &[
             "COPY . /app/",
@@ -82,61 +82,61 @@ fn buildx_builds_a_folder() {
         ],
     );
     assert!(!first.stderr.contains("CACHED"), "{}", first.stderr);
-    let output = bench.docker(&["run", "--rm", "app"]);
+    let output = fixture.docker(&["run", "--rm", "app"]);
     assert_eq!(output.ok(), "tool\nversion 7\nkept");
-    let files = bench.docker(&["run", "--rm", "other:2", "ls", "/app", "/app/big"]);
+    let files = fixture.docker(&["run", "--rm", "other:2", "ls", "/app", "/app/big"]);
     assert_eq!(
         files.ok(),
         "/app:\nDockerfile\nbig\nkept\nmany\n\n/app/big:\nneeded"
     );
-    let named = bench.docker(&["run", "--rm", "other:2", "cat", "/app/many/ümlaut"]);
+    let named = fixture.docker(&["run", "--rm", "other:2", "cat", "/app/many/ümlaut"]);
     assert_eq!(named.ok(), "x");
-    let labels = bench.docker(&["inspect", "--format={{.Id}} {{.Config.Labels.by}}", "app"]);
-    let made = fs::read_to_string(&id).unwrap();
-    assert_eq!(labels.ok(), format!("{made} buildx"));
-    contains(
+    let labels = fixture.docker(&["inspect", "--format={{.Id}} {{.Config.Labels.by}}", "app"]);
+    let image_id = fs::read_to_string(&id).unwrap();
+    assert_eq!(labels.ok(), format!("{image_id} buildx"));
+    assert_contains_all(
         &fs::read_to_string(&metadata).unwrap(),
-        &["containerimage.digest", &made],
+        &["containerimage.digest", &image_id],
     );
 
-    let second = bench.docker(&build);
+    let second = fixture.docker(&build);
     second.ok();
-    contains(&second.stderr, &["CACHED"]);
+    assert_contains_all(&second.stderr, &["CACHED"]);
     assert!(!second.stderr.contains("secret has abc"), "{}", second.stderr);
-    assert_eq!(fs::read_to_string(&id).unwrap(), made);
-    bench.finish();
+    assert_eq!(fs::read_to_string(&id).unwrap(), image_id);
+    fixture.finish();
 }
 
 #[test]
-fn a_quiet_build_says_the_id_of_the_image() {
-    let bench = Bench::new();
-    let folder = bench.folder("quiet", &[("Dockerfile", APP)]);
-    let built = bench.docker(&["build", "-q", "--target=tools", "--no-cache", &folder]);
-    let output = bench.docker(&["run", "--rm", built.ok(), "cat", "/tool"]);
+fn quiet_build_prints_image_id() {
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files("quiet", &[("Dockerfile", APP_DOCKERFILE)]);
+    let built = fixture.docker(&["build", "-q", "--target=tools", "--no-cache", &dir]);
+    let output = fixture.docker(&["run", "--rm", built.ok(), "cat", "/tool"]);
     assert_eq!(output.ok(), "tool");
-    bench.finish();
+    fixture.finish();
 }
 
 #[test]
 fn a_failed_step_is_shown_with_its_line() {
-    let bench = Bench::new();
-    let folder = bench.folder(
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files(
         "broken",
         &[("Dockerfile", "FROM base\nENV A=1\nRUN echo it breaks && exit 3\n")],
     );
-    need("/usr/bin/script", "bsdutils");
-    let plain = bench.docker(&["build", "--progress=plain", &folder]);
-    let terminal = bench.command(&[]);
-    let line = format!("{} build {folder}", terminal.get_program().display());
+    require_package("/usr/bin/script", "bsdutils");
+    let plain = fixture.docker(&["build", "--progress=plain", &dir]);
+    let terminal = fixture.command(&[]);
+    let line = format!("{} build {dir}", terminal.get_program().display());
     let mut script = Command::new("/usr/bin/script");
     script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::null());
     for (name, value) in terminal.get_envs() {
         script.env(name, value.unwrap_or_default());
     }
-    let on_terminal = run(&mut script, LONG);
+    let on_terminal = run(&mut script, LONG_TIMEOUT);
     for (failed, shown) in [(&plain, &plain.stderr), (&on_terminal, &on_terminal.stdout)] {
         assert_ne!(failed.code, 0);
-        contains(
+        assert_contains_all(
             shown,
             &[
                 "it breaks",
@@ -146,14 +146,14 @@ fn a_failed_step_is_shown_with_its_line() {
             ],
         );
     }
-    let other = bench.folder("other", &[("Dockerfile", "# syntax=some/frontend\nFROM base\n")]);
-    let refused = bench.docker(&["build", &other]);
+    let other = fixture.dir_with_files("other", &[("Dockerfile", "# syntax=some/frontend\nFROM base\n")]);
+    let refused = fixture.docker(&["build", &other]);
     assert_ne!(refused.code, 0);
-    contains(
+    assert_contains_all(
         &refused.stderr,
         &["some/frontend", "only docker/dockerfile is understood"],
     );
-    let secret = bench.folder(
+    let secret = fixture.dir_with_files(
         "secret",
         &[
             ("Dockerfile", "FROM base\nCOPY . /all\n"),
@@ -161,18 +161,18 @@ fn a_failed_step_is_shown_with_its_line() {
             ("secret.txt", "not to be sent"),
         ],
     );
-    let refused = bench.docker(&["build", &secret]);
+    let refused = fixture.docker(&["build", &secret]);
     assert_ne!(refused.code, 0);
-    contains(
+    assert_contains_all(
         &refused.stderr,
         &[r#".dockerignore: line 2: "[secret.txt" is no pattern"#],
     );
-    let missing = bench.docker(&["build", "-f", "nothing", &folder]);
+    let missing = fixture.docker(&["build", "-f", "nothing", &dir]);
     assert_ne!(missing.code, 0);
-    bench.finish();
+    fixture.finish();
 }
 
-const CONTEXTS: &str = "\
+const CONTEXTS_DOCKERFILE: &str = "\
 FROM nowhere.invalid/image AS made
 RUN false
 
@@ -184,44 +184,47 @@ CMD [\"cat\", \"/source/a\", \"/mounted\"]
 ";
 
 #[test]
-fn further_contexts_are_folders_and_images() {
-    let bench = Bench::new();
+fn additional_build_contexts_can_be_directories_or_images() {
+    let fixture = DockerFixture::new();
     let source = [
         ("a", "from a folder\n"),
         ("left", "x"),
         (".dockerignore", "left\n"),
     ];
-    let source = bench.folder("source", &source);
-    let folder = bench.folder("contexts", &[("Dockerfile", CONTEXTS), ("a", "another one\n")]);
+    let source = fixture.dir_with_files("source", &source);
+    let dir = fixture.dir_with_files(
+        "contexts",
+        &[("Dockerfile", CONTEXTS_DOCKERFILE), ("a", "another one\n")],
+    );
     let contexts = [
         format!("--build-context=source={source}"),
         "--build-context=tool:3=docker-image://base".to_owned(),
         "--build-context=made=docker-image://base".to_owned(),
     ];
     let contexts = contexts.each_ref().map(String::as_str);
-    bench
-        .docker(&[&["build", "-t", "first"], &contexts[..], &[&folder]].concat())
+    fixture
+        .docker(&[&["build", "-t", "first"], &contexts[..], &[&dir]].concat())
         .ok();
-    let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
-    berth.env("BERTH_HOST", bench.engine.host());
+    let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+    berth.env("BERTH_HOST", fixture.engine.host());
     run(
-        berth.args(["build", "-t", "second"]).args(contexts).arg(&folder),
-        LONG,
+        berth.args(["build", "-t", "second"]).args(contexts).arg(&dir),
+        LONG_TIMEOUT,
     )
     .ok();
     for image in ["first", "second"] {
         assert_eq!(
-            bench.docker(&["run", "--rm", image]).ok(),
+            fixture.docker(&["run", "--rm", image]).ok(),
             "from a folder\nfrom a folder",
             "{image}"
         );
-        let files = bench.docker(&["run", "--rm", image, "ls", "-A", "/source"]);
+        let files = fixture.docker(&["run", "--rm", image, "ls", "-A", "/source"]);
         assert_eq!(files.ok(), ".dockerignore\na", "{image}");
     }
-    bench.finish();
+    fixture.finish();
 }
 
-const SHARED: &str = "\
+const SHARED_CONTEXT_COMPOSE: &str = "\
 services:
   one:
     build: {context: ., target: one, additional_contexts: {source: ./more}}
@@ -233,162 +236,178 @@ services:
 
 /// Compose has both built at once, and newer versions send the folder once for both.
 #[test]
-fn two_services_share_a_folder() {
-    let bench = if full() { Bench::of_today() } else { Bench::new() };
+fn two_services_share_a_build_context() {
+    let fixture = if is_full_run() {
+        DockerFixture::with_latest_clients()
+    } else {
+        DockerFixture::new()
+    };
     let text = "FROM base AS one\nCOPY word /\nCOPY --from=source a /\nFROM base AS two\nCOPY word /\n";
     let files = [
-        ("compose.yaml", SHARED),
+        ("compose.yaml", SHARED_CONTEXT_COMPOSE),
         ("Dockerfile", text),
         ("word", "shared\n"),
         ("more/a", "further\n"),
     ];
-    let folder = bench.folder("shared", &files);
+    let dir = fixture.dir_with_files("shared", &files);
     let compose = |arguments: &[&str]| {
-        let project = ["compose", "--project-directory", &folder];
-        bench.docker(&[&project, arguments].concat())
+        let project = ["compose", "--project-directory", &dir];
+        fixture.docker(&[&project, arguments].concat())
     };
     let up = compose(&["up", "--build"]);
-    contains(
+    assert_contains_all(
         up.ok(),
         &["one-1  | shared", "one-1  | further", "two-1  | shared"],
     );
     compose(&["down", "-t", "0"]).ok();
-    bench.finish();
+    fixture.finish();
 }
 
 /// Runs it with this file as its input.
-fn with_input(mut command: Command, file: &Path) -> Finished {
-    run(command.stdin(Stdio::from(fs::File::open(file).unwrap())), LONG)
+fn with_input(mut command: Command, file: &Path) -> CommandOutput {
+    run(
+        command.stdin(Stdio::from(fs::File::open(file).unwrap())),
+        LONG_TIMEOUT,
+    )
 }
 
 #[test]
-fn a_build_from_standard_input() {
-    let bench = Bench::new();
-    let folder = bench.folder(
+fn builds_from_stdin() {
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files(
         "input",
         &[
             ("Dockerfile", "FROM base\nCOPY file /\nCMD [\"cat\", \"/file\"]\n"),
             ("file", "from an archive\n"),
         ],
     );
-    let archive = bench.scratch.join("context.tar.gz");
+    let archive = fixture.scratch.join("context.tar.gz");
     let mut tar = Command::new("tar");
-    tar.arg("-czf").arg(&archive).args(["-C", &folder, "."]);
-    run(&mut tar, LONG).ok();
-    with_input(bench.command(&["build", "-t", "archive", "-"]), &archive).ok();
-    assert_eq!(bench.docker(&["run", "--rm", "archive"]).ok(), "from an archive");
+    tar.arg("-czf").arg(&archive).args(["-C", &dir, "."]);
+    run(&mut tar, LONG_TIMEOUT).ok();
+    with_input(fixture.command(&["build", "-t", "archive", "-"]), &archive).ok();
+    assert_eq!(
+        fixture.docker(&["run", "--rm", "archive"]).ok(),
+        "from an archive"
+    );
 
-    let alone =
-        Path::new(&bench.folder("alone", &[("text", "FROM base\nCMD [\"echo\", \"alone\"]\n")])).join("text");
-    with_input(bench.command(&["build", "-t", "alone", "-"]), &alone).ok();
-    assert_eq!(bench.docker(&["run", "--rm", "alone"]).ok(), "alone");
+    let dockerfile =
+        Path::new(&fixture.dir_with_files("alone", &[("text", "FROM base\nCMD [\"echo\", \"alone\"]\n")]))
+            .join("text");
+    with_input(fixture.command(&["build", "-t", "alone", "-"]), &dockerfile).ok();
+    assert_eq!(fixture.docker(&["run", "--rm", "alone"]).ok(), "alone");
     let outside = with_input(
-        bench.command(&["build", "-t", "outside", "-f", "-", &folder]),
-        &alone,
+        fixture.command(&["build", "-t", "outside", "-f", "-", &dir]),
+        &dockerfile,
     );
     outside.ok();
-    assert_eq!(bench.docker(&["run", "--rm", "outside"]).ok(), "alone");
-    bench.finish();
+    assert_eq!(fixture.docker(&["run", "--rm", "outside"]).ok(), "alone");
+    fixture.finish();
 }
 
 #[test]
-fn files_instead_of_an_image() {
-    let bench = Bench::new();
+fn build_output_exports_files_instead_of_an_image() {
+    let fixture = DockerFixture::new();
     let text = "FROM base AS made\nRUN mkdir /out && echo built > /out/file && ln /out/file /out/same && ln -s file /out/link\n\
                 FROM scratch\nCOPY --from=made /out /\n";
-    let folder = bench.folder("files", &[("Dockerfile", text), ("never/needed", "x")]);
-    let (to, archive) = (bench.scratch.join("to"), bench.scratch.join("to.tar"));
-    let before = bench.docker(&["images", "-aq"]);
-    bench
-        .docker(&["build", "--output", to.to_str().unwrap(), &folder])
+    let dir = fixture.dir_with_files("files", &[("Dockerfile", text), ("never/needed", "x")]);
+    let (to, archive) = (fixture.scratch.join("to"), fixture.scratch.join("to.tar"));
+    let before = fixture.docker(&["images", "-aq"]);
+    fixture
+        .docker(&["build", "--output", to.to_str().unwrap(), &dir])
         .ok();
     for name in ["file", "same", "link"] {
         assert_eq!(fs::read_to_string(to.join(name)).unwrap(), "built\n", "{name}");
     }
     assert!(fs::symlink_metadata(to.join("link")).unwrap().is_symlink());
     let output = format!("type=tar,dest={}", archive.display());
-    bench.docker(&["build", "--output", &output, &folder]).ok();
+    fixture.docker(&["build", "--output", &output, &dir]).ok();
     let mut tar = Command::new("tar");
-    let listed = run(tar.arg("-tf").arg(&archive), LONG);
-    contains(listed.ok(), &["file", "same", "link"]);
-    let whole = bench.folder("whole", &[("Dockerfile", "FROM base\n")]);
-    bench.docker(&["build", "--output", &output, &whole]).ok();
+    let listed = run(tar.arg("-tf").arg(&archive), LONG_TIMEOUT);
+    assert_contains_all(listed.ok(), &["file", "same", "link"]);
+    let whole = fixture.dir_with_files("whole", &[("Dockerfile", "FROM base\n")]);
+    fixture.docker(&["build", "--output", &output, &whole]).ok();
     let mut tar = Command::new("tar");
-    let listed = run(tar.arg("-tf").arg(&archive), LONG);
-    contains(listed.ok(), &["bin/busybox", "etc/passwd"]);
-    assert_eq!(bench.docker(&["images", "-aq"]).ok(), before.ok());
+    let listed = run(tar.arg("-tf").arg(&archive), LONG_TIMEOUT);
+    assert_contains_all(listed.ok(), &["bin/busybox", "etc/passwd"]);
+    assert_eq!(fixture.docker(&["images", "-aq"]).ok(), before.ok());
 
-    contains(bench.docker(&["buildx", "du"]).ok(), &["steps"]);
-    bench.docker(&["buildx", "prune", "-f"]).ok();
-    assert!(!bench.docker(&["buildx", "du"]).ok().contains("steps"));
-    bench.finish();
+    assert_contains_all(fixture.docker(&["buildx", "du"]).ok(), &["steps"]);
+    fixture.docker(&["buildx", "prune", "-f"]).ok();
+    assert!(!fixture.docker(&["buildx", "du"]).ok().contains("steps"));
+    fixture.finish();
 }
 
 #[test]
-fn logins_reach_the_registry_of_a_base_image() {
-    let bench = Bench::new();
-    let registry = Registry::start(&bench.scratch);
-    let rules = Rules {
+fn build_uses_registry_credentials_for_base_image() {
+    let fixture = DockerFixture::new();
+    let registry = Registry::start(&fixture.scratch);
+    let rules = ProxyRules {
         token: Some(Some(("ann".to_owned(), "secret".to_owned()))),
-        ..Rules::default()
+        ..ProxyRules::default()
     };
-    let gate = Gate::open(registry.address(), rules);
+    let gate = RegistryProxy::open(registry.address(), rules);
     let host = gate.address().to_string();
     let (base, app) = (format!("{host}/team/base"), format!("{host}/team/app:1"));
-    bench.docker(&["login", "-u", "ann", "-p", "secret", &host]).ok();
-    bench.docker(&["tag", "base", &base]).ok();
-    bench.docker(&["push", &base]).ok();
-    bench.docker(&["rmi", &base]).ok();
-    let text = format!("FROM {base}\nRUN echo private > /file\n");
-    let folder = bench.folder("private", &[("Dockerfile", &text)]);
-    bench
-        .docker(&["buildx", "build", "--push", "-t", &app, &folder])
+    fixture
+        .docker(&["login", "-u", "ann", "-p", "secret", &host])
         .ok();
-    bench.docker(&["rmi", &app, &base]).ok();
+    fixture.docker(&["tag", "base", &base]).ok();
+    fixture.docker(&["push", &base]).ok();
+    fixture.docker(&["rmi", &base]).ok();
+    let text = format!("FROM {base}\nRUN echo private > /file\n");
+    let dir = fixture.dir_with_files("private", &[("Dockerfile", &text)]);
+    fixture
+        .docker(&["buildx", "build", "--push", "-t", &app, &dir])
+        .ok();
+    fixture.docker(&["rmi", &app, &base]).ok();
     assert_eq!(
-        bench.docker(&["run", "--rm", &app, "cat", "/file"]).ok(),
+        fixture.docker(&["run", "--rm", &app, "cat", "/file"]).ok(),
         "private"
     );
 
-    bench.docker(&["logout", &host]).ok();
-    let refused = bench.docker(&["build", "--pull", &folder]);
+    fixture.docker(&["logout", &host]).ok();
+    let refused = fixture.docker(&["build", "--pull", &dir]);
     assert_ne!(refused.code, 0);
-    contains(&refused.stderr, &["Dockerfile:1", "denied"]);
+    assert_contains_all(&refused.stderr, &["Dockerfile:1", "denied"]);
     drop((gate, registry));
-    bench.finish();
+    fixture.finish();
 }
 
 /// Docker Desktop leaves its name in the file when it goes.
 #[test]
-fn a_missing_program_for_passwords_is_no_harm() {
-    let bench = Bench::new();
-    let registry = Registry::start(&bench.scratch);
+fn missing_credential_helper_is_tolerated() {
+    let fixture = DockerFixture::new();
+    let registry = Registry::start(&fixture.scratch);
     let name = format!("{}/team/base", registry.address());
-    bench.docker(&["tag", "base", &name]).ok();
-    bench.docker(&["push", &name]).ok();
-    bench.docker(&["rmi", &name]).ok();
+    fixture.docker(&["tag", "base", &name]).ok();
+    fixture.docker(&["push", &name]).ok();
+    fixture.docker(&["rmi", &name]).ok();
     let config = r#"{"auths": {"registry.example.org": {}}, "credsStore": "desktop"}"#;
-    for place in ["docker", ".docker"] {
-        let place = bench.scratch.join(place);
-        fs::create_dir_all(&place).unwrap();
-        fs::write(place.join("config.json"), config).unwrap();
+    for path in ["docker", ".docker"] {
+        let path = fixture.scratch.join(path);
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("config.json"), config).unwrap();
     }
-    let local = bench.folder("local", &[("Dockerfile", "FROM base\nRUN echo local\n")]);
+    let local = fixture.dir_with_files("local", &[("Dockerfile", "FROM base\nRUN echo local\n")]);
     let remote = format!("FROM {name}\nRUN echo remote\n");
-    let remote = bench.folder("remote", &[("Dockerfile", &remote)]);
-    let built = bench.docker(&["build", "--progress=plain", "--no-cache", &local]);
+    let remote = fixture.dir_with_files("remote", &[("Dockerfile", &remote)]);
+    let built = fixture.docker(&["build", "--progress=plain", "--no-cache", &local]);
     built.ok();
     assert!(!built.stderr.contains("without a login"), "{}", built.stderr);
-    let built = bench.docker(&["build", "--progress=plain", "--no-cache", &remote]);
+    let built = fixture.docker(&["build", "--progress=plain", "--no-cache", &remote]);
     built.ok();
-    contains(
+    assert_contains_all(
         &built.stderr,
         &["going on without a login", "docker-credential-desktop"],
     );
-    bench.docker(&["rmi", "-f", &name]).ok();
+    fixture.docker(&["rmi", "-f", &name]).ok();
     let berth = |arguments: &[&str]| {
-        let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
-        run(berth.env("BERTH_HOST", bench.engine.host()).args(arguments), LONG)
+        let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+        run(
+            berth.env("BERTH_HOST", fixture.engine.host()).args(arguments),
+            LONG_TIMEOUT,
+        )
     };
     for arguments in [&["pull", &name][..], &["build", &local], &["push", &name]] {
         let done = berth(arguments);
@@ -404,12 +423,12 @@ fn a_missing_program_for_passwords_is_no_harm() {
         "secret",
         &registry.address().to_string(),
     ])
-    .refused("docker-credential-desktop");
+    .assert_fails("docker-credential-desktop");
     drop(registry);
-    bench.finish();
+    fixture.finish();
 }
 
-const OF_SERVICES: &str = "\
+const SERVICE_CONTEXT_COMPOSE: &str = "\
 services:
   app:
     build:
@@ -421,7 +440,7 @@ services:
     command: cat /word
 ";
 
-const OF_TARGETS: &str = r#"
+const BAKE_FILE: &str = r#"
 group "default" { targets = ["app"] }
 target "tools" { context = "tools" }
 target "app" {
@@ -432,38 +451,42 @@ target "app" {
 
 /// What one build makes is the context of another one: of buildx's bake, of Compose, and of `berth compose`.
 #[test]
-fn an_image_that_is_built_is_the_context_of_another_one() {
-    let bench = if full() { Bench::of_today() } else { Bench::new() };
+fn built_image_can_be_context_of_another_build() {
+    let fixture = if is_full_run() {
+        DockerFixture::with_latest_clients()
+    } else {
+        DockerFixture::new()
+    };
     let text = "FROM tools\nRUN echo app > /word\nCOPY --from=tools /word /tools\nCMD cat /word /tools\n";
     let files = [
-        ("compose.yaml", OF_SERVICES),
-        ("docker-bake.hcl", OF_TARGETS),
+        ("compose.yaml", SERVICE_CONTEXT_COMPOSE),
+        ("docker-bake.hcl", BAKE_FILE),
         ("Dockerfile", text),
         ("tools/Dockerfile", "FROM base\nRUN echo tools > /word\n"),
     ];
-    let folder = bench.folder("linked", &files);
-    let mut bake = bench.command(&["buildx", "bake", "--progress=plain"]);
-    run(bake.current_dir(&folder), LONG).ok();
-    assert_eq!(bench.docker(&["run", "--rm", "baked"]).ok(), "app\ntools");
-    let has = |shown: &Finished| {
+    let dir = fixture.dir_with_files("linked", &files);
+    let mut bake = fixture.command(&["buildx", "bake", "--progress=plain"]);
+    run(bake.current_dir(&dir), LONG_TIMEOUT).ok();
+    assert_eq!(fixture.docker(&["run", "--rm", "baked"]).ok(), "app\ntools");
+    let assert_output = |shown: &CommandOutput| {
         let text = shown.ok().split_whitespace().collect::<Vec<_>>().join(" ");
-        contains(&text, &["app-1 | app", "app-1 | tools", "tools-1 | tools"]);
+        assert_contains_all(&text, &["app-1 | app", "app-1 | tools", "tools-1 | tools"]);
     };
-    let project = ["compose", "--project-directory", &folder];
+    let project = ["compose", "--project-directory", &dir];
     let (up, down) = (["up", "--build"], ["down", "-t", "0", "--rmi", "all"]);
     // Compose of Debian 13 does not know contexts of services.
-    if full() {
-        has(&bench.docker(&[&project[..], &up].concat()));
-        bench.docker(&[&project[..], &down].concat()).ok();
+    if is_full_run() {
+        assert_output(&fixture.docker(&[&project[..], &up].concat()));
+        fixture.docker(&[&project[..], &down].concat()).ok();
     }
-    let berth = |words: &[&str]| {
-        let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
-        berth.env("BERTH_HOST", bench.engine.host());
-        run(berth.current_dir(&folder).arg("compose").args(words), LONG)
+    let berth = |args: &[&str]| {
+        let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+        berth.env("BERTH_HOST", fixture.engine.host());
+        run(berth.current_dir(&dir).arg("compose").args(args), LONG_TIMEOUT)
     };
-    has(&berth(&up));
+    assert_output(&berth(&up));
     let images = || {
-        bench
+        fixture
             .docker(&["images", "-q", "--filter", "reference=linked*"])
             .ok()
             .lines()
@@ -474,7 +497,7 @@ fn an_image_that_is_built_is_the_context_of_another_one() {
     down().ok();
     assert_eq!(images(), 0);
     assert!(!down().stderr.contains("Removed"));
-    bench.finish();
+    fixture.finish();
 }
 
 const PROJECT: &str = "\
@@ -497,8 +520,8 @@ services:
 
 #[test]
 fn compose_builds_a_project() {
-    let bench = Bench::new();
-    let folder = bench.folder(
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files(
         "project",
         &[
             ("compose.yaml", PROJECT),
@@ -510,55 +533,52 @@ fn compose_builds_a_project() {
         ],
     );
     let compose = |arguments: &[&str]| {
-        let project = ["compose", "--project-directory", &folder];
-        bench.docker(&[&project, arguments].concat())
+        let project = ["compose", "--project-directory", &dir];
+        fixture.docker(&[&project, arguments].concat())
     };
     compose(&["build"]).ok();
-    contains(bench.docker(&["images"]).ok(), &["project-web", "project-job"]);
+    assert_contains_all(fixture.docker(&["images"]).ok(), &["project-web", "project-job"]);
     compose(&["up", "-d", "--build"]).ok();
     let seen = compose(&["exec", "-T", "web", "cat", "/word", "/page"]);
     assert_eq!(seen.ok(), "one\nfirst");
     assert_eq!(compose(&["exec", "-T", "job", "cat", "/made"]).ok(), "inline");
 
-    fs::write(Path::new(&folder).join("web/page"), "second\n").unwrap();
+    fs::write(Path::new(&dir).join("web/page"), "second\n").unwrap();
     compose(&["up", "-d", "--build"]).ok();
     assert_eq!(compose(&["exec", "-T", "web", "cat", "/page"]).ok(), "second");
     compose(&["down", "-t", "0"]).ok();
-    bench.finish();
+    fixture.finish();
 }
 
 #[test]
-fn dockers_own_client_of_buildkit_builds() {
-    need("/usr/bin/docker", "docker.io");
-    let bench = Bench::new();
-    let folder = bench.folder(
+fn docker_builtin_buildkit_client_builds() {
+    require_package("/usr/bin/docker", "docker.io");
+    let fixture = DockerFixture::new();
+    let dir = fixture.dir_with_files(
         "older",
-        &[("Dockerfile", APP), ("kept", "kept\n"), ("token", "abcdef")],
+        &[
+            ("Dockerfile", APP_DOCKERFILE),
+            ("kept", "kept\n"),
+            ("token", "abcdef"),
+        ],
     );
     let build = |arguments: &[&str]| {
-        let mut docker = clean("/usr/bin/docker", bench.scratch.path());
+        let mut docker = clean_command("/usr/bin/docker", fixture.scratch.path());
         docker
-            .env("DOCKER_HOST", bench.engine.host())
+            .env("DOCKER_HOST", fixture.engine.host())
             .env("DOCKER_BUILDKIT", "1")
             .args(["build", "--progress=plain"])
             .args(arguments);
-        run(&mut docker, LONG)
+        run(&mut docker, LONG_TIMEOUT)
     };
-    let secret = format!("id=token,src={folder}/token");
-    let built = build(&[
-        "--secret",
-        &secret,
-        "--build-arg=VERSION=3",
-        "-t",
-        "older",
-        &folder,
-    ]);
+    let secret = format!("id=token,src={dir}/token");
+    let built = build(&["--secret", &secret, "--build-arg=VERSION=3", "-t", "older", &dir]);
     built.ok();
-    contains(&built.stderr, &["secret has abc", "exporting to image"]);
-    let output = bench.docker(&["run", "--rm", "older"]);
+    assert_contains_all(&built.stderr, &["secret has abc", "exporting to image"]);
+    let output = fixture.docker(&["run", "--rm", "older"]);
     assert_eq!(output.ok(), "tool\nversion 3\nkept");
-    let failed = build(&["--target=unused", &folder]);
+    let failed = build(&["--target=unused", &dir]);
     assert_ne!(failed.code, 0);
-    contains(&failed.stderr, &["Dockerfile:6", "exit code: 1"]);
-    bench.finish();
+    assert_contains_all(&failed.stderr, &["Dockerfile:6", "exit code: 1"]);
+    fixture.finish();
 }

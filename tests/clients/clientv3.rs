@@ -5,19 +5,22 @@ use std::process::Command;
 
 use berth_harness::{Process, run, until};
 
-use crate::etcdctl3::{Etcdctl, older};
+use crate::etcdctl3::{Etcdctl, etcdctl_3_4};
 use crate::members::Members;
 use crate::network::in_own_network;
-use crate::programs::{ETCD_SOURCES, LONG, clean, go_tests, is_full_run, need, source};
+use crate::programs::{
+    ETCD_SOURCES, LONG_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode,
+    source_path,
+};
 
 /// The one that needs the caller's kills.
-const WITH_KILLS: &str = "TestWhileMembersAreKilled";
-const KILLS: usize = 6;
+const MEMBER_KILL_TEST: &str = "TestWhileMembersAreKilled";
+const KILL_COUNT: usize = 6;
 /// So often the mutex changes hands before each kill and before each restart.
-const TURNS: usize = 10;
+const MUTEX_HANDOFFS: usize = 10;
 
 fn command(suite: &Path, members: &Members, name: &str) -> Command {
-    let mut command = clean(suite, members.folder());
+    let mut command = clean_command(suite, members.dir());
     command
         .env("ENDPOINTS", members.urls())
         .args(["-test.v", "-test.run", &format!("^{name}$")]);
@@ -25,21 +28,24 @@ fn command(suite: &Path, members: &Members, name: &str) -> Command {
 }
 
 fn suite() -> PathBuf {
-    need(ETCD_SOURCES, "golang-etcd-server-dev");
-    go_tests("clientv3", &source("go"), &[])
+    require_package(ETCD_SOURCES, "golang-etcd-server-dev");
+    build_go_tests("clientv3", &source_path("go"), &[])
 }
 
 #[test]
-fn gos_client_and_its_recipes_work_and_outlive_members() {
-    if !is_full_run("Go's clientv3") {
+fn go_clientv3_recipes_work_and_survive_member_kills() {
+    if !runs_in_full_mode("Go's clientv3") {
         return;
     }
     let suite = suite();
     in_own_network(|| {
         let mut members = Members::start();
-        let listed = run(clean(&suite, members.folder()).arg("-test.list=."), LONG);
-        for name in listed.ok().lines().filter(|name| *name != WITH_KILLS) {
-            let finished = run(&mut command(&suite, &members, name), LONG);
+        let listed = run(
+            clean_command(&suite, members.dir()).arg("-test.list=."),
+            LONG_TIMEOUT,
+        );
+        for name in listed.ok().lines().filter(|name| *name != MEMBER_KILL_TEST) {
+            let finished = run(&mut command(&suite, &members, name), LONG_TIMEOUT);
             assert!(
                 finished.ok().contains(&format!("--- PASS: {name} ")),
                 "{finished:?}"
@@ -47,30 +53,33 @@ fn gos_client_and_its_recipes_work_and_outlive_members() {
             println!("{name} passed");
         }
 
-        let log = members.folder().join("bank.log");
-        let mut bank = Process::start(&mut command(&suite, &members, WITH_KILLS), &log);
-        let mut go_on = || {
+        let log = members.dir().join("bank.log");
+        let mut bank = Process::start(&mut command(&suite, &members, MEMBER_KILL_TEST), &log);
+        let mut wait_for_progress = || {
             let before = bank.output().matches("unlocked").count();
-            until("a mutex that changes hands", LONG, || {
-                assert_eq!(bank.ended(), None);
-                (bank.output().matches("unlocked").count() >= before + TURNS).then_some(())
+            until("a mutex that changes hands", LONG_TIMEOUT, || {
+                assert_eq!(bank.exit_status(), None);
+                (bank.output().matches("unlocked").count() >= before + MUTEX_HANDOFFS).then_some(())
             });
         };
-        for round in 0..KILLS {
-            go_on();
+        for round in 0..KILL_COUNT {
+            wait_for_progress();
             let victim = (members.leader() + round % 2) % 3;
             members.kill(victim);
-            go_on();
+            wait_for_progress();
             members.restart(&[victim]);
         }
-        Etcdctl::new(&older(), &members.urls(), members.folder()).ok("put /stop now");
-        assert!(bank.wait(LONG).success());
-        let said = bank.output();
-        assert!(said.contains(&format!("--- PASS: {WITH_KILLS} ")), "{said}");
-        let transfers = said.lines().find(|line| line.ends_with("transfers")).unwrap();
+        Etcdctl::new(&etcdctl_3_4(), &members.urls(), members.dir()).ok("put /stop now");
+        assert!(bank.wait(LONG_TIMEOUT).success());
+        let output = bank.output();
+        assert!(
+            output.contains(&format!("--- PASS: {MEMBER_KILL_TEST} ")),
+            "{output}"
+        );
+        let transfers = output.lines().find(|line| line.ends_with("transfers")).unwrap();
         println!(
-            "{KILLS} kills, {transfers}, {} turns of the mutex",
-            said.matches("unlocked").count()
+            "{KILL_COUNT} kills, {transfers}, {} turns of the mutex",
+            output.matches("unlocked").count()
         );
     });
 }

@@ -9,55 +9,58 @@ mod case;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_harness::{Scratch, full, run};
+use berth_harness::{Scratch, is_full_run, run};
 
-use crate::debian13::{current_programs, programs};
-use crate::programs::{SHORT, clean};
-use case::{Case, FOLDER};
+use crate::debian13::{debian13_clients_dir, latest_clients_dir};
+use crate::programs::{SHORT_TIMEOUT, clean_command};
+use case::{Case, PROJECT_DIR};
 
 /// Cases that are read at once.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// The place of a file of a case below a folder of the test.
-fn below(root: &Path, path: &Path) -> PathBuf {
+fn under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
 /// What Compose prints of a case, with the paths of the case in it.
-fn printed(programs: &Path, case: &Case) -> Result<String, String> {
+fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
     let scratch = Scratch::new();
     let root = scratch.path();
-    let folder = below(root, Path::new(FOLDER));
-    fs::create_dir_all(&folder).unwrap();
+    let dir = under_root(root, Path::new(PROJECT_DIR));
+    fs::create_dir_all(&dir).unwrap();
     for (path, text) in &case.files {
-        let place = below(root, path);
+        let place = under_root(root, path);
         fs::create_dir_all(place.parent().unwrap()).unwrap();
         fs::write(place, text).unwrap();
     }
-    let mut compose = clean(
+    let mut compose = clean_command(
         programs.join("usr/libexec/docker/cli-plugins/docker-compose"),
         root,
     );
-    compose.current_dir(&folder);
+    compose.current_dir(&dir);
     for (name, value) in &case.variables {
         let is_home = name == "HOME";
         let value = if is_home {
-            below(root, Path::new(value)).to_string_lossy().into_owned()
+            under_root(root, Path::new(value)).to_string_lossy().into_owned()
         } else {
             value.clone()
         };
         compose.env(name, value);
     }
     let mut services = Vec::new();
-    let mut words = case.flags.iter();
-    while let Some(word) = words.next() {
-        if word.starts_with('-') {
-            compose.arg(word).args(words.next());
+    let mut args = case.flags.iter();
+    while let Some(arg) = args.next() {
+        if arg.starts_with('-') {
+            compose.arg(arg).args(args.next());
         } else {
-            services.push(word);
+            services.push(arg);
         }
     }
-    let finished = run(compose.args(["config", "--format=json"]).args(services), SHORT);
+    let finished = run(
+        compose.args(["config", "--format=json"]).args(services),
+        SHORT_TIMEOUT,
+    );
     match finished.code {
         0 => Ok(finished.stdout.replace(&*root.to_string_lossy(), "")),
         _ => Err(finished.stderr),
@@ -67,7 +70,7 @@ fn printed(programs: &Path, case: &Case) -> Result<String, String> {
 /// What is different, if anything is.
 fn difference(programs: &Path, case: &Case) -> Option<String> {
     let ours = case.project().and_then(|project| case.calls(&project));
-    let theirs = match (printed(programs, case), &ours) {
+    let theirs = match (compose_config(programs, case), &ours) {
         (Err(_), Err(_)) => return None,
         (Err(refused), Ok(_)) => return Some(format!("Compose refuses it: {refused}")),
         (Ok(text), _) => case.printed(text),
@@ -83,8 +86,8 @@ fn difference(programs: &Path, case: &Case) -> Option<String> {
 }
 
 fn compare(programs: &Path) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/compose/tests/projects");
-    let texts = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/compose/tests/projects");
+    let texts = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let texts = texts.filter(|path| path.extension().is_some_and(|end| end == "txt"));
     let texts: Vec<String> = texts.map(|path| fs::read_to_string(path).unwrap()).collect();
     let cases: Vec<&str> = texts
@@ -94,7 +97,7 @@ fn compare(programs: &Path) {
         .filter(|case| !case.trim().is_empty())
         .collect();
     assert!(cases.len() >= 150, "only {} cases were found", cases.len());
-    let look = |cases: &[&str]| -> Vec<String> {
+    let check_cases = |cases: &[&str]| -> Vec<String> {
         let found = cases.iter().filter_map(|text| {
             let case = Case::read(text);
             let found = difference(programs, &case).filter(|_| !case.differs)?;
@@ -103,8 +106,8 @@ fn compare(programs: &Path) {
         found.collect()
     };
     let differences: Vec<String> = std::thread::scope(|scope| {
-        let parts = cases.chunks(cases.len().div_ceil(AT_ONCE));
-        let threads: Vec<_> = parts.map(|part| scope.spawn(|| look(part))).collect();
+        let parts = cases.chunks(cases.len().div_ceil(CONCURRENCY));
+        let threads: Vec<_> = parts.map(|part| scope.spawn(|| check_cases(part))).collect();
         let found = threads.into_iter().flat_map(|thread| thread.join().unwrap());
         found.collect()
     });
@@ -112,9 +115,9 @@ fn compare(programs: &Path) {
 }
 
 #[test]
-fn compose_reads_the_same() {
-    compare(&programs());
-    if full() {
-        compare(&current_programs());
+fn parsing_matches_docker_compose() {
+    compare(&debian13_clients_dir());
+    if is_full_run() {
+        compare(&latest_clients_dir());
     }
 }

@@ -5,57 +5,57 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_harness::{Berth, Engine, Finished, Scratch, busybox_rootfs, need_root, run};
+use berth_harness::{Berth, CommandOutput, Engine, Scratch, busybox_rootfs, need_root, run};
 
-use crate::programs::{LONG, clean, installed, need, source};
+use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
 
 /// The same programs as they are today. Debian's next release changes from day to day.
-pub(crate) fn current_programs() -> PathBuf {
-    need("/usr/bin/apt-get", "apt");
-    installed("docker-debian-sid", |folder| {
-        let mut script = Command::new(source("debian13.sh"));
+pub(crate) fn latest_clients_dir() -> PathBuf {
+    require_package("/usr/bin/apt-get", "apt");
+    install_once("docker-debian-sid", |dir| {
+        let mut script = Command::new(source_path("debian13.sh"));
         script
-            .arg(folder)
+            .arg(dir)
             .args(["--suite", "sid", "docker-cli", "docker-buildx", "docker-compose"]);
         script
     })
 }
 
 /// The folder with the programs; they run on Debian 12, too.
-pub(crate) fn programs() -> PathBuf {
-    need("/usr/bin/apt-get", "apt");
-    installed("docker-debian-13", |folder| {
-        let mut script = Command::new(source("debian13.sh"));
+pub(crate) fn debian13_clients_dir() -> PathBuf {
+    require_package("/usr/bin/apt-get", "apt");
+    install_once("docker-debian-13", |dir| {
+        let mut script = Command::new(source_path("debian13.sh"));
         script
-            .arg(folder)
+            .arg(dir)
             .args(["docker-cli", "docker-buildx", "docker-compose"]);
         script
     })
 }
 
 /// An engine, the clients, and the image `base` of busybox.
-pub(crate) struct Bench {
+pub(crate) struct DockerFixture {
     pub(crate) engine: Engine,
     pub(crate) scratch: Scratch,
     programs: PathBuf,
 }
 
-impl Bench {
+impl DockerFixture {
     pub(crate) fn new() -> Self {
-        Self::with(&[])
+        Self::with_flags(&[])
     }
 
     /// The same with further flags of the engine.
-    pub(crate) fn with(flags: &[&str]) -> Self {
-        Self::of(programs(), flags)
+    pub(crate) fn with_flags(flags: &[&str]) -> Self {
+        Self::with_clients(debian13_clients_dir(), flags)
     }
 
     /// The same with the programs of today.
-    pub(crate) fn of_today() -> Self {
-        Self::of(current_programs(), &[])
+    pub(crate) fn with_latest_clients() -> Self {
+        Self::with_clients(latest_clients_dir(), &[])
     }
 
-    fn of(programs: PathBuf, flags: &[&str]) -> Self {
+    fn with_clients(programs: PathBuf, flags: &[&str]) -> Self {
         need_root();
         let scratch = Scratch::new();
         let plugins = scratch.join("docker/cli-plugins");
@@ -65,18 +65,18 @@ impl Bench {
             symlink(program, plugins.join(plugin)).unwrap();
         }
         let engine = Engine::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch, flags);
-        let bench = Self {
+        let fixture = Self {
             engine,
             scratch,
             programs,
         };
-        let rootfs = busybox_rootfs(bench.scratch.path());
-        bench.docker(&["import", rootfs.to_str().unwrap(), "base"]).ok();
-        bench
+        let rootfs = busybox_rootfs(fixture.scratch.path());
+        fixture.docker(&["import", rootfs.to_str().unwrap(), "base"]).ok();
+        fixture
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut docker = clean(self.programs.join("usr/bin/docker"), self.scratch.path());
+        let mut docker = clean_command(self.programs.join("usr/bin/docker"), self.scratch.path());
         docker
             .env("DOCKER_CONFIG", self.scratch.join("docker"))
             .env("DOCKER_HOST", self.engine.host())
@@ -84,19 +84,19 @@ impl Bench {
         docker
     }
 
-    pub(crate) fn docker(&self, arguments: &[&str]) -> Finished {
-        run(&mut self.command(arguments), LONG)
+    pub(crate) fn docker(&self, arguments: &[&str]) -> CommandOutput {
+        run(&mut self.command(arguments), LONG_TIMEOUT)
     }
 
     /// A folder with files.
-    pub(crate) fn folder(&self, name: &str, files: &[(&str, &str)]) -> String {
-        let folder = self.scratch.join(name);
+    pub(crate) fn dir_with_files(&self, name: &str, files: &[(&str, &str)]) -> String {
+        let dir = self.scratch.join(name);
         for (file, text) in files {
-            let path = folder.join(file);
+            let path = dir.join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        folder.to_str().unwrap().to_owned()
+        dir.to_str().unwrap().to_owned()
     }
 
     pub(crate) fn finish(mut self) {

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use berth_harness::{Berth, Engine, Scratch, busybox_rootfs, need_root, run};
 
-use crate::programs::{LONG, clean, installed, need, source};
+use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
 
 const PYTHON: &str = "/usr/bin/python3";
-const DEBIAN: &str = "/usr/lib/python3/dist-packages/docker/client.py";
+const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
 /// The newest client and what it stands on, each at one version.
 const PINS: &[&str] = &[
     "docker==7.1.0",
@@ -20,55 +20,55 @@ const PINS: &[&str] = &[
 ];
 
 /// The folder of the newest client.
-pub(crate) fn newest() -> PathBuf {
-    need("/usr/bin/pip3", "python3-pip");
-    installed("docker-py-7.1.0", |folder| {
+pub(crate) fn latest_docker_py() -> PathBuf {
+    require_package("/usr/bin/pip3", "python3-pip");
+    install_once("docker-py-7.1.0", |dir| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
-            .arg(folder)
+            .arg(dir)
             .args(PINS);
         pip
     })
 }
 
-fn script(name: &str, library: Option<PathBuf>) {
+fn run_script(name: &str, library: Option<PathBuf>) {
     need_root();
-    need(PYTHON, "python3");
+    require_package(PYTHON, "python3");
     let scratch = Scratch::new();
     let mut engine = Engine::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch, &[]);
-    let mut python = clean(PYTHON, scratch.path());
+    let mut python = clean_command(PYTHON, scratch.path());
     if let Some(library) = library {
         python.env("PYTHONPATH", library);
     }
     python
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        .arg(source("python").join(name))
+        .arg(source_path("python").join(name))
         .arg(engine.host())
         .arg(busybox_rootfs(scratch.path()));
-    run(&mut python, LONG).ok();
+    run(&mut python, LONG_TIMEOUT).ok();
     engine.teardown();
     engine.leftovers().expect_none();
 }
 
 #[test]
 fn debians_docker_py_works_with_containers() {
-    need(DEBIAN, "python3-docker");
-    script("docker_containers.py", None);
+    require_package(DEBIAN_DOCKER_PY, "python3-docker");
+    run_script("docker_containers.py", None);
 }
 
 #[test]
 fn debians_docker_py_works_with_files_volumes_and_networks() {
-    need(DEBIAN, "python3-docker");
-    script("docker_things.py", None);
+    require_package(DEBIAN_DOCKER_PY, "python3-docker");
+    run_script("docker_things.py", None);
 }
 
 #[test]
 fn the_newest_docker_py_works_with_containers() {
-    script("docker_containers.py", Some(newest()));
+    run_script("docker_containers.py", Some(latest_docker_py()));
 }
 
 #[test]
 fn the_newest_docker_py_works_with_files_volumes_and_networks() {
-    script("docker_things.py", Some(newest()));
+    run_script("docker_things.py", Some(latest_docker_py()));
 }

@@ -4,22 +4,22 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, Process, run, until};
+use berth_harness::{CommandOutput, Process, run, until};
 use serde_json::Value;
 
 use crate::network::in_own_network;
-use crate::programs::{SHORT, clean, need};
+use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
 use crate::server::Server;
 
 /// The exit code for an error that the server named.
-const REFUSED: i32 = 4;
+const EXIT_SERVER_ERROR: i32 = 4;
 
 /// etcdctl pointed at a server.
 struct Etcdctl<'a>(&'a Server);
 
 impl Etcdctl<'_> {
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = clean("/usr/bin/etcdctl", self.0.folder());
+        let mut command = clean_command("/usr/bin/etcdctl", self.0.dir());
         command
             .env("ETCDCTL_API", "2")
             .args(["--endpoints", &self.0.url()])
@@ -27,8 +27,8 @@ impl Etcdctl<'_> {
         command
     }
 
-    fn run(&self, arguments: &[&str]) -> Finished {
-        run(&mut self.command(arguments), SHORT)
+    fn run(&self, arguments: &[&str]) -> CommandOutput {
+        run(&mut self.command(arguments), SHORT_TIMEOUT)
     }
 
     /// The output of a command that must succeed.
@@ -44,9 +44,12 @@ impl Etcdctl<'_> {
     }
 
     /// A command that the server must refuse with `error`, e.g. `100: Key not found (/k)`.
-    fn refused(&self, arguments: &[&str], error: &str) {
+    fn expect_error(&self, arguments: &[&str], error: &str) {
         let finished = self.run(arguments);
-        assert_eq!(finished.code, REFUSED, "etcdctl {arguments:?}: {finished:?}");
+        assert_eq!(
+            finished.code, EXIT_SERVER_ERROR,
+            "etcdctl {arguments:?}: {finished:?}"
+        );
         assert!(
             finished.stderr.starts_with(&format!("Error:  {error} [")),
             "etcdctl {arguments:?}: {}",
@@ -56,17 +59,17 @@ impl Etcdctl<'_> {
 
     /// A command that goes on until it is killed or sees its event; it has begun when its watch is open.
     fn watch(&self, arguments: &[&str], output: &Path) -> Process {
-        let before = self.0.watches();
+        let before = self.0.watch_count();
         let watch = Process::start(&mut self.command(arguments), output);
-        until("etcdctl's watch", SHORT, || {
-            (self.0.watches() > before).then_some(())
+        until("etcdctl's watch", SHORT_TIMEOUT, || {
+            (self.0.watch_count() > before).then_some(())
         });
         watch
     }
 }
 
 fn with_etcdctl(test: impl FnOnce(&Etcdctl<'_>) + Send) {
-    need("/usr/bin/etcdctl", "etcd-client");
+    require_package("/usr/bin/etcdctl", "etcd-client");
     in_own_network(|| test(&Etcdctl(&Server::start())));
 }
 
@@ -77,9 +80,9 @@ fn etcdctl_sets_gets_updates_and_removes() {
         assert_eq!(ctl.ok(&["get", "/a"]), "1");
         assert_eq!(ctl.ok(&["get", "--quorum", "/a"]), "1");
         assert_eq!(ctl.ok(&["mk", "/b", "9"]), "9");
-        ctl.refused(&["mk", "/b", "9"], "105: Key already exists (/b)");
+        ctl.expect_error(&["mk", "/b", "9"], "105: Key already exists (/b)");
         assert_eq!(ctl.ok(&["update", "/b", "10"]), "10");
-        ctl.refused(&["update", "/none", "1"], "100: Key not found (/none)");
+        ctl.expect_error(&["update", "/none", "1"], "100: Key not found (/none)");
         let node = ctl.json(&["get", "/b"])["node"].clone();
         assert_eq!((&node["key"], &node["value"]), (&"/b".into(), &"10".into()));
         assert!(node["modifiedIndex"].as_u64() > node["createdIndex"].as_u64());
@@ -92,49 +95,49 @@ fn etcdctl_sets_gets_updates_and_removes() {
             ["TTL: 0", &format!("Index: {}", node["modifiedIndex"]), "", "10"]
         );
         assert_eq!(ctl.ok(&["rm", "/a"]), "PrevNode.Value: 1");
-        ctl.refused(&["get", "/a"], "100: Key not found (/a)");
-        ctl.refused(&["rm", "/a"], "100: Key not found (/a)");
+        ctl.expect_error(&["get", "/a"], "100: Key not found (/a)");
+        ctl.expect_error(&["rm", "/a"], "100: Key not found (/a)");
         assert_eq!(ctl.ok(&["set", "/odd/ä ö%&=+;", "ü & <x>\ty"]), "ü & <x>\ty");
         assert_eq!(ctl.ok(&["get", "/odd/ä ö%&=+;"]), "ü & <x>\ty");
     });
 }
 
 #[test]
-fn etcdctl_compares_before_it_writes() {
+fn etcdctl_compare_and_swap_and_compare_and_delete() {
     with_etcdctl(|ctl| {
         ctl.ok(&["set", "/a", "1"]);
         assert_eq!(ctl.ok(&["set", "/a", "2", "--swap-with-value", "1"]), "2");
-        ctl.refused(
+        ctl.expect_error(
             &["set", "/a", "3", "--swap-with-value", "1"],
             "101: Compare failed ([1 != 2])",
         );
         let index = ctl.json(&["get", "/a"])["node"]["modifiedIndex"].to_string();
-        ctl.refused(
+        ctl.expect_error(
             &["set", "/a", "3", "--swap-with-index", "1"],
             &format!("101: Compare failed ([1 != {index}])"),
         );
         assert_eq!(ctl.ok(&["set", "/a", "3", "--swap-with-index", &index]), "3");
-        ctl.refused(
+        ctl.expect_error(
             &["rm", "/a", "--with-value", "no"],
             "101: Compare failed ([no != 3])",
         );
         ctl.ok(&["rm", "/a", "--with-value", "3"]);
         ctl.ok(&["set", "/a", "4"]);
         let index = ctl.json(&["get", "/a"])["node"]["modifiedIndex"].to_string();
-        ctl.refused(
+        ctl.expect_error(
             &["rm", "/a", "--with-index", "1"],
             &format!("101: Compare failed ([1 != {index}])"),
         );
         ctl.ok(&["rm", "/a", "--with-index", &index]);
-        ctl.refused(&["get", "/a"], "100: Key not found (/a)");
+        ctl.expect_error(&["get", "/a"], "100: Key not found (/a)");
     });
 }
 
 #[test]
-fn etcdctl_makes_lists_and_removes_directories() {
+fn etcdctl_creates_lists_and_removes_directories() {
     with_etcdctl(|ctl| {
         ctl.ok(&["mkdir", "/d"]);
-        ctl.refused(&["mkdir", "/d"], "105: Key already exists (/d)");
+        ctl.expect_error(&["mkdir", "/d"], "105: Key already exists (/d)");
         ctl.ok(&["mkdir", "/d/e/f"]);
         ctl.ok(&["set", "/d/k", "v"]);
         ctl.ok(&["set", "/d/_hidden", "v"]);
@@ -142,7 +145,7 @@ fn etcdctl_makes_lists_and_removes_directories() {
         ctl.ok(&["updatedir", "/s", "--ttl", "200"]);
         let left = ctl.json(&["ls", "/s"])["node"]["ttl"].as_i64().unwrap();
         assert!((190..=200).contains(&left), "{left} s");
-        ctl.refused(
+        ctl.expect_error(
             &["updatedir", "/none", "--ttl", "200"],
             "100: Key not found (/none)",
         );
@@ -153,11 +156,11 @@ fn etcdctl_makes_lists_and_removes_directories() {
         let mut plain: Vec<String> = ctl.ok(&["ls"]).lines().map(str::to_owned).collect();
         plain.sort();
         assert_eq!(plain, ["/d", "/s"]);
-        let asked = ctl.run(&["get", "/d"]);
-        assert_eq!((asked.code, asked.stderr.trim()), (1, "/d: is a directory"));
-        ctl.refused(&["rm", "/d"], "102: Not a file (/d)");
-        ctl.refused(&["rmdir", "/d"], "108: Directory not empty (/d)");
-        ctl.refused(&["rm", "--dir", "/d"], "108: Directory not empty (/d)");
+        let result = ctl.run(&["get", "/d"]);
+        assert_eq!((result.code, result.stderr.trim()), (1, "/d: is a directory"));
+        ctl.expect_error(&["rm", "/d"], "102: Not a file (/d)");
+        ctl.expect_error(&["rmdir", "/d"], "108: Directory not empty (/d)");
+        ctl.expect_error(&["rm", "--dir", "/d"], "108: Directory not empty (/d)");
         ctl.ok(&["rmdir", "/d/e/f"]);
         ctl.ok(&["rm", "--dir", "/d/e"]);
         ctl.ok(&["rm", "--recursive", "/d"]);
@@ -166,7 +169,7 @@ fn etcdctl_makes_lists_and_removes_directories() {
 }
 
 #[test]
-fn etcdctl_makes_keys_in_order() {
+fn etcdctl_creates_in_order_keys() {
     with_etcdctl(|ctl| {
         for value in ["one", "two", "three"] {
             assert_eq!(ctl.ok(&["mk", "--in-order", "/queue", value]), value);
@@ -182,7 +185,7 @@ fn etcdctl_makes_keys_in_order() {
 }
 
 #[test]
-fn etcdctl_gives_keys_a_time_to_live() {
+fn etcdctl_sets_key_ttls() {
     with_etcdctl(|ctl| {
         ctl.ok(&["set", "/short", "v", "--ttl", "1"]);
         ctl.ok(&["mk", "/made", "v", "--ttl", "1"]);
@@ -198,13 +201,13 @@ fn etcdctl_gives_keys_a_time_to_live() {
 }
 
 #[test]
-fn etcdctl_watches_now_and_from_the_past() {
+fn etcdctl_watches_live_and_historical_events() {
     with_etcdctl(|ctl| {
-        let output = ctl.0.folder().join("watch");
+        let output = ctl.0.dir().join("watch");
         let mut now = ctl.watch(&["watch", "/w"], &output);
         ctl.ok(&["set", "/other", "0"]);
         ctl.ok(&["set", "/w", "1"]);
-        assert!(now.wait(SHORT).success(), "{}", now.output());
+        assert!(now.wait(SHORT_TIMEOUT).success(), "{}", now.output());
         assert_eq!(now.output().trim_end(), "1");
 
         let index = ctl.json(&["get", "/w"])["node"]["modifiedIndex"]
@@ -221,13 +224,13 @@ fn etcdctl_watches_now_and_from_the_past() {
         let past = ctl.json(&["watch", "/w", "--after-index", &index.to_string()]);
         assert_eq!(past["action"], "delete");
 
-        let output = ctl.0.folder().join("forever");
+        let output = ctl.0.dir().join("forever");
         let mut forever = ctl.watch(&["watch", "--forever", "--recursive", "/tree"], &output);
         ctl.ok(&["set", "/tree/a", "1"]);
         ctl.ok(&["mk", "/tree/b/c", "2"]);
         ctl.ok(&["rm", "/tree/a"]);
         let expected = "[set] /tree/a\n1\n[create] /tree/b/c\n2\n[delete] /tree/a\nPrevNode.Value: 1\n";
-        until("three events of a tree", SHORT, || {
+        until("three events of a tree", SHORT_TIMEOUT, || {
             (forever.output().lines().count() >= expected.lines().count()).then_some(())
         });
         assert_eq!(forever.output().trim_end(), expected.trim_end());
@@ -238,7 +241,7 @@ fn etcdctl_watches_now_and_from_the_past() {
 #[test]
 fn etcdctl_runs_a_program_for_each_event() {
     with_etcdctl(|ctl| {
-        let output = ctl.0.folder().join("exec");
+        let output = ctl.0.dir().join("exec");
         let line = "echo $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE $ETCD_WATCH_MODIFIED_INDEX";
         let mut program = ctl.watch(
             &["exec-watch", "--recursive", "/x", "--", "sh", "-c", line],
@@ -247,7 +250,7 @@ fn etcdctl_runs_a_program_for_each_event() {
         let first = ctl.json(&["set", "/x/k", "v1"])["node"]["modifiedIndex"].to_string();
         let second = ctl.json(&["set", "/x/k", "v2"])["node"]["modifiedIndex"].to_string();
         let expected = format!("set /x/k v1 {first}\nset /x/k v2 {second}\n");
-        until("two runs of the program", SHORT, || {
+        until("two runs of the program", SHORT_TIMEOUT, || {
             (program.output().lines().count() >= 2).then_some(())
         });
         assert_eq!(program.output(), expected);

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use berth_harness::{Finished, Process, run, until};
+use berth_harness::{CommandOutput, Process, run, until};
 use serde_json::Value;
 
 use crate::members::Members;
 use crate::network::in_own_network;
-use crate::programs::{SHORT, clean, installed, need, source};
+use crate::programs::{SHORT_TIMEOUT, clean_command, install_once, require_package, source_path};
 use crate::server::Server;
 
 /// etcdctl pointed at members.
@@ -17,38 +17,38 @@ use crate::server::Server;
 pub(crate) struct Etcdctl {
     program: PathBuf,
     endpoints: String,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// Where etcdctl 3.5 is.
-pub(crate) fn newer() -> PathBuf {
-    need("/usr/bin/apt-get", "apt");
-    let folder = installed("etcdctl-debian-13", |folder| {
-        let mut script = Command::new(source("debian13.sh"));
-        script.arg(folder).arg("etcd-client");
+pub(crate) fn etcdctl_3_5() -> PathBuf {
+    require_package("/usr/bin/apt-get", "apt");
+    let dir = install_once("etcdctl-debian-13", |dir| {
+        let mut script = Command::new(source_path("debian13.sh"));
+        script.arg(dir).arg("etcd-client");
         script
     });
-    folder.join("usr/bin/etcdctl")
+    dir.join("usr/bin/etcdctl")
 }
 
 /// Where etcdctl 3.4 is.
-pub(crate) fn older() -> PathBuf {
-    need("/usr/bin/etcdctl", "etcd-client");
+pub(crate) fn etcdctl_3_4() -> PathBuf {
+    require_package("/usr/bin/etcdctl", "etcd-client");
     "/usr/bin/etcdctl".into()
 }
 
 impl Etcdctl {
-    pub(crate) fn new(program: &Path, endpoints: &str, folder: &Path) -> Self {
+    pub(crate) fn new(program: &Path, endpoints: &str, dir: &Path) -> Self {
         Self {
             program: program.to_owned(),
             endpoints: endpoints.to_owned(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
         }
     }
 
     /// The words of `line` are divided by blanks.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = clean(&self.program, &self.folder);
+        let mut command = clean_command(&self.program, &self.dir);
         command
             .args(["--endpoints", &self.endpoints])
             .args(["--dial-timeout=15s", "--command-timeout=15s"])
@@ -56,8 +56,8 @@ impl Etcdctl {
         command
     }
 
-    pub(crate) fn run(&self, line: &str) -> Finished {
-        run(&mut self.command(line), SHORT)
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
+        run(&mut self.command(line), SHORT_TIMEOUT)
     }
 
     /// The output of a command that must succeed.
@@ -74,41 +74,47 @@ impl Etcdctl {
 
     /// A command that goes on, with its output in the file `name`.
     pub(crate) fn start(&self, name: &str, line: &str) -> Process {
-        Process::start(&mut self.command(line), &self.folder.join(name))
+        Process::start(&mut self.command(line), &self.dir.join(name))
     }
 
     /// The id of a new lease.
     fn grant(&self, seconds: u32) -> String {
-        let said = self.ok(&format!("lease grant {seconds}"));
-        assert!(said.ends_with(&format!("granted with TTL({seconds}s)")), "{said}");
-        said.split(' ').nth(1).unwrap().to_owned()
+        let output = self.ok(&format!("lease grant {seconds}"));
+        assert!(
+            output.ends_with(&format!("granted with TTL({seconds}s)")),
+            "{output}"
+        );
+        output.split(' ').nth(1).unwrap().to_owned()
     }
 
     /// `txn` with compares, what to do if they hold, and what if not.
     fn txn(&self, parts: [&str; 3]) -> String {
-        let input = self.folder.join("txn");
+        let input = self.dir.join("txn");
         fs::write(&input, parts.map(|part| format!("{part}\n\n")).concat()).unwrap();
-        let finished = run(self.command("txn").stdin(File::open(input).unwrap()), SHORT);
+        let finished = run(
+            self.command("txn").stdin(File::open(input).unwrap()),
+            SHORT_TIMEOUT,
+        );
         finished.ok().to_owned()
     }
 }
 
 /// Waits until a process has printed `words`.
-pub(crate) fn wait_for(process: &Process, words: &str) {
-    until(&format!("{words:?} in the output"), SHORT, || {
-        process.output().contains(words).then_some(())
+pub(crate) fn wait_for(process: &Process, expected: &str) {
+    until(&format!("{expected:?} in the output"), SHORT_TIMEOUT, || {
+        process.output().contains(expected).then_some(())
     });
 }
 
 /// Plays `test` with both versions side by side, each on a fresh member.
-fn with_each(test: impl Fn(&Etcdctl) + Sync) {
+fn with_each_version(test: impl Fn(&Etcdctl) + Sync) {
     let test = &test;
     std::thread::scope(|scope| {
-        for program in [older(), newer()] {
+        for program in [etcdctl_3_4(), etcdctl_3_5()] {
             scope.spawn(move || {
                 in_own_network(|| {
                     let server = Server::start();
-                    test(&Etcdctl::new(&program, &server.url(), server.folder()));
+                    test(&Etcdctl::new(&program, &server.url(), server.dir()));
                 });
             });
         }
@@ -116,8 +122,8 @@ fn with_each(test: impl Fn(&Etcdctl) + Sync) {
 }
 
 #[test]
-fn etcdctl_3_reads_and_writes_keys_and_their_past() {
-    with_each(|etcdctl| {
+fn etcdctl_3_reads_and_writes_keys_and_revisions() {
+    with_each_version(|etcdctl| {
         for line in ["put /a/1 one", "put /a/2 two", "put /b bee"] {
             assert_eq!(etcdctl.ok(line), "OK");
         }
@@ -149,23 +155,25 @@ fn etcdctl_3_reads_and_writes_keys_and_their_past() {
 
         assert_eq!(etcdctl.ok("compaction 6 --physical"), "compacted revision 6");
         let compacted = "required revision has been compacted";
-        etcdctl.run("get /b --rev 5").refused(compacted);
-        etcdctl.run("watch /b --rev 5").refused(compacted);
-        etcdctl.run("get /b --rev 99").refused("is a future revision");
+        etcdctl.run("get /b --rev 5").assert_fails(compacted);
+        etcdctl.run("watch /b --rev 5").assert_fails(compacted);
+        etcdctl
+            .run("get /b --rev 99")
+            .assert_fails("is a future revision");
         assert_eq!(etcdctl.ok("get /a/1 --rev 6"), "/a/1\nuno");
     });
 }
 
 #[test]
-fn etcdctl_3_holds_leases_locks_and_offices() {
-    with_each(|etcdctl| {
+fn etcdctl_3_leases_locks_and_elections() {
+    with_each_version(|etcdctl| {
         let (long, short) = (etcdctl.grant(600), etcdctl.grant(3));
         etcdctl.ok(&format!("put short 1 --lease {short}"));
         etcdctl.ok(&format!("put long 1 --lease {long}"));
-        let told = etcdctl.ok(&format!("lease timetolive {long} --keys"));
+        let output = etcdctl.ok(&format!("lease timetolive {long} --keys"));
         assert!(
-            told.contains("TTL(600s)") && told.ends_with("attached keys([long])"),
-            "{told}"
+            output.contains("TTL(600s)") && output.ends_with("attached keys([long])"),
+            "{output}"
         );
         let renewed = etcdctl.ok(&format!("lease keep-alive --once {long}"));
         assert_eq!(renewed, format!("lease {long} keepalived with TTL(600)"));
@@ -176,13 +184,13 @@ fn etcdctl_3_holds_leases_locks_and_offices() {
         );
         assert_eq!(etcdctl.ok("get long"), "");
         let late = etcdctl.run(&format!("put long 1 --lease {long}"));
-        late.refused("requested lease not found");
+        late.assert_fails("requested lease not found");
 
         for (kind, line) in [("lock", "lock door"), ("elect", "elect door me")] {
             let mut first = etcdctl.start(&format!("{kind}-1"), line);
             wait_for(&first, "door/");
             let mut second = etcdctl.start(&format!("{kind}-2"), line);
-            until("two who want it", SHORT, || {
+            until("two who want it", SHORT_TIMEOUT, || {
                 (etcdctl.json("get door/ --prefix")["count"] == 2).then_some(())
             });
             assert_eq!(second.output(), "");
@@ -192,18 +200,20 @@ fn etcdctl_3_holds_leases_locks_and_offices() {
         }
         assert_eq!(etcdctl.ok("lock door echo inside"), "inside");
 
-        until("the end of a lease", SHORT, || {
+        until("the end of a lease", SHORT_TIMEOUT, || {
             etcdctl.ok("get short").is_empty().then_some(())
         });
-        let told = etcdctl.ok(&format!("lease timetolive {short}"));
-        assert_eq!(told, format!("lease {short} already expired"));
+        let output = etcdctl.ok(&format!("lease timetolive {short}"));
+        assert_eq!(output, format!("lease {short} already expired"));
     });
 }
 
 #[test]
-fn etcdctl_3_gives_users_their_rights() {
-    with_each(|etcdctl| {
-        etcdctl.run("auth enable").refused("root user does not exist");
+fn etcdctl_3_manages_user_permissions() {
+    with_each_version(|etcdctl| {
+        etcdctl
+            .run("auth enable")
+            .assert_fails("root user does not exist");
         for line in [
             "user add root:secret",
             "user add alice:hers",
@@ -215,15 +225,15 @@ fn etcdctl_3_gives_users_their_rights() {
         }
         // It makes the role `root` and grants it when it hears that this is missing.
         assert_eq!(etcdctl.ok("auth enable"), "Authentication Enabled");
-        etcdctl.run("get /app/a").refused("user name is empty");
+        etcdctl.run("get /app/a").assert_fails("user name is empty");
         etcdctl
             .run("--user alice:his get /app/a")
-            .refused("authentication failed");
+            .assert_fails("authentication failed");
         assert_eq!(etcdctl.ok("--user alice:hers put /app/a 1"), "OK");
         for line in ["put /other 1", "get / --prefix", "user list"] {
             etcdctl
                 .run(&format!("--user alice:hers {line}"))
-                .refused("permission denied");
+                .assert_fails("permission denied");
         }
         let role = etcdctl.ok("--user alice:hers role get app");
         assert_eq!(role.matches("[/app/, /app0) (prefix /app/)").count(), 2, "{role}");
@@ -231,7 +241,7 @@ fn etcdctl_3_gives_users_their_rights() {
         etcdctl.ok("--user root:secret user revoke-role alice app");
         etcdctl
             .run("--user alice:hers get /app/a")
-            .refused("permission denied");
+            .assert_fails("permission denied");
         assert_eq!(
             etcdctl.ok("--user root:secret auth disable"),
             "Authentication Disabled"
@@ -242,28 +252,28 @@ fn etcdctl_3_gives_users_their_rights() {
 
 /// The id of each member, and that of its leader.
 fn statuses(etcdctl: &Etcdctl) -> Vec<(u64, u64)> {
-    let told = etcdctl.json("endpoint status");
+    let output = etcdctl.json("endpoint status");
     let ids = |status: &Value| {
         Some((
             status["header"]["member_id"].as_u64()?,
             status["leader"].as_u64()?,
         ))
     };
-    let all = told.as_array().unwrap().iter();
+    let all = output.as_array().unwrap().iter();
     all.map(|one| ids(&one["Status"]).unwrap_or_default()).collect()
 }
 
 #[test]
-fn etcdctl_3_looks_after_three_members_and_outlives_their_leader() {
-    let programs = [older(), newer()];
+fn etcdctl_3_administers_three_members_and_survives_leader_failure() {
+    let programs = [etcdctl_3_4(), etcdctl_3_5()];
     in_own_network(|| {
         let mut members = Members::start();
         for (round, program) in programs.iter().enumerate() {
-            let etcdctl = Etcdctl::new(program, &members.urls(), members.folder());
+            let etcdctl = Etcdctl::new(program, &members.urls(), members.dir());
             let listed = etcdctl.ok("member list");
             assert_eq!(listed.matches(", started, m").count(), 3, "{listed}");
             // A member that has just started learns the URLs of the others when it meets them.
-            until("three healthy endpoints", SHORT, || {
+            until("three healthy endpoints", SHORT_TIMEOUT, || {
                 let health = etcdctl.json("endpoint health --cluster");
                 let all = health.as_array().unwrap().iter();
                 (all.filter(|one| one["health"] == true).count() == 3).then_some(())
@@ -274,7 +284,7 @@ fn etcdctl_3_looks_after_three_members_and_outlives_their_leader() {
             let next = (members.leader() + 1) % 3;
             let id = statuses(&etcdctl)[next].0;
             etcdctl.ok(&format!("move-leader {id:x}"));
-            until("a leader that all know", SHORT, || {
+            until("a leader that all know", SHORT_TIMEOUT, || {
                 statuses(&etcdctl)
                     .iter()
                     .all(|(_, leader)| *leader == id)
@@ -289,7 +299,7 @@ fn etcdctl_3_looks_after_three_members_and_outlives_their_leader() {
             wait_for(&watch, "before");
             members.kill(next);
             assert_ne!(members.leader(), next);
-            until("a renewal by the next leader", SHORT, || {
+            until("a renewal by the next leader", SHORT_TIMEOUT, || {
                 (etcdctl.run(&format!("lease keep-alive --once {lease}")).code == 0).then_some(())
             });
             etcdctl.ok(&format!("lease revoke {lease}"));

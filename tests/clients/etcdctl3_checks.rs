@@ -4,35 +4,35 @@ use std::time::Duration;
 
 use berth_harness::{Etcd, Scratch, run};
 
-use crate::etcdctl3::{Etcdctl, newer};
+use crate::etcdctl3::{Etcdctl, etcdctl_3_5};
 use crate::network::in_own_network;
-use crate::programs::is_full_run;
+use crate::programs::runs_in_full_mode;
 use crate::server::Server;
 
 /// `check perf` writes for a minute.
-const LONGEST: Duration = Duration::from_secs(240);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The lines in which a check gives its verdicts.
 fn verdicts(etcdctl: &Etcdctl, line: &str) -> String {
-    let finished = run(&mut etcdctl.command(line), LONGEST);
-    let said = finished.stdout + &finished.stderr;
+    let finished = run(&mut etcdctl.command(line), CHECK_TIMEOUT);
+    let output = finished.stdout + &finished.stderr;
     // A progress bar may stand in front of one.
-    let verdicts = said
+    let verdicts = output
         .lines()
         .filter_map(|line| line.get(line.find("FAIL").or(line.find("PASS"))?..));
     verdicts.collect::<Vec<_>>().join("; ")
 }
 
 #[test]
-fn etcdctl_3_checks_performance_and_memory_beside_etcd() {
-    if !is_full_run("etcdctl's checks") {
+fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
+    if !runs_in_full_mode("etcdctl's checks") {
         return;
     }
-    let program = newer();
+    let program = etcdctl_3_5();
     in_own_network(|| {
         let (server, scratch) = (Server::start(), Scratch::new());
         let etcd = Etcd::start(&scratch);
-        let ours = Etcdctl::new(&program, &server.url(), server.folder());
+        let ours = Etcdctl::new(&program, &server.url(), server.dir());
         let theirs = Etcdctl::new(&program, &format!("http://{}", etcd.address()), scratch.path());
         for (line, passed) in [
             (
@@ -44,19 +44,19 @@ fn etcdctl_3_checks_performance_and_memory_beside_etcd() {
                 "PASS: Approximate system memory",
             ),
         ] {
-            let (of_berth, of_etcd) = std::thread::scope(|scope| {
-                let beside = scope.spawn(|| verdicts(&theirs, line));
-                (verdicts(&ours, line), beside.join().unwrap())
+            let (berth_result, etcd_result) = std::thread::scope(|scope| {
+                let etcd_thread = scope.spawn(|| verdicts(&theirs, line));
+                (verdicts(&ours, line), etcd_thread.join().unwrap())
             });
-            println!("{line}\n  berth: {of_berth}\n  etcd:  {of_etcd}");
+            println!("{line}\n  berth: {berth_result}\n  etcd:  {etcd_result}");
             // The slowest request tells of the machine, so it is only printed. A machine too busy for etcd proves no pace either.
             assert!(
-                of_berth.contains("PASS") && !of_berth.contains("errors"),
-                "{of_berth}"
+                berth_result.contains("PASS") && !berth_result.contains("errors"),
+                "{berth_result}"
             );
             assert!(
-                of_berth.contains(passed) || !of_etcd.contains(passed),
-                "{of_berth}"
+                berth_result.contains(passed) || !etcd_result.contains(passed),
+                "{berth_result}"
             );
             assert_eq!(ours.ok("get / --prefix --keys-only --limit 1"), "");
         }

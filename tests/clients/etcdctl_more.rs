@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use berth_harness::{Dns, Finished, Process, run, srv_zone, until};
+use berth_harness::{CommandOutput, Dns, Process, run, srv_zone, until};
 
 use crate::network::in_own_network;
-use crate::programs::{SHORT, clean, need};
+use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
 use crate::server::{PORT, Server};
 
 /// A port at which nobody looks by himself.
-const ELSEWHERE: u16 = 12_379;
+const NON_DEFAULT_PORT: u16 = 12_379;
 
 /// The programs with etcdctl's words: Debian's, and berth under that name.
 const PROGRAMS: [&str; 2] = ["/usr/bin/etcdctl", "etcdctl"];
@@ -24,33 +24,29 @@ struct Ctl<'a> {
 }
 
 impl Ctl<'_> {
-    fn command(&self, words: &[&str]) -> Command {
-        let folder = self.server.folder();
-        let mut command = clean(folder.join(self.program), folder);
-        command.env("ETCDCTL_API", "2").args(words);
+    fn command(&self, args: &[&str]) -> Command {
+        let dir = self.server.dir();
+        let mut command = clean_command(dir.join(self.program), dir);
+        command.env("ETCDCTL_API", "2").args(args);
         command
     }
 
-    fn run(&self, words: &[&str]) -> Finished {
-        run(&mut self.command(words), SHORT)
+    fn run(&self, args: &[&str]) -> CommandOutput {
+        run(&mut self.command(args), SHORT_TIMEOUT)
     }
 
-    fn ok(&self, words: &[&str]) -> String {
-        let finished = self.run(words);
-        assert_eq!(
-            finished.code, 0,
-            "{} {words:?}: {}",
-            self.program, finished.stderr
-        );
+    fn ok(&self, args: &[&str]) -> String {
+        let finished = self.run(args);
+        assert_eq!(finished.code, 0, "{} {args:?}: {}", self.program, finished.stderr);
         finished.stdout.trim_end_matches('\n').to_owned()
     }
 
     /// The same with something to read.
-    fn fed(&self, words: &[&str], input: &str) -> Finished {
-        let file = self.server.folder().join("input");
+    fn run_with_input(&self, args: &[&str], input: &str) -> CommandOutput {
+        let file = self.server.dir().join("input");
         std::fs::write(&file, input).unwrap();
-        let mut command = self.command(words);
-        run(command.stdin(std::fs::File::open(file).unwrap()), SHORT)
+        let mut command = self.command(args);
+        run(command.stdin(std::fs::File::open(file).unwrap()), SHORT_TIMEOUT)
     }
 }
 
@@ -60,11 +56,11 @@ fn with_both(test: impl Fn(&Ctl<'_>) + Send + Sync) {
 }
 
 fn with_both_at(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
-    need("/usr/bin/etcdctl", "etcd-client");
+    require_package("/usr/bin/etcdctl", "etcd-client");
     in_own_network(|| {
         for program in PROGRAMS {
             let server = Server::start_on(port);
-            let link = server.folder().join("etcdctl");
+            let link = server.dir().join("etcdctl");
             std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_berth"), link).unwrap();
             test(&Ctl {
                 server: &server,
@@ -75,12 +71,12 @@ fn with_both_at(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
 }
 
 #[test]
-fn options_of_reads_and_of_the_connection() {
+fn read_and_connection_options() {
     with_both(|ctl| {
         ctl.ok(&["set", "/d/b", "1"]);
         ctl.ok(&["set", "/d/a", "2"]);
         let url = ctl.server.url();
-        for (words, wanted) in [
+        for (args, expected) in [
             (&["ls", "--quorum", "--sort", "/d"][..], "/d/a\n/d/b"),
             (&["ls", "-q", "--sort", "-p", "-r", "/"], "/d/\n/d/a\n/d/b"),
             (&["get", "-q", "/d/a"], "2"),
@@ -95,16 +91,16 @@ fn options_of_reads_and_of_the_connection() {
             ),
             (&["--timeout", "9s", "--total-timeout", "9s", "get", "/d/a"], "2"),
         ] {
-            assert_eq!(ctl.ok(words), wanted, "{} {words:?}", ctl.program);
+            assert_eq!(ctl.ok(args), expected, "{} {args:?}", ctl.program);
         }
         let debug = ctl.run(&["--debug", "get", "/d/a"]);
-        let told = format!("{}{}", debug.stdout, debug.stderr);
+        let output = format!("{}{}", debug.stdout, debug.stderr);
         assert!(
-            debug.code == 0 && told.contains("/v2/keys/d/a?quorum=false"),
-            "{told}"
+            debug.code == 0 && output.contains("/v2/keys/d/a?quorum=false"),
+            "{output}"
         );
         // A value that is not typed is read.
-        assert_eq!(ctl.fed(&["set", "/read"], "from a file").code, 0);
+        assert_eq!(ctl.run_with_input(&["set", "/read"], "from a file").code, 0);
         assert_eq!(ctl.ok(&["get", "/read"]), "from a file");
         let gone = ctl.run(&["--endpoints", "http://127.0.0.1:1", "get", "/d/a"]);
         assert!(gone.code != 0 && !gone.stderr.is_empty(), "{gone:?}");
@@ -112,9 +108,9 @@ fn options_of_reads_and_of_the_connection() {
 }
 
 #[test]
-fn users_roles_and_the_guard() {
+fn users_roles_and_auth() {
     with_both(|ctl| {
-        assert_eq!(ctl.fed(&["user", "add", "root"], "pw\n").code, 0);
+        assert_eq!(ctl.run_with_input(&["user", "add", "root"], "pw\n").code, 0);
         ctl.ok(&["user", "add", "alice:one"]);
         ctl.ok(&["role", "add", "app"]);
         ctl.ok(&["role", "grant", "app", "--path", "/app/*", "--readwrite"]);
@@ -135,7 +131,7 @@ fn users_roles_and_the_guard() {
         assert_eq!(ctl.run(&["-u", "alice:one", "set", "/see", "1"]).code, 4);
         assert_eq!(ctl.run(&["-u", "alice:two", "get", "/app/k"]).code, 4);
         assert_eq!(
-            ctl.fed(&["-u", "root:pw", "user", "passwd", "alice"], "two\n")
+            ctl.run_with_input(&["-u", "root:pw", "user", "passwd", "alice"], "two\n")
                 .code,
             0
         );
@@ -155,31 +151,31 @@ fn users_roles_and_the_guard() {
 }
 
 #[test]
-fn what_goes_on_for_ever_goes_on() {
+fn long_running_commands_keep_running() {
     with_both(|ctl| {
-        let index = |words: &[&str]| {
-            let text = ctl.ok(&[&["-o", "json"], words].concat());
+        let index = |args: &[&str]| {
+            let text = ctl.ok(&[&["-o", "json"], args].concat());
             let json: serde_json::Value = serde_json::from_str(&text).unwrap();
             json["node"]["modifiedIndex"].as_u64().unwrap()
         };
         let first = index(&["set", "/w/a", "1"]);
         ctl.ok(&["set", "/w/b", "2"]);
         let after = (first - 1).to_string();
-        let started = |words: &[&str], output: &Path| Process::start(&mut ctl.command(words), output);
-        let output = ctl.server.folder().join("watched");
+        let started = |args: &[&str], output: &Path| Process::start(&mut ctl.command(args), output);
+        let output = ctl.server.dir().join("watched");
         let mut watch = started(&["watch", "-f", "-r", "--after-index", &after, "/w"], &output);
-        let file = ctl.server.folder().join("executed");
+        let file = ctl.server.dir().join("executed");
         let line = "echo $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE";
         let mut exec = started(&["exec-watch", "-r", "/w", "--", "sh", "-c", line], &file);
-        let health = ctl.server.folder().join("health");
+        let health = ctl.server.dir().join("health");
         let mut forever = started(&["cluster-health", "--forever"], &health);
-        until("events of the past, and both watches", SHORT, || {
+        until("events of the past, and both watches", SHORT_TIMEOUT, || {
             let past = watch.output() == "[set] /w/a\n1\n[set] /w/b\n2\n";
-            (past && ctl.server.watches() == 2).then_some(())
+            (past && ctl.server.watch_count() == 2).then_some(())
         });
         ctl.ok(&["rm", "/w/a"]);
         ctl.ok(&["mk", "/w/c", "3"]);
-        until("events of now", SHORT, || {
+        until("events of now", SHORT_TIMEOUT, || {
             let seen = (watch.output(), exec.output());
             let both = seen
                 .0
@@ -187,38 +183,41 @@ fn what_goes_on_for_ever_goes_on() {
                 && seen.1.ends_with("create /w/c 3\n");
             both.then_some(())
         });
-        until("a healthy cluster", SHORT, || {
+        until("a healthy cluster", SHORT_TIMEOUT, || {
             forever.output().contains("cluster is healthy").then_some(())
         });
         for process in [&mut watch, &mut exec, &mut forever] {
-            assert!(process.ended().is_none(), "{}", process.output());
+            assert!(process.exit_status().is_none(), "{}", process.output());
             process.kill();
         }
     });
 }
 
 /// `etcdctl` where the system asks the test's DNS server for names.
-fn with_resolver(ctl: &Ctl<'_>, words: &[&str]) -> Finished {
-    let folder = ctl.server.folder();
+fn with_resolver(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
+    let dir = ctl.server.dir();
     std::fs::write(
-        folder.join("resolv.conf"),
+        dir.join("resolv.conf"),
         "nameserver 127.0.0.1\noptions attempts:1\n",
     )
     .unwrap();
     let script = "mount --bind resolv.conf /etc/resolv.conf && exec \"$@\"";
-    let mut command = clean("unshare", folder);
+    let mut command = clean_command("unshare", dir);
     command.env("ETCDCTL_API", "2");
     command.args(["--mount", "sh", "-c", script, "sh"]);
-    command.arg(folder.join(ctl.program)).args(words);
-    run(&mut command, SHORT)
+    command.arg(dir.join(ctl.program)).args(args);
+    run(&mut command, SHORT_TIMEOUT)
 }
 
 #[test]
-fn members_are_found_by_the_records_of_a_domain() {
-    with_both_at(ELSEWHERE, |ctl| {
+fn discovers_members_via_dns_srv() {
+    with_both_at(NON_DEFAULT_PORT, |ctl| {
         ctl.ok(&["--endpoints", &ctl.server.url(), "set", "/k", "found"]);
         let own = SocketAddr::from(([127, 0, 0, 1], 53));
-        let dns = Dns::start_at(own, srv_zone("_etcd-client._tcp.example.test", &[ELSEWHERE]));
+        let dns = Dns::start_at(
+            own,
+            srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]),
+        );
         let found = with_resolver(ctl, &["-D", "example.test", "--insecure-discovery", "get", "/k"]);
         assert_eq!(
             (found.code, found.stdout.trim_end()),
@@ -240,11 +239,14 @@ fn members_are_found_by_the_records_of_a_domain() {
             found.code == 0 && found.stdout.contains("isLeader=true"),
             "{found:?}"
         );
-        assert!(dns.asked() > 0);
+        assert!(dns.query_count() > 0);
         // Records whose members speak no TLS count only where that is said to be wanted.
         let refused = with_resolver(ctl, &["-D", "example.test", "get", "/k"]);
-        let said = "ignoring discovered insecure endpoint \"http://localhost";
-        assert!(refused.code != 0 && refused.stderr.contains(said), "{refused:?}");
+        let expected = "ignoring discovered insecure endpoint \"http://localhost";
+        assert!(
+            refused.code != 0 && refused.stderr.contains(expected),
+            "{refused:?}"
+        );
         let unknown = with_resolver(
             ctl,
             &["-D", "elsewhere.test", "--insecure-discovery", "get", "/k"],

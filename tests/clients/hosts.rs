@@ -6,9 +6,9 @@ use std::process::Command;
 
 use berth_harness::{Berth, Hosts, Scratch, busybox_rootfs, need_root, run};
 
-use crate::debian13::programs;
-use crate::docker_py::newest;
-use crate::programs::{LONG, clean, need, source};
+use crate::debian13::debian13_clients_dir;
+use crate::docker_py::latest_docker_py;
+use crate::programs::{LONG_TIMEOUT, clean_command, require_package, source_path};
 
 const PROJECT: &str = "
 services:
@@ -42,13 +42,17 @@ struct Project(Scratch);
 
 impl Project {
     fn new(file: &str) -> Self {
-        need("/usr/bin/docker-compose", "docker-compose");
+        require_package("/usr/bin/docker-compose", "docker-compose");
         let scratch = Scratch::new();
         fs::create_dir(scratch.join("project")).unwrap();
         let plugins = scratch.join("docker/cli-plugins");
         fs::create_dir_all(&plugins).unwrap();
         let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
-        symlink(programs().join(plugin), plugins.join("docker-compose")).unwrap();
+        symlink(
+            debian13_clients_dir().join(plugin),
+            plugins.join("docker-compose"),
+        )
+        .unwrap();
         let project = Self(scratch);
         project.write(file);
         project
@@ -59,38 +63,38 @@ impl Project {
     }
 
     /// Runs docker-compose (0), Compose (1) or `berth compose` (2) at the cluster's socket of a host.
-    fn compose(&self, hosts: &Hosts, client: usize, at: u8, words: &[&str]) -> String {
+    fn compose(&self, hosts: &Hosts, client: usize, at: u8, args: &[&str]) -> String {
         let scratch = &self.0;
         let mut command: Command = match client {
-            0 => clean("/usr/bin/docker-compose", scratch.path()),
-            1 => clean(programs().join("usr/bin/docker"), scratch.path()),
-            _ => clean(env!("CARGO_BIN_EXE_berth"), scratch.path()),
+            0 => clean_command("/usr/bin/docker-compose", scratch.path()),
+            1 => clean_command(debian13_clients_dir().join("usr/bin/docker"), scratch.path()),
+            _ => clean_command(env!("CARGO_BIN_EXE_berth"), scratch.path()),
         };
         command
             .env("DOCKER_CONFIG", scratch.join("docker"))
             .env("DOCKER_HOST", socket(hosts, at))
             .env("BERTH_HOST", socket(hosts, at))
             .current_dir(scratch.join("project"));
-        command.args((client > 0).then_some("compose")).args(words);
-        let done = run(&mut command, LONG);
-        assert_eq!(done.code, 0, "client {client} at host {at}, {words:?}: {done:?}");
+        command.args((client > 0).then_some("compose")).args(args);
+        let done = run(&mut command, LONG_TIMEOUT);
+        assert_eq!(done.code, 0, "client {client} at host {at}, {args:?}: {done:?}");
         done.stdout
     }
 }
 
 #[test]
-fn the_newest_docker_py_works_at_the_socket_of_a_cluster() {
+fn latest_docker_py_works_through_cluster_socket() {
     let hosts = cluster(2);
     let scratch = Scratch::new();
-    let mut python = clean("/usr/bin/python3", scratch.path());
+    let mut python = clean_command("/usr/bin/python3", scratch.path());
     python
-        .env("PYTHONPATH", newest())
+        .env("PYTHONPATH", latest_docker_py())
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        .arg(source("python/docker_containers.py"))
+        .arg(source_path("python/docker_containers.py"))
         .arg(socket(&hosts, 1))
         .arg(busybox_rootfs(scratch.path()))
         .args(["host0", "host1"]);
-    run(&mut python, LONG).ok();
+    run(&mut python, LONG_TIMEOUT).ok();
 }
 
 /// One host is asked to start a project, and the other one for everything else.
@@ -100,7 +104,7 @@ fn projects_are_the_same_from_every_host_with_each_client() {
     // The image is on one of them, as after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
     let project = Project::new(PROJECT);
-    let compose = |client: usize, at: u8, words: &[&str]| project.compose(&hosts, client, at, words);
+    let compose = |client: usize, at: u8, args: &[&str]| project.compose(&hosts, client, at, args);
     for client in 0..3 {
         compose(client, 1, &["up", "-d"]);
         let page = compose(client, 0, &["exec", "-T", "web", "wget", "-qO-", "http://db/"]);
@@ -118,12 +122,12 @@ fn projects_are_the_same_from_every_host_with_each_client() {
         compose(client, 0, &["down", "-v"]);
         for at in 0..2 {
             let docker = &hosts.docker(at)[0];
-            for words in [
+            for args in [
                 &["ps", "-aq"][..],
                 &["volume", "ls", "-q"],
                 &["network", "ls", "-q", "--filter", "type=custom"],
             ] {
-                assert_eq!(docker.ok(words), "", "client {client}, host {at}, {words:?}");
+                assert_eq!(docker.ok(args), "", "client {client}, host {at}, {args:?}");
             }
         }
     }
@@ -151,15 +155,19 @@ fn placed_project(version: u8) -> String {
 fn projects_and_docker_py_are_placed_by_their_constraints() {
     let hosts = cluster(2);
     let project = Project::new("");
-    let (asked, chosen) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
+    let (entry_host, target_host) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
     for client in 0..3 {
-        let compose = |words: &[&str]| project.compose(&hosts, client, 0, words);
+        let compose = |args: &[&str]| project.compose(&hosts, client, 0, args);
         // The second time the successor of s0 wants the port that s0 has.
         for version in [1, 2] {
             project.write(&placed_project(version));
             compose(&["up", "-d"]);
-            assert_eq!(chosen.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
-            let said = compose(&[
+            assert_eq!(
+                target_host.ok(&["ps", "-q"]).lines().count(),
+                10,
+                "client {client}"
+            );
+            let output = compose(&[
                 "exec",
                 "-T",
                 "s0",
@@ -167,15 +175,15 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
                 "-c",
                 "ping -c 1 s1 > /dev/null && echo $VERSION",
             ]);
-            assert_eq!(said.trim(), version.to_string(), "client {client}");
+            assert_eq!(output.trim(), version.to_string(), "client {client}");
         }
         compose(&["down", "-v"]);
-        for docker in [asked, chosen] {
-            for words in ["ps -aq", "volume ls -q", "network ls -q --filter type=custom"] {
+        for docker in [entry_host, target_host] {
+            for args in ["ps -aq", "volume ls -q", "network ls -q --filter type=custom"] {
                 assert_eq!(
-                    docker.ok(&words.split(' ').collect::<Vec<_>>()),
+                    docker.ok(&args.split(' ').collect::<Vec<_>>()),
                     "",
-                    "client {client}, {words}"
+                    "client {client}, {args}"
                 );
             }
         }
@@ -183,12 +191,12 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
     let script = "import docker, sys; client = docker.DockerClient(sys.argv[1]); \
         one = client.containers.run('app', 'true', detach=True, mem_limit='32m', environment=['constraint:node!=host0']); \
         print(one.attrs['Node']['Name'], one.wait()['StatusCode'])";
-    let mut python = clean("/usr/bin/python3", project.0.path());
+    let mut python = clean_command("/usr/bin/python3", project.0.path());
     python
-        .env("PYTHONPATH", newest())
+        .env("PYTHONPATH", latest_docker_py())
         .env("PYTHONDONTWRITEBYTECODE", "1");
     assert_eq!(
-        run(python.args(["-c", script, &socket(&hosts, 0)]), LONG).ok(),
+        run(python.args(["-c", script, &socket(&hosts, 0)]), LONG_TIMEOUT).ok(),
         "host1 0"
     );
 }

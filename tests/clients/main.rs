@@ -23,7 +23,7 @@ mod hosts;
 mod kubernetes;
 mod libkv;
 mod members;
-mod moving;
+mod migration;
 mod network;
 mod node;
 mod patroni;

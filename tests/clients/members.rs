@@ -5,10 +5,10 @@ use std::path::Path;
 
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, until};
 
-use crate::programs::LONG;
-use crate::server::{ask, is_reference};
+use crate::programs::LONG_TIMEOUT;
+use crate::server::{form_request, is_reference};
 
-const SIZE: usize = 3;
+const CLUSTER_SIZE: usize = 3;
 
 /// A fresh cluster on the test's own loopback.
 #[derive(Debug)]
@@ -29,18 +29,18 @@ impl Members {
     pub(crate) fn start() -> Self {
         let scratch = Scratch::new();
         let program = if is_reference() {
-            Program::Etcd(EtcdCluster::start(&scratch, SIZE))
+            Program::Etcd(EtcdCluster::start(&scratch, CLUSTER_SIZE))
         } else {
             let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
             Program::Berth(Cluster::start(
                 &berth,
                 &scratch,
-                SIZE,
+                CLUSTER_SIZE,
                 &["--snapshot-count", "1000"],
             ))
         };
         let members = Self { program, scratch };
-        (0..SIZE).for_each(|at| members.wait_healthy(at));
+        (0..CLUSTER_SIZE).for_each(|at| members.wait_healthy(at));
         members
     }
 
@@ -58,12 +58,12 @@ impl Members {
 
     /// The client URLs of all, with commas between.
     pub(crate) fn urls(&self) -> String {
-        let urls: Vec<String> = (0..SIZE).map(|at| self.url(at)).collect();
+        let urls: Vec<String> = (0..CLUSTER_SIZE).map(|at| self.url(at)).collect();
         urls.join(",")
     }
 
     /// A folder for the files of the test.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.scratch.path()
     }
 
@@ -95,9 +95,9 @@ impl Members {
     }
 
     fn wait_healthy(&self, at: usize) {
-        until("a healthy member", LONG, || {
-            let answer = ask(self.address(at), "GET", "/health", "").ok()?;
-            (answer.status == 200).then_some(())
+        until("a healthy member", LONG_TIMEOUT, || {
+            let response = form_request(self.address(at), "GET", "/health", "").ok()?;
+            (response.status == 200).then_some(())
         });
     }
 }

@@ -8,7 +8,7 @@ use berth_harness::{need_root, run};
 use nix::sched::{CloneFlags, unshare};
 
 /// Longest time to bring the loopback up.
-const LONGEST_LINK: Duration = Duration::from_secs(10);
+const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `test` in a thread that lives in a fresh network namespace, and so do the processes that it starts.
 ///
@@ -16,20 +16,20 @@ const LONGEST_LINK: Duration = Duration::from_secs(10);
 /// may be the one that runs every test.
 pub(crate) fn in_own_network(test: impl FnOnce() + Send) {
     need_root();
-    let ended = std::thread::scope(|scope| {
+    let result = std::thread::scope(|scope| {
         let inside = || {
             unshare(CloneFlags::CLONE_NEWNET)
                 .unwrap_or_else(|error| panic!("no network namespace could be made: {error}"));
             run(
                 Command::new("/sbin/ip").args(["link", "set", "lo", "up"]),
-                LONGEST_LINK,
+                LINK_UP_TIMEOUT,
             )
             .ok();
             test();
         };
         scope.spawn(inside).join()
     });
-    if let Err(panic) = ended {
+    if let Err(panic) = result {
         resume_unwind(panic);
     }
 }

@@ -6,17 +6,17 @@ use std::process::Command;
 use berth_harness::run;
 
 use crate::network::in_own_network;
-use crate::programs::{LONG, clean, installed, need, source};
+use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
 const NODE: &str = "/usr/bin/node";
 const NPM: &str = "/usr/bin/npm";
 /// The client, at one version.
-const PIN: &str = "node-etcd@7.0.0";
+const PINNED_PACKAGE: &str = "node-etcd@7.0.0";
 
 /// The folder with node-etcd.
 pub(crate) fn library() -> PathBuf {
-    installed("node-etcd-7.0.0", |folder| {
+    install_once("node-etcd-7.0.0", |dir| {
         let mut npm = Command::new(NPM);
         npm.args([
             "install",
@@ -26,34 +26,34 @@ pub(crate) fn library() -> PathBuf {
             "--silent",
             "--prefix",
         ])
-        .arg(folder)
-        .arg(PIN);
+        .arg(dir)
+        .arg(PINNED_PACKAGE);
         npm
     })
 }
 
-fn script(name: &str) {
-    need(NODE, "nodejs");
-    need(NPM, "npm");
+fn run_script(name: &str) {
+    require_package(NODE, "nodejs");
+    require_package(NPM, "npm");
     let library = library();
     in_own_network(|| {
         let server = Server::start();
-        let mut node = clean(NODE, server.folder());
+        let mut node = clean_command(NODE, server.dir());
         node.env("NODE_PATH", library.join("node_modules"))
             .env("NODE_NO_WARNINGS", "1")
-            .arg(source("node").join(name))
+            .arg(source_path("node").join(name))
             .arg(server.address().to_string());
         assert_eq!(server.address().port(), PORT);
-        run(&mut node, LONG).ok();
+        run(&mut node, LONG_TIMEOUT).ok();
     });
 }
 
 #[test]
 fn node_etcd_works_with_keys_and_directories() {
-    script("keys.js");
+    run_script("keys.js");
 }
 
 #[test]
 fn node_etcd_watches_and_streams() {
-    script("watches.js");
+    run_script("watches.js");
 }

@@ -10,32 +10,33 @@ use berth_harness::{Process, run, until};
 use serde_json::Value;
 
 use crate::network::in_own_network;
-use crate::programs::{SHORT, clean, need};
-use crate::server::{Server, ask};
+use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
+use crate::server::{Server, form_request};
 
 /// Seconds that the leader's key lives without a renewal.
 pub(crate) const TTL: u64 = 15;
 /// Seconds between two looks of a node at the store.
-pub(crate) const LOOP: u64 = 2;
+pub(crate) const LOOP_WAIT_SECS: u64 = 2;
 /// Seconds that a node repeats a failed request to the store.
-const RETRY: u64 = 3;
+const RETRY_TIMEOUT_SECS: u64 = 3;
 /// Longest time for initdb, a first start and a copy of the data on a busy machine.
-const LONGEST_BOOTSTRAP: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// After the key has ended: one loop of the replica, and slack for a busy machine.
-pub(crate) const SLACK: Duration = Duration::from_secs(LOOP + 5);
+pub(crate) const FAILOVER_MARGIN: Duration = Duration::from_secs(LOOP_WAIT_SECS + 5);
 /// What the first process of a node does. The node has namespaces of its own: when this shell is killed, the kernel
 /// kills the rest with it, as a power cut would, and the shared memory that a killed PostgreSQL leaves goes too.
-const NODE: &str = "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
+const NODE_INIT_SCRIPT: &str =
+    "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
 
 /// The folder of PostgreSQL's programs, whatever its version.
 pub(crate) fn postgresql() -> PathBuf {
-    need("/usr/bin/patroni", "patroni");
+    require_package("/usr/bin/patroni", "patroni");
     let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
         .flatten()
         .map(|entry| entry.path().join("bin"))
-        .filter(|folder| folder.join("initdb").exists())
+        .filter(|dir| dir.join("initdb").exists())
         .collect();
     versions.sort();
     versions.pop().expect(
@@ -46,8 +47,8 @@ pub(crate) fn postgresql() -> PathBuf {
 /// A Patroni with its PostgreSQL, in a process namespace of its own.
 pub(crate) struct Node {
     name: String,
-    rest: u16,
-    database: u16,
+    rest_port: u16,
+    database_port: u16,
     config: PathBuf,
     log: PathBuf,
     pub(crate) process: Process,
@@ -55,32 +56,32 @@ pub(crate) struct Node {
 
 impl Node {
     fn start(server: &Server, programs: &Path, api: &str, number: u16) -> Self {
-        let (name, rest, database) = (format!("pg{number}"), 8008 + number, 5432 + number);
-        let folder = server.folder().join(&name);
-        fs::create_dir(&folder).unwrap();
+        let (name, rest_port, database_port) = (format!("pg{number}"), 8008 + number, 5432 + number);
+        let dir = server.dir().join(&name);
+        fs::create_dir(&dir).unwrap();
         let owner = run(
-            clean("/usr/bin/chown", server.folder())
+            clean_command("/usr/bin/chown", server.dir())
                 .arg("nobody:")
-                .arg(&folder),
-            SHORT,
+                .arg(&dir),
+            SHORT_TIMEOUT,
         );
         owner.ok();
-        let config = server.folder().join(format!("{name}.yml"));
+        let config = server.dir().join(format!("{name}.yml"));
         let text = configuration(
             &name,
-            rest,
-            database,
-            &folder,
+            rest_port,
+            database_port,
+            &dir,
             programs,
             &format!("{api}: {{host: '{}'}}", server.address()),
         );
         fs::write(&config, text).unwrap();
-        let log = server.folder().join(format!("{name}.log"));
-        let process = launch(&config, &folder, &log);
+        let log = server.dir().join(format!("{name}.log"));
+        let process = launch(&config, &dir, &log);
         Self {
             name,
-            rest,
-            database,
+            rest_port,
+            database_port,
             config,
             log,
             process,
@@ -88,15 +89,15 @@ impl Node {
     }
 
     fn restart(&mut self) {
-        let folder = self.config.with_extension("");
-        self.process = launch(&self.config, &folder, &self.log);
+        let dir = self.config.with_extension("");
+        self.process = launch(&self.config, &dir, &self.log);
     }
 
     /// What the node says about itself.
     fn status(&self) -> Option<Value> {
-        let address = ([127, 0, 0, 1], self.rest).into();
-        let answer = ask(address, "GET", "/patroni", "").ok()?;
-        serde_json::from_slice(&answer.body).ok()
+        let address = ([127, 0, 0, 1], self.rest_port).into();
+        let response = form_request(address, "GET", "/patroni", "").ok()?;
+        serde_json::from_slice(&response.body).ok()
     }
 
     fn runs_as(&self, role: &str) -> bool {
@@ -105,14 +106,14 @@ impl Node {
     }
 
     /// The answer of the node's database.
-    fn ask(&self, programs: &Path, statement: &str) -> Result<String, String> {
-        let mut psql = clean(programs.join("psql"), Path::new("/"));
+    fn query(&self, programs: &Path, statement: &str) -> Result<String, String> {
+        let mut psql = clean_command(programs.join("psql"), Path::new("/"));
         psql.env("PGCONNECT_TIMEOUT", "5")
             .args(["--host=127.0.0.1", "--username=postgres", "--dbname=postgres"])
             .args(["--no-psqlrc", "--tuples-only", "--no-align", "--quiet"])
-            .arg(format!("--port={}", self.database))
+            .arg(format!("--port={}", self.database_port))
             .args(["--command", statement]);
-        let finished = run(&mut psql, SHORT);
+        let finished = run(&mut psql, SHORT_TIMEOUT);
         if finished.code == 0 {
             Ok(finished.stdout.trim().to_owned())
         } else {
@@ -121,8 +122,8 @@ impl Node {
     }
 }
 
-fn launch(config: &Path, folder: &Path, log: &Path) -> Process {
-    let mut command = clean("/usr/bin/unshare", folder);
+fn launch(config: &Path, dir: &Path, log: &Path) -> Process {
+    let mut command = clean_command("/usr/bin/unshare", dir);
     command
         .args([
             "--pid",
@@ -132,7 +133,7 @@ fn launch(config: &Path, folder: &Path, log: &Path) -> Process {
             "--mount-proc",
             "/bin/sh",
             "-c",
-            NODE,
+            NODE_INIT_SCRIPT,
         ])
         .arg(config);
     Process::start(&mut command, log)
@@ -140,37 +141,37 @@ fn launch(config: &Path, folder: &Path, log: &Path) -> Process {
 
 fn configuration(
     name: &str,
-    rest: u16,
-    database: u16,
-    folder: &Path,
+    rest_port: u16,
+    database_port: u16,
+    dir: &Path,
     programs: &Path,
     store: &str,
 ) -> String {
-    let folder = folder.display();
+    let dir = dir.display();
     let programs = programs.display();
     format!(
         "scope: demo
 namespace: /service/
 name: {name}
-restapi: {{listen: '127.0.0.1:{rest}', connect_address: '127.0.0.1:{rest}'}}
+restapi: {{listen: '127.0.0.1:{rest_port}', connect_address: '127.0.0.1:{rest_port}'}}
 {store}
 bootstrap:
   dcs:
     ttl: {TTL}
-    loop_wait: {LOOP}
-    retry_timeout: {RETRY}
+    loop_wait: {LOOP_WAIT_SECS}
+    retry_timeout: {RETRY_TIMEOUT_SECS}
     postgresql:
       use_pg_rewind: true
       parameters: {{fsync: 'off', shared_buffers: 16MB, max_connections: 20, wal_log_hints: 'on'}}
   initdb: [{{encoding: UTF8}}, {{locale: C}}, no-sync]
 postgresql:
-  listen: 127.0.0.1:{database}
-  connect_address: 127.0.0.1:{database}
-  data_dir: {folder}/data
+  listen: 127.0.0.1:{database_port}
+  connect_address: 127.0.0.1:{database_port}
+  data_dir: {dir}/data
   bin_dir: {programs}
-  pgpass: {folder}/pgpass
+  pgpass: {dir}/pgpass
   pg_hba: ['local all all trust', 'host all all 127.0.0.1/32 trust', 'host replication all 127.0.0.1/32 trust']
-  parameters: {{unix_socket_directories: '{folder}'}}
+  parameters: {{unix_socket_directories: '{dir}'}}
   authentication:
     superuser: {{username: postgres, password: none}}
     replication: {{username: replicator, password: none}}
@@ -181,64 +182,69 @@ postgresql:
 
 /// The leader's key.
 fn leader(server: &Server) -> Option<Value> {
-    let answer = server.ask("GET", "/v2/keys/service/demo/leader", "");
-    (answer.status == 200).then(|| answer.json()["node"].clone())
+    let response = server.request("GET", "/v2/keys/service/demo/leader", "");
+    (response.status == 200).then(|| response.json()["node"].clone())
 }
 
 /// Waits until the node plays its part; its log is the message when it does not.
 fn wait_for_role(node: &mut Node, role: &str, limit: Duration) {
     let (deadline, log) = (Instant::now() + limit, node.log.clone());
-    until(&format!("{} as {role}", node.name), limit + SHORT, || {
-        let said = || fs::read_to_string(&log).unwrap_or_default();
-        assert!(node.process.ended().is_none(), "{} ended:\n{}", node.name, said());
+    until(&format!("{} as {role}", node.name), limit + SHORT_TIMEOUT, || {
+        let read_log = || fs::read_to_string(&log).unwrap_or_default();
+        assert!(
+            node.process.exit_status().is_none(),
+            "{} ended:\n{}",
+            node.name,
+            read_log()
+        );
         assert!(
             Instant::now() < deadline,
             "{} is not {role} after {limit:?}:\n{}",
             node.name,
-            said()
+            read_log()
         );
         node.runs_as(role).then_some(())
     });
 }
 
 /// A leader and its replica, which has the leader's row. `api` names the section of the configuration: `etcd` or `etcd3`.
-pub(crate) fn pair(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
+pub(crate) fn start_pair(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
     let mut first = Node::start(server, programs, api, 0);
-    wait_for_role(&mut first, "master", LONGEST_BOOTSTRAP);
+    wait_for_role(&mut first, "master", BOOTSTRAP_TIMEOUT);
     let mut second = Node::start(server, programs, api, 1);
-    wait_for_role(&mut second, "replica", LONGEST_BOOTSTRAP);
+    wait_for_role(&mut second, "replica", BOOTSTRAP_TIMEOUT);
     first
-        .ask(programs, "CREATE TABLE t AS SELECT 'before' AS v")
+        .query(programs, "CREATE TABLE t AS SELECT 'before' AS v")
         .unwrap();
-    until("the row on the replica", SHORT, || {
-        (second.ask(programs, "SELECT v FROM t").ok()? == "before").then_some(())
+    until("the row on the replica", SHORT_TIMEOUT, || {
+        (second.query(programs, "SELECT v FROM t").ok()? == "before").then_some(())
     });
     (first, second)
 }
 
 /// The replica leads and takes writes, and the old leader comes back as its replica.
-pub(crate) fn expect_return(programs: &Path, first: &mut Node, second: &mut Node) {
-    wait_for_role(second, "master", SHORT);
-    until("a write to the new leader", SHORT, || {
-        second.ask(programs, "INSERT INTO t VALUES ('after')").ok()
+pub(crate) fn expect_promotion_and_rejoin(programs: &Path, first: &mut Node, second: &mut Node) {
+    wait_for_role(second, "master", SHORT_TIMEOUT);
+    until("a write to the new leader", SHORT_TIMEOUT, || {
+        second.query(programs, "INSERT INTO t VALUES ('after')").ok()
     });
 
     first.restart();
-    wait_for_role(first, "replica", LONGEST_BOOTSTRAP);
-    until("the new row on the old leader", SHORT, || {
-        (first.ask(programs, "SELECT count(*) FROM t").ok()? == "2").then_some(())
+    wait_for_role(first, "replica", BOOTSTRAP_TIMEOUT);
+    until("the new row on the old leader", SHORT_TIMEOUT, || {
+        (first.query(programs, "SELECT count(*) FROM t").ok()? == "2").then_some(())
     });
 }
 
 #[test]
 fn patroni_fails_over_when_the_leader_dies() {
-    need("/usr/lib/python3/dist-packages/etcd/client.py", "python3-etcd");
+    require_package("/usr/lib/python3/dist-packages/etcd/client.py", "python3-etcd");
     let programs = postgresql();
     in_own_network(|| {
         let server = Server::start();
         // The database's own user goes through this folder.
-        fs::set_permissions(server.folder(), fs::Permissions::from_mode(0o755)).unwrap();
-        let (mut first, mut second) = pair(&server, &programs, "etcd");
+        fs::set_permissions(server.dir(), fs::Permissions::from_mode(0o755)).unwrap();
+        let (mut first, mut second) = start_pair(&server, &programs, "etcd");
         expect_keys(&server, &first, &second);
 
         let lock = leader(&server).unwrap();
@@ -248,19 +254,19 @@ fn patroni_fails_over_when_the_leader_dies() {
         );
         let killed = Instant::now();
         first.process.kill();
-        until("the end of the old leader's database", SHORT, || {
-            first.ask(&programs, "SELECT 1").err()
+        until("the end of the old leader's database", SHORT_TIMEOUT, || {
+            first.query(&programs, "SELECT 1").err()
         });
         expect_change_of_leader(&server, &first, &second, index);
         let took = killed.elapsed();
-        let limit = Duration::from_secs(TTL) + SLACK;
+        let limit = Duration::from_secs(TTL) + FAILOVER_MARGIN;
         // A second less, for the store rounds up.
         assert!(
             took.as_secs() + 1 >= left,
             "the key ended after {took:?} though it had {left} s left"
         );
         assert!(took <= limit, "the fail-over took {took:?}, more than {limit:?}");
-        expect_return(&programs, &mut first, &mut second);
+        expect_promotion_and_rejoin(&programs, &mut first, &mut second);
         expect_list(&server, &first, &second);
     });
 }
@@ -269,19 +275,19 @@ fn patroni_fails_over_when_the_leader_dies() {
 fn expect_keys(server: &Server, first: &Node, second: &Node) {
     for key in ["initialize", "config", "status", "history"] {
         // The history comes with the first change of leader only.
-        let wanted = if key == "history" { 404 } else { 200 };
-        let answer = server.ask("GET", &format!("/v2/keys/service/demo/{key}"), "");
-        assert_eq!(answer.status, wanted, "{key}: {}", answer.text());
+        let expected = if key == "history" { 404 } else { 200 };
+        let response = server.request("GET", &format!("/v2/keys/service/demo/{key}"), "");
+        assert_eq!(response.status, expected, "{key}: {}", response.text());
     }
-    until("both members' keys", SHORT, || {
-        let answer = server.ask("GET", "/v2/keys/service/demo/members?sorted=true", "");
-        let listed = answer.json()["node"]["nodes"].as_array()?.clone();
+    until("both members' keys", SHORT_TIMEOUT, || {
+        let response = server.request("GET", "/v2/keys/service/demo/members?sorted=true", "");
+        let listed = response.json()["node"]["nodes"].as_array()?.clone();
         let names: Vec<&str> = listed.iter().filter_map(|node| node["key"].as_str()).collect();
         let alive = listed
             .iter()
             .all(|node| node["ttl"].as_u64().is_some_and(|left| left <= TTL));
-        let wanted = [&first.name, &second.name].map(|name| format!("/service/demo/members/{name}"));
-        (names == wanted && alive).then_some(())
+        let expected = [&first.name, &second.name].map(|name| format!("/service/demo/members/{name}"));
+        (names == expected && alive).then_some(())
     });
     let lock = leader(server).unwrap();
     assert_eq!(lock["value"], first.name.as_str());
@@ -308,15 +314,15 @@ fn expect_change_of_leader(server: &Server, old: &Node, new: &Node, mut index: u
         };
         assert_eq!(node["value"], old.name.as_str(), "{event}");
     }
-    let made = next_event(server, &mut index);
-    assert_eq!(made["action"], "create", "{made}");
-    assert_eq!(made["node"]["value"], new.name.as_str(), "{made}");
+    let created = next_event(server, &mut index);
+    assert_eq!(created["action"], "create", "{created}");
+    assert_eq!(created["node"]["value"], new.name.as_str(), "{created}");
 }
 
 fn next_event(server: &Server, index: &mut u64) -> Value {
     *index += 1;
     let target = format!("/v2/keys/service/demo/leader?wait=true&waitIndex={index}");
-    let event = server.ask("GET", &target, "").json();
+    let event = server.request("GET", &target, "").json();
     *index = event["node"]["modifiedIndex"]
         .as_u64()
         .unwrap_or_else(|| panic!("no event: {event}"));
@@ -325,12 +331,12 @@ fn next_event(server: &Server, index: &mut u64) -> Value {
 
 /// Patroni's own view, as its operator gets it.
 pub(crate) fn expect_list(server: &Server, first: &Node, second: &Node) {
-    let mut patronictl = clean("/usr/bin/patronictl", server.folder());
+    let mut patronictl = clean_command("/usr/bin/patronictl", server.dir());
     patronictl
         .arg("-c")
         .arg(&second.config)
         .args(["list", "demo", "--format", "json"]);
-    let printed = run(&mut patronictl, SHORT);
+    let printed = run(&mut patronictl, SHORT_TIMEOUT);
     let members: Value = serde_json::from_str(printed.ok()).unwrap();
     let roles: Vec<(&str, &str)> = members
         .as_array()

@@ -7,30 +7,32 @@ use std::time::{Duration, Instant};
 
 use berth_harness::until;
 
-use crate::etcdctl3::{Etcdctl, older, wait_for};
+use crate::etcdctl3::{Etcdctl, etcdctl_3_4, wait_for};
 use crate::network::in_own_network;
-use crate::patroni::{LOOP, SLACK, TTL, expect_list, expect_return, pair, postgresql};
-use crate::programs::SHORT;
+use crate::patroni::{
+    FAILOVER_MARGIN, LOOP_WAIT_SECS, TTL, expect_list, expect_promotion_and_rejoin, postgresql, start_pair,
+};
+use crate::programs::SHORT_TIMEOUT;
 use crate::server::Server;
 
-const LEADER: &str = "/service/demo/leader";
+const LEADER_KEY: &str = "/service/demo/leader";
 
 #[test]
 fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
-    let (programs, etcdctl) = (postgresql(), older());
+    let (programs, etcdctl) = (postgresql(), etcdctl_3_4());
     in_own_network(|| {
         let server = Server::start();
-        let etcdctl = Etcdctl::new(&etcdctl, &server.url(), server.folder());
+        let etcdctl = Etcdctl::new(&etcdctl, &server.url(), server.dir());
         // The database's own user goes through this folder.
-        fs::set_permissions(server.folder(), fs::Permissions::from_mode(0o755)).unwrap();
-        let (mut first, mut second) = pair(&server, &programs, "etcd3");
-        until("both members' keys", SHORT, || {
+        fs::set_permissions(server.dir(), fs::Permissions::from_mode(0o755)).unwrap();
+        let (mut first, mut second) = start_pair(&server, &programs, "etcd3");
+        until("both members' keys", SHORT_TIMEOUT, || {
             let listed = etcdctl.ok("get /service/demo/members/ --prefix --keys-only");
             (listed == "/service/demo/members/pg0\n\n/service/demo/members/pg1").then_some(())
         });
-        assert_eq!(server.ask("GET", "/v2/keys/service", "").status, 404);
+        assert_eq!(server.request("GET", "/v2/keys/service", "").status, 404);
 
-        let lock = &etcdctl.json(&format!("get {LEADER}"))["kvs"][0];
+        let lock = &etcdctl.json(&format!("get {LEADER_KEY}"))["kvs"][0];
         let lease = format!("lease timetolive {:x}", lock["lease"].as_u64().unwrap());
         let left = || etcdctl.json(&lease)["ttl"].as_u64().unwrap();
         let mut before = left();
@@ -39,10 +41,13 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
             Duration::from_secs(TTL),
             || (std::mem::replace(&mut before, left()) < before).then_some(()),
         );
-        let watch = etcdctl.start("watch", &format!("watch {LEADER} --rev {}", lock["mod_revision"]));
+        let watch = etcdctl.start(
+            "watch",
+            &format!("watch {LEADER_KEY} --rev {}", lock["mod_revision"]),
+        );
         let (killed, left) = (Instant::now(), left());
         first.process.kill();
-        let limit = Duration::from_secs(TTL + LOOP) + SLACK;
+        let limit = Duration::from_secs(TTL + LOOP_WAIT_SECS) + FAILOVER_MARGIN;
         until("the end of the leader's key", limit, || {
             watch.output().contains("DELETE").then_some(())
         });
@@ -53,10 +58,10 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
         );
         wait_for(
             &watch,
-            &format!("PUT\n{LEADER}\npg0\nDELETE\n{LEADER}\n\nPUT\n{LEADER}\npg1\n"),
+            &format!("PUT\n{LEADER_KEY}\npg0\nDELETE\n{LEADER_KEY}\n\nPUT\n{LEADER_KEY}\npg1\n"),
         );
 
-        expect_return(&programs, &mut first, &mut second);
+        expect_promotion_and_rejoin(&programs, &mut first, &mut second);
         expect_list(&server, &first, &second);
     });
 }

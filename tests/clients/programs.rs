@@ -6,35 +6,35 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, full, run, skip};
+use berth_harness::{CommandOutput, is_full_run, run, skip};
 
 /// Longest time of an installation: a registry's answer and a build of everything on a busy machine.
-const LONGEST_INSTALL: Duration = Duration::from_secs(400);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(400);
 /// Longest time of a client's run that waits for nothing.
-pub(crate) const SHORT: Duration = Duration::from_secs(20);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time of a client's run that waits for times to live and for other clients.
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const GO: &str = "/usr/bin/go";
 /// Where Debian has the sources of etcd.
 pub(crate) const ETCD_SOURCES: &str = "/usr/share/gocode/src/go.etcd.io/etcd";
 
 /// A file of this suite.
-pub(crate) fn source(name: &str) -> PathBuf {
+pub(crate) fn source_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/clients")
         .join(name)
 }
 
 /// A place in the target folder that outlives the run.
-pub(crate) fn kept(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients").join(name);
-    fs::create_dir_all(&folder).unwrap();
-    folder
+pub(crate) fn cache_dir(name: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients").join(name);
+    fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
 /// Fails the test unless `file` of a Debian package is there.
-pub(crate) fn need(file: &str, package: &str) {
+pub(crate) fn require_package(file: &str, package: &str) {
     assert!(
         Path::new(file).exists(),
         "{file} is missing: this test needs the Debian package {package}, which `cargo xtask test` installs"
@@ -42,22 +42,22 @@ pub(crate) fn need(file: &str, package: &str) {
 }
 
 /// Whether this is the full run; otherwise the test is skipped.
-pub(crate) fn is_full_run(what: &str) -> bool {
-    if !full() {
+pub(crate) fn runs_in_full_mode(what: &str) -> bool {
+    if !is_full_run() {
         skip(&format!("{what}, without BERTH_TEST_FULL=1"));
     }
-    full()
+    is_full_run()
 }
 
 /// Keeps other tests, which are other processes, from doing the same until the file is dropped.
 fn lock(name: &str) -> fs::File {
-    let file = fs::File::create(kept("locks").join(name)).unwrap();
+    let file = fs::File::create(cache_dir("locks").join(name)).unwrap();
     file.lock().unwrap();
     file
 }
 
 /// A command with a clean environment: no proxy, no endpoint, no credential of the caller.
-pub(crate) fn clean(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
+pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
     let mut command = Command::new(program);
     command
         .env_clear()
@@ -75,11 +75,11 @@ pub(crate) fn clean(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Comman
 }
 
 /// Runs an installation step, with the caller's environment, for that is where a registry is set.
-pub(crate) fn install(what: &str, command: &mut Command) -> Finished {
-    install_within(what, LONGEST_INSTALL, command)
+pub(crate) fn install(what: &str, command: &mut Command) -> CommandOutput {
+    install_within(what, INSTALL_TIMEOUT, command)
 }
 
-fn install_within(what: &str, limit: Duration, command: &mut Command) -> Finished {
+fn install_within(what: &str, limit: Duration, command: &mut Command) -> CommandOutput {
     // The package managers share their caches.
     let _lock = lock("installing");
     let finished = run(command.stdin(std::process::Stdio::null()), limit);
@@ -92,9 +92,9 @@ fn install_within(what: &str, limit: Duration, command: &mut Command) -> Finishe
 }
 
 /// Builds the Go tests of `package` into one program, from Debian's sources, without network or C compiler.
-pub(crate) fn go_tests(name: &str, package: &Path, flags: &[&str]) -> PathBuf {
-    need(GO, "golang-go");
-    let suite = kept(name).join("suite");
+pub(crate) fn build_go_tests(name: &str, package: &Path, flags: &[&str]) -> PathBuf {
+    require_package(GO, "golang-go");
+    let suite = cache_dir(name).join("suite");
     let mut go = Command::new(GO);
     go.args(["test", "-c", "-o"])
         .arg(&suite)
@@ -103,7 +103,7 @@ pub(crate) fn go_tests(name: &str, package: &Path, flags: &[&str]) -> PathBuf {
         .env("GO111MODULE", "off")
         .env("CGO_ENABLED", "0")
         .env("GOPATH", "/usr/share/gocode")
-        .env("GOCACHE", kept("go-cache"))
+        .env("GOCACHE", cache_dir("go-cache"))
         .env_remove("GOFLAGS");
     install(name, &mut go);
     suite
@@ -112,26 +112,26 @@ pub(crate) fn go_tests(name: &str, package: &Path, flags: &[&str]) -> PathBuf {
 /// The folder `name` with what `command` puts into the folder that it is given; made once and kept.
 ///
 /// The name carries the versions. A half-made folder is never seen: it gets its name when it is complete.
-pub(crate) fn installed(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
-    installed_within(name, LONGEST_INSTALL, command)
+pub(crate) fn install_once(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
+    install_once_within(name, INSTALL_TIMEOUT, command)
 }
 
 /// The same for what takes longer.
-pub(crate) fn installed_within(
+pub(crate) fn install_once_within(
     name: &str,
     limit: Duration,
     command: impl FnOnce(&Path) -> Command,
 ) -> PathBuf {
     let _lock = lock(name);
-    let parent = kept("installed");
+    let parent = cache_dir("installed");
     let complete = parent.join(name);
     if complete.exists() {
         return complete;
     }
-    let making = parent.join(format!("{name}.partial"));
-    let _ = fs::remove_dir_all(&making);
-    fs::create_dir_all(&making).unwrap();
-    install_within(name, limit, &mut command(&making));
-    fs::rename(&making, &complete).unwrap();
+    let partial = parent.join(format!("{name}.partial"));
+    let _ = fs::remove_dir_all(&partial);
+    fs::create_dir_all(&partial).unwrap();
+    install_within(name, limit, &mut command(&partial));
+    fs::rename(&partial, &complete).unwrap();
     complete
 }

@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_harness::{Berth, Finished, Scratch, Store, full, request, run, until};
+use berth_harness::{Berth, CommandOutput, Scratch, Store, is_full_run, request, run, until};
 
-use crate::debian13::Bench;
-use crate::programs::{LONG, SHORT, clean, installed, need, source};
+use crate::debian13::DockerFixture;
+use crate::programs::{
+    LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path,
+};
 
 /// Python and redis of Debian 13, as the image `debian-base`.
-const BASE: [&str; 6] = [
+const BASE_PACKAGES: [&str; 6] = [
     "base-files",
     "coreutils",
     "dash",
@@ -21,7 +23,7 @@ const BASE: [&str; 6] = [
 ];
 
 /// A container's process gets this long to end, in seconds: Python as a container's first one ignores SIGTERM.
-const TO_STOP: &str = "1";
+const STOP_TIMEOUT_SECS: &str = "1";
 
 /// Who reads a project's file.
 #[derive(Debug, Clone, Copy)]
@@ -37,129 +39,139 @@ const CLIENTS: [Client; 3] = [Client::DockerCompose, Client::Compose, Client::Be
 
 /// The files of a small Debian 13.
 pub(crate) fn debian_base() -> PathBuf {
-    installed("debian-13-python", |folder| {
+    install_once("debian-13-python", |dir| {
         // Without its byte code, each start of Python compiles all that it imports.
         let steps = r#""$0" "$@" && chroot "$1" python3 -E -c "import flask.cli, redis""#;
         let mut script = Command::new("sh");
-        script.args(["-c", steps]).arg(source("debian13.sh"));
-        script.arg(folder).arg("--whole").args(BASE);
+        script.args(["-c", steps]).arg(source_path("debian13.sh"));
+        script.arg(dir).arg("--whole").args(BASE_PACKAGES);
         script
     })
 }
 
 /// An engine that registers in a store.
-struct House {
-    bench: Bench,
+struct ComposeFixture {
+    docker_fixture: DockerFixture,
     store: Store,
     // Last: the store's files are below it.
     _files: Scratch,
 }
 
-impl House {
+impl ComposeFixture {
     fn new() -> Self {
-        need("/usr/bin/docker-compose", "docker-compose");
+        require_package("/usr/bin/docker-compose", "docker-compose");
         let base = debian_base();
         let files = Scratch::new();
         let store = Store::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &files);
-        let bench = Bench::with(&["--store", &store.url()]);
+        let docker_fixture = DockerFixture::with_flags(&["--store", &store.url()]);
         let archive = files.join("base.tar");
         let mut tar = Command::new("tar");
-        run(tar.arg("-cf").arg(&archive).arg("-C").arg(base).arg("."), LONG).ok();
-        bench
+        run(
+            tar.arg("-cf").arg(&archive).arg("-C").arg(base).arg("."),
+            LONG_TIMEOUT,
+        )
+        .ok();
+        docker_fixture
             .docker(&["import", &archive.to_string_lossy(), "debian-base"])
             .ok();
         Self {
-            bench,
+            docker_fixture,
             store,
             _files: files,
         }
     }
 
     /// A command on a project, in its folder.
-    fn compose(&self, client: Client, project: &str, arguments: &[&str]) -> Finished {
-        let home = self.bench.scratch.path();
+    fn compose(&self, client: Client, project: &str, arguments: &[&str]) -> CommandOutput {
+        let home = self.docker_fixture.scratch.path();
         let mut command = match client {
-            Client::DockerCompose => clean("/usr/bin/docker-compose", home),
-            Client::Compose => self.bench.command(&["compose"]),
+            Client::DockerCompose => clean_command("/usr/bin/docker-compose", home),
+            Client::Compose => self.docker_fixture.command(&["compose"]),
             Client::Berth => {
-                let mut berth = clean(env!("CARGO_BIN_EXE_berth"), home);
-                berth.env("BERTH_HOST", self.bench.engine.host()).arg("compose");
+                let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), home);
+                berth
+                    .env("BERTH_HOST", self.docker_fixture.engine.host())
+                    .arg("compose");
                 berth
             }
         };
         command
-            .env("DOCKER_HOST", self.bench.engine.host())
-            .current_dir(folder(project))
+            .env("DOCKER_HOST", self.docker_fixture.engine.host())
+            .current_dir(project_dir(project))
             .args(arguments);
-        run(&mut command, LONG)
+        run(&mut command, LONG_TIMEOUT)
     }
 
     /// What the store has for a port of a service.
-    fn found(&self, service: &str, port: &str) -> Option<SocketAddr> {
+    fn registered_address(&self, service: &str, port: &str) -> Option<SocketAddr> {
         let key = format!("/v2/keys/services/{service}/{port}");
-        let answer = request(self.store.address(), "GET", &key, &[], b"").unwrap();
-        answer.json()["node"]["value"].as_str()?.parse().ok()
+        let response = request(self.store.address(), "GET", &key, &[], b"").unwrap();
+        response.json()["node"]["value"].as_str()?.parse().ok()
     }
 
-    fn wait_found(&self, service: &str, port: &str) -> SocketAddr {
-        until(&format!("{service} in the store"), SHORT, || {
-            self.found(service, port)
+    fn wait_registered(&self, service: &str, port: &str) -> SocketAddr {
+        until(&format!("{service} in the store"), SHORT_TIMEOUT, || {
+            self.registered_address(service, port)
         })
     }
 
     /// No container, network or volume, and no service in the store.
-    fn expect_nothing(&self) {
-        assert_eq!(self.bench.docker(&["ps", "-aq"]).ok(), "");
-        assert_eq!(self.bench.docker(&["volume", "ls", "-q"]).ok(), "");
+    fn assert_cleaned_up(&self) {
+        assert_eq!(self.docker_fixture.docker(&["ps", "-aq"]).ok(), "");
+        assert_eq!(self.docker_fixture.docker(&["volume", "ls", "-q"]).ok(), "");
         let networks = self
-            .bench
+            .docker_fixture
             .docker(&["network", "ls", "--filter=type=custom", "-q"]);
         assert_eq!(networks.ok(), "");
         // Empty directories go a moment after their keys.
-        until("a store without services", SHORT, || {
+        until("a store without services", SHORT_TIMEOUT, || {
             let services = request(self.store.address(), "GET", "/v2/keys/services/", &[], b"").unwrap();
             let left = services.json()["node"]["nodes"].clone();
             left.as_array().is_none_or(Vec::is_empty).then_some(())
         });
     }
 
-    fn end(self) {
-        self.bench.finish();
+    fn finish(self) {
+        self.docker_fixture.finish();
     }
 }
 
-fn folder(project: &str) -> PathBuf {
-    source("projects").join(project)
+fn project_dir(project: &str) -> PathBuf {
+    source_path("projects").join(project)
 }
 
 /// The page at an address, as soon as somebody serves it.
-fn page(address: SocketAddr) -> String {
-    until(&format!("a page at {address}"), SHORT, || {
-        let answer = request(address, "GET", "/", &[], b"").ok()?;
-        (answer.status == 200).then(|| answer.text())
+fn fetch_page(address: SocketAddr) -> String {
+    until(&format!("a page at {address}"), SHORT_TIMEOUT, || {
+        let response = request(address, "GET", "/", &[], b"").ok()?;
+        (response.status == 200).then(|| response.text())
     })
 }
 
 #[test]
 fn a_web_application_counts_in_redis_with_each_client() {
-    let house = House::new();
+    let fixture = ComposeFixture::new();
     for client in CLIENTS {
-        house.compose(client, "counter", &["up", "-d"]).ok();
-        let published = house.compose(client, "counter", &["port", "web", "5000"]);
+        fixture.compose(client, "counter", &["up", "-d"]).ok();
+        let published = fixture.compose(client, "counter", &["port", "web", "5000"]);
         let published: SocketAddr = published.ok().parse().unwrap();
-        assert_eq!(page(published), "visit 1", "{client:?}");
-        assert_eq!(page(house.wait_found("web", "5000-tcp")), "visit 2", "{client:?}");
-        house.wait_found("redis", "6379-tcp");
-        house
-            .compose(client, "counter", &["down", "-v", "-t", TO_STOP])
+        assert_eq!(fetch_page(published), "visit 1", "{client:?}");
+        assert_eq!(
+            fetch_page(fixture.wait_registered("web", "5000-tcp")),
+            "visit 2",
+            "{client:?}"
+        );
+        fixture.wait_registered("redis", "6379-tcp");
+        fixture
+            .compose(client, "counter", &["down", "-v", "-t", STOP_TIMEOUT_SECS])
             .ok();
-        house.expect_nothing();
+        fixture.assert_cleaned_up();
     }
 
     // The same by docker's command line alone.
-    let docker = |arguments: &[&str]| house.bench.docker(arguments).ok().to_owned();
-    let folder = folder("counter");
-    docker(&["build", "-t", "counter", &folder.to_string_lossy()]);
+    let docker = |arguments: &[&str]| fixture.docker_fixture.docker(arguments).ok().to_owned();
+    let dir = project_dir("counter");
+    docker(&["build", "-t", "counter", &dir.to_string_lossy()]);
     let redis = ["redis-server", "--protected-mode", "no"];
     docker(
         &[
@@ -169,27 +181,27 @@ fn a_web_application_counts_in_redis_with_each_client() {
         .concat(),
     );
     docker(&["run", "-d", "--name=web", "--link=redis", "counter"]);
-    assert_eq!(page(house.wait_found("web", "5000-tcp")), "visit 1");
-    house.wait_found("redis", "6379-tcp");
+    assert_eq!(fetch_page(fixture.wait_registered("web", "5000-tcp")), "visit 1");
+    fixture.wait_registered("redis", "6379-tcp");
     docker(&["rm", "-fv", "web", "redis"]);
-    house.expect_nothing();
-    house.end();
+    fixture.assert_cleaned_up();
+    fixture.finish();
 }
 
 #[test]
-fn three_tiers_with_two_networks_come_up_in_their_order_with_each_client() {
-    let house = House::new();
-    let clients = if full() {
+fn three_tier_project_starts_in_dependency_order_with_each_client() {
+    let fixture = ComposeFixture::new();
+    let clients = if is_full_run() {
         &CLIENTS[..]
     } else {
         &[Client::Compose][..]
     };
     for &client in clients {
-        let compose = |arguments: &[&str]| house.compose(client, "tiers", arguments);
+        let compose = |arguments: &[&str]| fixture.compose(client, "tiers", arguments);
         let visit = || {
             compose(&["up", "-d"]).ok();
             let published = compose(&["port", "page", "5000"]);
-            page(published.ok().parse().unwrap())
+            fetch_page(published.ok().parse().unwrap())
         };
         // The check of `app` counts as well.
         let number = |page: &str| -> u32 {
@@ -204,10 +216,10 @@ fn three_tiers_with_two_networks_come_up_in_their_order_with_each_client() {
         let inside = compose(&["exec", "-T", "db", "python3", "-c", outside]);
         assert!(inside.stderr.contains("unreachable"), "{client:?}: {inside:?}");
         // The volume outlives its containers.
-        compose(&["down", "-t", TO_STOP]).ok();
+        compose(&["down", "-t", STOP_TIMEOUT_SECS]).ok();
         assert!(number(&visit()) > first, "{client:?}");
-        compose(&["down", "-v", "-t", TO_STOP]).ok();
-        house.expect_nothing();
+        compose(&["down", "-v", "-t", STOP_TIMEOUT_SECS]).ok();
+        fixture.assert_cleaned_up();
     }
-    house.end();
+    fixture.finish();
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use berth_harness::run;
 
 use crate::network::in_own_network;
-use crate::programs::{LONG, clean, installed, need, source};
+use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
 const PYTHON: &str = "/usr/bin/python3";
@@ -15,72 +15,72 @@ const PINS: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.
 
 /// The folder with python-etcd.
 pub(crate) fn library() -> PathBuf {
-    installed("python-etcd-0.4.5", |folder| {
+    install_once("python-etcd-0.4.5", |dir| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
-            .arg(folder)
+            .arg(dir)
             .args(PINS);
         pip
     })
 }
 
-fn script(name: &str) {
-    need(PYTHON, "python3");
-    need("/usr/bin/pip3", "python3-pip");
+fn run_v2_script(name: &str) {
+    require_package(PYTHON, "python3");
+    require_package("/usr/bin/pip3", "python3-pip");
     let library = library();
-    play(name, &library);
+    run_script(name, &library);
 }
 
-fn script_of_v3(name: &str) {
-    need("/usr/lib/python3/dist-packages/etcd3", "python3-etcd3");
-    play(name, Path::new("/usr/lib/python3/dist-packages"));
+fn run_v3_script(name: &str) {
+    require_package("/usr/lib/python3/dist-packages/etcd3", "python3-etcd3");
+    run_script(name, Path::new("/usr/lib/python3/dist-packages"));
 }
 
-fn play(name: &str, library: &Path) {
+fn run_script(name: &str, library: &Path) {
     in_own_network(|| {
         let server = Server::start();
-        let mut python = clean(PYTHON, server.folder());
+        let mut python = clean_command(PYTHON, server.dir());
         python
             .env("PYTHONPATH", library)
             .env("PYTHONDONTWRITEBYTECODE", "1")
-            .arg(source("python").join(name))
+            .arg(source_path("python").join(name))
             .arg(PORT.to_string());
-        run(&mut python, LONG).ok();
+        run(&mut python, LONG_TIMEOUT).ok();
     });
 }
 
 #[test]
 fn python_etcd_works_with_keys_and_directories() {
-    script("keys.py");
+    run_v2_script("keys.py");
 }
 
 #[test]
 fn python_etcd_raises_its_class_for_each_error() {
-    script("errors.py");
+    run_v2_script("errors.py");
 }
 
 #[test]
 fn python_etcd_watches() {
-    script("watches.py");
+    run_v2_script("watches.py");
 }
 
 #[test]
 fn python_etcd_locks_exclude_each_other() {
-    script("locks.py");
+    run_v2_script("locks.py");
 }
 
 #[test]
 fn python_etcd_elects_one_leader_after_another() {
-    script("election.py");
+    run_v2_script("election.py");
 }
 
 #[test]
 fn python_etcd3_works_with_keys_and_transactions() {
-    script_of_v3("v3_keys.py");
+    run_v3_script("v3_keys.py");
 }
 
 #[test]
 fn python_etcd3_watches_leases_and_locks() {
-    script_of_v3("v3_watches.py");
+    run_v3_script("v3_watches.py");
 }

@@ -7,17 +7,17 @@ use std::process::Command;
 use berth_harness::run;
 
 use crate::network::in_own_network;
-use crate::programs::{LONG, clean, install, kept, source};
+use crate::programs::{LONG_TIMEOUT, cache_dir, clean_command, install, source_path};
 use crate::server::Server;
 
 /// Builds the client, unless it is up to date.
 pub(crate) fn program() -> PathBuf {
-    let target = kept("rust-etcd");
+    let target = cache_dir("rust-etcd");
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut cargo = Command::new(program);
     cargo
         .args(["build", "--quiet", "--locked", "--manifest-path"])
-        .arg(source("rust-etcd/Cargo.toml"))
+        .arg(source_path("rust-etcd/Cargo.toml"))
         .arg("--target-dir")
         .arg(&target)
         // What the outer cargo says about flags is not meant for a crate of this age.
@@ -32,7 +32,7 @@ fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
     let program = program();
     in_own_network(|| {
         let server = Server::start();
-        let mut client = clean(&program, server.folder());
-        run(client.arg(server.url()), LONG).ok();
+        let mut client = clean_command(&program, server.dir());
+        run(client.arg(server.url()), LONG_TIMEOUT).ok();
     });
 }

@@ -62,25 +62,31 @@ impl Server {
     }
 
     /// A folder for the files of the test.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.scratch.path()
     }
 
     /// One request; `form` becomes the body of a form.
-    pub(crate) fn ask(&self, method: &str, target: &str, form: &str) -> Response {
-        ask(self.address(), method, target, form).unwrap_or_else(|error| panic!("{method} {target}: {error}"))
+    pub(crate) fn request(&self, method: &str, target: &str, form: &str) -> Response {
+        form_request(self.address(), method, target, form)
+            .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
     /// How many watches it has open.
-    pub(crate) fn watches(&self) -> u64 {
-        self.ask("GET", "/v2/stats/store", "").json()["watchers"]
+    pub(crate) fn watch_count(&self) -> u64 {
+        self.request("GET", "/v2/stats/store", "").json()["watchers"]
             .as_u64()
             .unwrap()
     }
 }
 
 /// One request to any server that speaks this API.
-pub(crate) fn ask(address: SocketAddr, method: &str, target: &str, form: &str) -> std::io::Result<Response> {
+pub(crate) fn form_request(
+    address: SocketAddr,
+    method: &str,
+    target: &str,
+    form: &str,
+) -> std::io::Result<Response> {
     let headers: &[(&str, &str)] = if form.is_empty() {
         &[]
     } else {

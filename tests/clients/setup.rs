@@ -1,24 +1,26 @@
 //! Fetches and builds the clients. `cargo xtask test` runs this before the first test, and only this with a network.
 
-use berth_harness::full;
+use berth_harness::is_full_run;
 
-use crate::{debian13, docker_py, etcdctl3, kubernetes, libkv, moving, node, projects, python, rust_crate};
+use crate::{
+    debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate,
+};
 
 #[test]
 fn clients_are_installed() {
     let mut paths = vec![
-        debian13::programs(),
-        docker_py::newest(),
-        etcdctl3::newer(),
+        debian13::debian13_clients_dir(),
+        docker_py::latest_docker_py(),
+        etcdctl3::etcdctl_3_5(),
         libkv::suite(),
-        moving::newer_etcd(),
+        migration::etcd_3_5_dir(),
         node::library(),
         projects::debian_base(),
         python::library(),
         rust_crate::program(),
     ];
-    if full() {
-        paths.extend([debian13::current_programs(), kubernetes::programs()]);
+    if is_full_run() {
+        paths.extend([debian13::latest_clients_dir(), kubernetes::binaries_dir()]);
     }
     for path in paths {
         assert!(path.exists(), "{} is missing", path.display());

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use berth_checker::prng::Prng;
 use berth_harness::{Berth, Cluster, Scratch, need_root, rounds, until};
 
-use crate::recorder::{check, recorded};
-use crate::{QUICK, berth};
+use crate::recorder::{check, record_history};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Kills of a leader, each followed by a start with another clock.
-const JUMPS: usize = 3;
-const JUMPS_IN_FULL: usize = 5;
+const CLOCK_JUMPS: usize = 3;
+const FULL_RUN_CLOCK_JUMPS: usize = 5;
 /// The largest offset of a clock, in seconds: more than a month.
-const FARTHEST: u64 = 3_000_000;
+const MAX_OFFSET_SECS: u64 = 3_000_000;
 
 /// The binary behind a script that gives each start the clock that a file says.
 fn with_clocks(scratch: &Scratch) -> Berth {
@@ -35,30 +35,30 @@ fn set_clock(scratch: &Scratch, member: usize, offset: u64) {
 }
 
 #[test]
-fn clocks_that_jump_cut_no_lease_short() {
+fn clock_jumps_do_not_expire_leases_early() {
     need_root();
     let scratch = Scratch::new();
     let mut prng = Prng::new(4, "clocks");
     for member in 0..3 {
-        set_clock(&scratch, member, prng.below(FARTHEST));
+        set_clock(&scratch, member, prng.below(MAX_OFFSET_SECS));
     }
     let berth = with_clocks(&scratch);
-    let mut cluster = Cluster::start(&berth, &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth, &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let clients = cluster.clients();
-    let history = recorded(&clients, 4, |_| {
-        for jump in 0..rounds(JUMPS, JUMPS_IN_FULL) {
-            let moment = Instant::now() + Duration::from_millis(800);
+    let history = record_history(&clients, 4, |_| {
+        for jump in 0..rounds(CLOCK_JUMPS, FULL_RUN_CLOCK_JUMPS) {
+            let deadline = Instant::now() + Duration::from_millis(800);
             until("a moment", Duration::from_secs(10), || {
-                (Instant::now() >= moment).then_some(())
+                (Instant::now() >= deadline).then_some(())
             });
             let leader = cluster.leader();
             cluster.kill(leader);
             // From far ahead to far behind and back.
-            let offset = if jump % 2 == 0 { 0 } else { FARTHEST };
+            let offset = if jump % 2 == 0 { 0 } else { MAX_OFFSET_SECS };
             set_clock(&scratch, leader, offset + prng.below(1_000));
             cluster.restart(leader);
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         }
     });
     check(&history, &cluster);

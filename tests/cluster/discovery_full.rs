@@ -11,57 +11,57 @@ use berth_harness::{Process, Scratch, Store, free_port, request, until};
 
 use crate::berth;
 
-const LIMIT: Duration = Duration::from_secs(30);
-const DIRECTORY: &str = "/v2/keys/_etcd/registry/token";
+const TIMEOUT: Duration = Duration::from_secs(30);
+const DISCOVERY_PATH: &str = "/v2/keys/_etcd/registry/token";
 
 /// A directory for one member, and that member.
-struct World {
+struct DiscoveryFixture {
     // Before the files that they write.
     service: Store,
     member: Process,
-    at: SocketAddr,
+    address: SocketAddr,
     scratch: Scratch,
 }
 
-fn local() -> SocketAddr {
+fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port()))
 }
 
-fn put(at: SocketAddr, key: &str, value: &str) -> Option<()> {
+fn put(address: SocketAddr, key: &str, value: &str) -> Option<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let body = format!("value={value}");
-    let answer = request(at, "PUT", key, &form, body.as_bytes()).ok()?;
-    (answer.status < 300).then_some(())
+    let response = request(address, "PUT", key, &form, body.as_bytes()).ok()?;
+    (response.status < 300).then_some(())
 }
 
-fn get(at: SocketAddr, key: &str) -> Option<String> {
-    let answer = request(at, "GET", &format!("/v2/keys{key}"), &[], b"").ok()?;
-    Some(answer.json()["node"]["value"].as_str()?.to_owned())
+fn get(address: SocketAddr, key: &str) -> Option<String> {
+    let response = request(address, "GET", &format!("/v2/keys{key}"), &[], b"").ok()?;
+    Some(response.json()["node"]["value"].as_str()?.to_owned())
 }
 
-impl World {
-    fn new() -> World {
+impl DiscoveryFixture {
+    fn new() -> DiscoveryFixture {
         let scratch = Scratch::new();
         let service = Store::start(&berth(), &scratch);
-        put(service.address(), &format!("{DIRECTORY}/_config/size"), "1").expect("a size");
-        let at = local();
-        let url = format!("{}{DIRECTORY}", service.url());
-        let member = store(&scratch, "first", at, &["--discovery", &url]);
-        until("a member", LIMIT, || put(at, "/v2/keys/first", "1"));
-        World {
+        put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
+        let address = free_address();
+        let url = format!("{}{DISCOVERY_PATH}", service.url());
+        let member = store(&scratch, "first", address, &["--discovery", &url]);
+        until("a member", TIMEOUT, || put(address, "/v2/keys/first", "1"));
+        DiscoveryFixture {
             service,
             member,
-            at,
+            address,
             scratch,
         }
     }
 
     fn url(&self) -> String {
-        format!("{}{DIRECTORY}", self.service.url())
+        format!("{}{DISCOVERY_PATH}", self.service.url())
     }
 
     /// `etcd` with words beside its directory and its address.
-    fn etcd(&self, at: SocketAddr, words: &[&str]) -> Process {
+    fn etcd(&self, address: SocketAddr, args: &[&str]) -> Process {
         let program = self.scratch.join("etcd");
         if !program.exists() {
             symlink(berth().program(), &program).unwrap();
@@ -73,60 +73,64 @@ impl World {
         command
             .current_dir(self.scratch.path())
             .args(["--data-dir", "late"])
-            .arg(format!("--listen-client-urls=http://{at}"))
-            .arg(format!("--listen-peer-urls=http://{}", local()))
-            .args(words);
+            .arg(format!("--listen-client-urls=http://{address}"))
+            .arg(format!("--listen-peer-urls=http://{}", free_address()))
+            .args(args);
         Process::start(&mut command, &self.scratch.join("late.log"))
     }
 
     /// Waits until what is written through a gateway is at the member.
-    fn expect_gateway(&self, process: &mut Process, at: SocketAddr) {
-        until("a write through the gateway", LIMIT, || {
-            assert_eq!(process.ended(), None, "{}", process.output());
-            put(at, "/v2/keys/through", &at.to_string())
+    fn expect_gateway(&self, process: &mut Process, address: SocketAddr) {
+        until("a write through the gateway", TIMEOUT, || {
+            assert_eq!(process.exit_status(), None, "{}", process.output());
+            put(address, "/v2/keys/through", &address.to_string())
         });
-        assert_eq!(get(self.at, "/through"), Some(at.to_string()));
+        assert_eq!(get(self.address, "/through"), Some(address.to_string()));
     }
 }
 
-fn store(scratch: &Scratch, name: &str, at: SocketAddr, words: &[&str]) -> Process {
+fn store(scratch: &Scratch, name: &str, address: SocketAddr, args: &[&str]) -> Process {
     let mut command = berth().command(&["store", "--name", name]);
     command
         .arg("--data-dir")
         .arg(scratch.join(name))
-        .args(["--listen-client", &at.to_string()])
-        .args(["--listen-peer", &local().to_string()])
-        .args(words);
+        .args(["--listen-client", &address.to_string()])
+        .args(["--listen-peer", &free_address().to_string()])
+        .args(args);
     Process::start(&mut command, &scratch.join(&format!("{name}.log")))
 }
 
 #[test]
-fn one_too_many_becomes_a_gateway_or_ends() {
-    let mut world = World::new();
-    let (url, at) = (world.url(), local());
-    let mut ended = store(&world.scratch, "second", at, &["--discovery", &url]);
-    assert_eq!(ended.wait(LIMIT).code(), Some(1));
-    assert!(ended.output().contains("is full"), "{}", ended.output());
-    let words = ["--discovery", &url, "--discovery-fallback", "proxy"];
-    let mut gateway = store(&world.scratch, "second", at, &words);
-    world.expect_gateway(&mut gateway, at);
-    until("the members in a file", LIMIT, || {
-        world.scratch.join("second/proxy/cluster").exists().then_some(())
+fn extra_member_becomes_gateway_or_exits() {
+    let mut fixture = DiscoveryFixture::new();
+    let (url, address) = (fixture.url(), free_address());
+    let mut exiting = store(&fixture.scratch, "second", address, &["--discovery", &url]);
+    assert_eq!(exiting.wait(TIMEOUT).code(), Some(1));
+    assert!(exiting.output().contains("is full"), "{}", exiting.output());
+    let args = ["--discovery", &url, "--discovery-fallback", "proxy"];
+    let mut gateway = store(&fixture.scratch, "second", address, &args);
+    fixture.expect_gateway(&mut gateway, address);
+    until("the members in a file", TIMEOUT, || {
+        fixture
+            .scratch
+            .join("second/proxy/cluster")
+            .exists()
+            .then_some(())
     });
     assert!(gateway.stop().success());
-    assert!(!world.scratch.join("second/member").exists());
+    assert!(!fixture.scratch.join("second/member").exists());
 
     // As in etcd, where nothing else is said; and an exit where that is.
-    let at = local();
-    let mut gateway = world.etcd(at, &["--discovery", &url]);
-    world.expect_gateway(&mut gateway, at);
-    until("the members in a file", LIMIT, || {
-        world.scratch.join("late/proxy/cluster").exists().then_some(())
+    let address = free_address();
+    let mut gateway = fixture.etcd(address, &["--discovery", &url]);
+    fixture.expect_gateway(&mut gateway, address);
+    until("the members in a file", TIMEOUT, || {
+        fixture.scratch.join("late/proxy/cluster").exists().then_some(())
     });
     assert!(gateway.stop().success());
-    let advertise = format!("--advertise-client-urls=http://{at}");
-    let mut ended = world.etcd(
-        at,
+    let advertise = format!("--advertise-client-urls=http://{address}");
+    let mut ended = fixture.etcd(
+        address,
         &[
             "--data-dir=other",
             "--discovery",
@@ -135,9 +139,9 @@ fn one_too_many_becomes_a_gateway_or_ends() {
             &advertise,
         ],
     );
-    assert_eq!(ended.wait(LIMIT).code(), Some(1));
-    let mut odd = world.etcd(
-        at,
+    assert_eq!(ended.wait(TIMEOUT).code(), Some(1));
+    let mut odd = fixture.etcd(
+        address,
         &[
             "--data-dir=other",
             "--discovery",
@@ -145,29 +149,35 @@ fn one_too_many_becomes_a_gateway_or_ends() {
             "--discovery-fallback=sometimes",
         ],
     );
-    assert_eq!(odd.wait(LIMIT).code(), Some(2), "{}", odd.output());
+    assert_eq!(odd.wait(TIMEOUT).code(), Some(2), "{}", odd.output());
 
     // What they were they are again, without the directory.
-    world.service.kill();
-    let at = local();
-    let mut gateway = store(&world.scratch, "second", at, &words);
-    world.expect_gateway(&mut gateway, at);
-    let at = local();
-    let mut gateway = world.etcd(at, &["--discovery", &url]);
-    world.expect_gateway(&mut gateway, at);
-    assert!(world.member.stop().success());
+    fixture.service.kill();
+    let address = free_address();
+    let mut gateway = store(&fixture.scratch, "second", address, &args);
+    fixture.expect_gateway(&mut gateway, address);
+    let address = free_address();
+    let mut gateway = fixture.etcd(address, &["--discovery", &url]);
+    fixture.expect_gateway(&mut gateway, address);
+    assert!(fixture.member.stop().success());
 }
 
 #[test]
-fn gateways_find_the_members_by_the_directory() {
-    let world = World::new();
-    let (url, at) = (world.url(), local());
-    let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &at.to_string()]);
-    let mut gateway = Process::start(&mut command, &world.scratch.join("gateway.log"));
-    world.expect_gateway(&mut gateway, at);
-    let at = local();
-    let mut gateway = world.etcd(at, &["--proxy", "on", "--discovery", &url]);
-    world.expect_gateway(&mut gateway, at);
+fn gateways_find_members_by_discovery_url() {
+    let fixture = DiscoveryFixture::new();
+    let (url, address) = (fixture.url(), free_address());
+    let mut command = berth().command(&[
+        "proxy",
+        "--discovery",
+        &url,
+        "--listen-client",
+        &address.to_string(),
+    ]);
+    let mut gateway = Process::start(&mut command, &fixture.scratch.join("gateway.log"));
+    fixture.expect_gateway(&mut gateway, address);
+    let address = free_address();
+    let mut gateway = fixture.etcd(address, &["--proxy", "on", "--discovery", &url]);
+    fixture.expect_gateway(&mut gateway, address);
     assert!(gateway.stop().success());
     let both = [
         "--data-dir=b",
@@ -176,8 +186,8 @@ fn gateways_find_the_members_by_the_directory() {
         &url,
         "--initial-cluster=a=http://h:1",
     ];
-    let mut refused = world.etcd(at, &both);
-    assert_eq!(refused.wait(LIMIT).code(), Some(1));
+    let mut refused = fixture.etcd(address, &both);
+    assert_eq!(refused.wait(TIMEOUT).code(), Some(1));
     assert!(
         refused.output().contains("multiple discovery or bootstrap flags"),
         "{}",
@@ -188,26 +198,26 @@ fn gateways_find_the_members_by_the_directory() {
 /// An HTTP proxy for plain requests, which tells the first line of each.
 fn http_proxy() -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let at = listener.local_addr().unwrap();
+    let address = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
     std::thread::spawn(move || {
         for socket in listener.incoming() {
             let Ok(socket) = socket else { return };
             // Its caller may leave at any moment.
-            drop(pass_on(socket, &sender));
+            drop(forward_request(socket, &sender));
         }
     });
-    (at, seen)
+    (address, seen)
 }
 
-fn pass_on(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::io::Result<()> {
+fn forward_request(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::io::Result<()> {
     let mut lines = BufReader::new(socket.try_clone()?);
     let mut first = String::new();
     lines.read_line(&mut first)?;
     seen.send(first.trim_end().to_owned())
         .map_err(std::io::Error::other)?;
-    let words: Vec<&str> = first.split_whitespace().collect();
-    let Some((host, path)) = words
+    let parts: Vec<&str> = first.split_whitespace().collect();
+    let Some((host, path)) = parts
         .get(1)
         .and_then(|target| target.strip_prefix("http://"))
         .and_then(|rest| rest.split_once('/'))
@@ -215,18 +225,18 @@ fn pass_on(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::io::Resul
         return socket.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
     };
     let mut service = TcpStream::connect(host)?;
-    service.write_all(format!("{} /{path} HTTP/1.1\r\n", words[0]).as_bytes())?;
+    service.write_all(format!("{} /{path} HTTP/1.1\r\n", parts[0]).as_bytes())?;
     let mut rest = vec![0; 4096];
     loop {
         let length = lines.read(&mut rest)?;
         service.write_all(&rest[..length])?;
         // Heads and bodies of this test come in one or two pieces, and the answer ends the connection.
         service.set_read_timeout(Some(Duration::from_millis(200)))?;
-        let mut answer = Vec::new();
-        match service.read_to_end(&mut answer) {
-            Err(_) if answer.is_empty() && length > 0 => {}
+        let mut response = Vec::new();
+        match service.read_to_end(&mut response) {
+            Err(_) if response.is_empty() && length > 0 => {}
             _ => {
-                socket.write_all(&answer)?;
+                socket.write_all(&response)?;
                 return socket.shutdown(Shutdown::Both);
             }
         }
@@ -234,49 +244,51 @@ fn pass_on(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::io::Resul
 }
 
 #[test]
-fn the_directory_is_asked_by_a_proxy() {
+fn discovery_requests_use_the_http_proxy() {
     let scratch = Scratch::new();
     let service = Store::start(&berth(), &scratch);
-    put(service.address(), &format!("{DIRECTORY}/_config/size"), "1").expect("a size");
+    put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
     let (proxy, seen) = http_proxy();
-    let at = local();
-    let url = format!("{}{DIRECTORY}", service.url());
-    let place = proxy.to_string();
+    let address = free_address();
+    let url = format!("{}{DISCOVERY_PATH}", service.url());
+    let proxy_address = proxy.to_string();
     let mut member = store(
         &scratch,
         "first",
-        at,
-        &["--discovery", &url, "--discovery-proxy", &place],
+        address,
+        &["--discovery", &url, "--discovery-proxy", &proxy_address],
     );
-    until("a member", LIMIT, || put(at, "/v2/keys/first", "1"));
-    let first = seen.recv_timeout(LIMIT).unwrap();
+    until("a member", TIMEOUT, || put(address, "/v2/keys/first", "1"));
+    let first = seen.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(first, format!("GET {url}/_config/size HTTP/1.1"));
     assert!(member.stop().success());
     let mut odd = store(
         &scratch,
         "odd",
-        at,
+        address,
         &["--discovery", &url, "--discovery-proxy", "%%"],
     );
-    assert_eq!(odd.wait(LIMIT).code(), Some(1));
+    assert_eq!(odd.wait(TIMEOUT).code(), Some(1));
     assert!(odd.output().contains("--discovery-proxy"), "{}", odd.output());
 }
 
 #[test]
-fn who_waits_for_others_can_be_ended() {
+fn process_waiting_for_discovery_stops_cleanly() {
     let scratch = Scratch::new();
     let service = Store::start(&berth(), &scratch);
-    put(service.address(), &format!("{DIRECTORY}/_config/size"), "2").expect("a size");
-    let url = format!("{}{DIRECTORY}", service.url());
-    let mut member = store(&scratch, "first", local(), &["--discovery", &url]);
-    let at = local().to_string();
-    let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &at]);
+    put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "2").expect("a size");
+    let url = format!("{}{DISCOVERY_PATH}", service.url());
+    let mut member = store(&scratch, "first", free_address(), &["--discovery", &url]);
+    let address = free_address().to_string();
+    let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &address]);
     let mut gateway = Process::start(&mut command, &scratch.join("gateway.log"));
-    for (process, said) in [
+    for (process, expected) in [
         (&mut member, "registering"),
         (&mut gateway, "looking for the members"),
     ] {
-        until(said, LIMIT, || process.output().contains(said).then_some(()));
+        until(expected, TIMEOUT, || {
+            process.output().contains(expected).then_some(())
+        });
         assert!(process.stop().success(), "{}", process.output());
     }
 }

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_checker::{Answer, Call, Cell, NEVER, Op, Verdict, check};
+use berth_checker::{Call, CallResult, NEVER, Op, RegisterValue, Verdict, check};
 
-use crate::replay::{Look, gaps_are_large};
+use crate::replay::{Observation, check_gaps_exceed_history};
 
 /// One request of a recording client. Times are microseconds since the recording began.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RecordedRequest {
     pub(crate) key: String,
     pub(crate) invoke: u64,
     /// When the answer came, and what it was; nothing when none came or it told nothing.
-    pub(crate) told: Option<(u64, Answer)>,
+    pub(crate) outcome: Option<(u64, CallResult)>,
     pub(crate) call: Call,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Lease {
     /// What was written.
     pub(crate) value: u64,
     /// The write was acknowledged.
-    pub(crate) held: bool,
+    pub(crate) acknowledged: bool,
 }
 
 /// An event as a watcher saw it.
@@ -38,12 +38,12 @@ pub(crate) struct Event {
     pub(crate) action: String,
     /// What was written; nothing for a removal.
     pub(crate) value: Option<u64>,
-    pub(crate) prev: Option<Cell>,
+    pub(crate) prev: Option<RegisterValue>,
 }
 
 /// What one watcher saw.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Followed {
+pub(crate) struct WatchLog {
     /// In the order of arrival, with the time of it.
     pub(crate) events: Vec<(u64, Event)>,
     /// Indices that the server said were no longer in its history: first, and the first after them.
@@ -52,35 +52,35 @@ pub(crate) struct Followed {
     /// hole; what came later it need not have told.
     pub(crate) left: Option<u64>,
     /// The watcher wanted to hear of this key only.
-    pub(crate) only: Option<String>,
+    pub(crate) only_key: Option<String>,
 }
 
-impl Followed {
+impl WatchLog {
     /// The last index that it must have told of, unless it was declared cleared.
-    pub(crate) fn bound(&self) -> u64 {
+    pub(crate) fn last_required_index(&self) -> u64 {
         let last = self.events.last().map_or(0, |(_, event)| event.index);
         match self.left {
             None => u64::MAX,
             // Nobody waited for it to hear the farewell.
-            Some(_) if self.only.is_some() => last,
-            Some(farewell) => farewell.max(last),
+            Some(_) if self.only_key.is_some() => last,
+            Some(departure) => departure.max(last),
         }
     }
 
-    fn wants(&self, event: &Event) -> bool {
-        self.only.as_ref().is_none_or(|key| *key == event.key)
+    fn covers(&self, event: &Event) -> bool {
+        self.only_key.as_ref().is_none_or(|key| *key == event.key)
     }
 }
 
 /// All of it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    pub(crate) asked: Vec<Asked>,
+    pub(crate) requests: Vec<RecordedRequest>,
     pub(crate) leases: Vec<Lease>,
-    pub(crate) followed: Vec<Followed>,
-    pub(crate) looks: Vec<Look>,
+    pub(crate) watch_logs: Vec<WatchLog>,
+    pub(crate) observations: Vec<Observation>,
     /// The index behind which the watchers began, when none of the keys was there.
-    pub(crate) begun: u64,
+    pub(crate) start_index: u64,
 }
 
 /// What was checked, for the test's output.
@@ -96,30 +96,35 @@ pub(crate) struct Counts {
     pub(crate) expired: usize,
     pub(crate) undecided: usize,
     /// Looks at what a member holds, with a quorum or without.
-    pub(crate) looks: usize,
+    pub(crate) observations: usize,
 }
 
-pub(crate) type Checked<T = ()> = Result<T, String>;
+pub(crate) type CheckResult<T = ()> = Result<T, String>;
 
 impl History {
     /// Every rule; the first that does not hold is told.
-    pub(crate) fn check(&self) -> Checked<Counts> {
+    pub(crate) fn check(&self) -> CheckResult<Counts> {
         let union = self.union()?;
-        self.followed.iter().try_for_each(gaps_are_large)?;
+        self.watch_logs.iter().try_for_each(check_gaps_exceed_history)?;
         self.watches_are_complete(&union)?;
         self.acknowledged_writes_happened(&union)?;
-        self.events_were_asked_for(&union)?;
+        self.check_events_match_requests(&union)?;
         self.replay(&union)?;
-        let mut counts = self.leases_are_kept(&union)?;
-        for key in self.asked.iter().map(|asked| &asked.key).collect::<BTreeSet<_>>() {
+        let mut counts = self.check_lease_expiry(&union)?;
+        for key in self
+            .requests
+            .iter()
+            .map(|request| &request.key)
+            .collect::<BTreeSet<_>>()
+        {
             match check(&self.operations(key, &union)?) {
                 Verdict::Linearizable => (),
                 Verdict::Violation => return Err(format!("the answers about {key} fit no register")),
                 Verdict::Undecided => counts.undecided += 1,
             }
         }
-        for asked in &self.asked {
-            match (&asked.told, asked.call) {
+        for request in &self.requests {
+            match (&request.outcome, request.call) {
                 (None, Call::Read) => (),
                 (None, _) => counts.unknown += 1,
                 (Some(_), Call::Read) => counts.reads += 1,
@@ -127,27 +132,27 @@ impl History {
             }
         }
         counts.events = union.len();
-        counts.looks = self.looks.len();
-        counts.gaps = self.followed.iter().map(|followed| followed.gaps.len()).sum();
+        counts.observations = self.observations.len();
+        counts.gaps = self.watch_logs.iter().map(|watch_log| watch_log.gaps.len()).sum();
         counts.left = self
-            .followed
+            .watch_logs
             .iter()
-            .filter(|followed| followed.left.is_some())
+            .filter(|watch_log| watch_log.left.is_some())
             .count();
         Ok(counts)
     }
 
     /// What the keys hold in the end, if it is known.
-    pub(crate) fn end(&self) -> Checked<Option<BTreeMap<String, Cell>>> {
+    pub(crate) fn final_state(&self) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
         self.replay(&self.union()?)
     }
 
     /// All events by index; every watcher saw the same ones, each once and in order.
-    fn union(&self) -> Checked<BTreeMap<u64, Event>> {
+    fn union(&self) -> CheckResult<BTreeMap<u64, Event>> {
         let mut union: BTreeMap<u64, Event> = BTreeMap::new();
-        for (member, followed) in self.followed.iter().enumerate() {
+        for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let mut last = 0;
-            for (_, event) in &followed.events {
+            for (_, event) in &watch_log.events {
                 if event.index <= last {
                     return Err(format!("member {member} told of {} after {last}", event.index));
                 }
@@ -167,21 +172,21 @@ impl History {
     }
 
     /// Nobody missed an event that was not declared cleared.
-    fn watches_are_complete(&self, union: &BTreeMap<u64, Event>) -> Checked {
-        for (member, followed) in self.followed.iter().enumerate() {
-            let seen: BTreeSet<u64> = followed.events.iter().map(|(_, event)| event.index).collect();
-            let bound = followed.bound();
-            for (_, event) in &followed.events {
-                if !followed.wants(event) {
+    fn watches_are_complete(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
+        for (member, watch_log) in self.watch_logs.iter().enumerate() {
+            let seen: BTreeSet<u64> = watch_log.events.iter().map(|(_, event)| event.index).collect();
+            let last_required = watch_log.last_required_index();
+            for (_, event) in &watch_log.events {
+                if !watch_log.covers(event) {
                     return Err(format!("member {member} told {event:?} to one who did not ask"));
                 }
             }
-            let owed = union.values().filter(|event| followed.wants(event));
-            for index in owed
+            let required = union.values().filter(|event| watch_log.covers(event));
+            for index in required
                 .map(|event| &event.index)
-                .filter(|index| **index <= bound && !seen.contains(index))
+                .filter(|index| **index <= last_required && !seen.contains(index))
             {
-                let cleared = followed
+                let cleared = watch_log
                     .gaps
                     .iter()
                     .any(|(from, to)| (*from..*to).contains(index));
@@ -193,41 +198,41 @@ impl History {
         Ok(())
     }
 
-    fn acknowledged_writes_happened(&self, union: &BTreeMap<u64, Event>) -> Checked {
+    fn acknowledged_writes_happened(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
         let mut given = BTreeSet::new();
-        for asked in &self.asked {
-            let Some((_, Answer::Done { modified, prev })) = asked.told else {
+        for request in &self.requests {
+            let Some((_, CallResult::Done { modified, prev })) = request.outcome else {
                 continue;
             };
             if !given.insert(modified) {
                 return Err(format!("index {modified} was given twice"));
             }
             let Some(event) = union.get(&modified) else {
-                return Err(format!("an acknowledged write is lost: {asked:?}"));
+                return Err(format!("an acknowledged write is lost: {request:?}"));
             };
-            if (&event.key, event.value, event.prev) != (&asked.key, written(asked.call), prev) {
-                return Err(format!("acknowledged was {asked:?}, told was {event:?}"));
+            if (&event.key, event.value, event.prev) != (&request.key, written(request.call), prev) {
+                return Err(format!("acknowledged was {request:?}, told was {event:?}"));
             }
         }
         Ok(())
     }
 
     /// No key with a time to live went early, and each went.
-    fn leases_are_kept(&self, union: &BTreeMap<u64, Event>) -> Checked<Counts> {
+    fn check_lease_expiry(&self, union: &BTreeMap<u64, Event>) -> CheckResult<Counts> {
         let mut counts = Counts::default();
         for lease in &self.leases {
-            let end = union
+            let expiry = union
                 .values()
                 .find(|event| event.key == lease.key && event.action == "expire");
-            let Some(end) = end else {
-                if lease.held {
+            let Some(expiry) = expiry else {
+                if lease.acknowledged {
                     return Err(format!("{lease:?} never expired"));
                 }
                 continue;
             };
-            let seen = self.followed.iter().flat_map(|followed| &followed.events);
+            let seen = self.watch_logs.iter().flat_map(|watch_log| &watch_log.events);
             let first = seen
-                .filter(|(_, event)| event.index == end.index)
+                .filter(|(_, event)| event.index == expiry.index)
                 .map(|(at, _)| *at)
                 .min();
             if first.is_some_and(|at| at < lease.sent + lease.ttl) {
@@ -239,46 +244,46 @@ impl History {
     }
 
     /// The operations on a key. What became of an unanswered write is known from the events: its value is unique.
-    fn operations(&self, key: &str, union: &BTreeMap<u64, Event>) -> Checked<Vec<Op>> {
+    fn operations(&self, key: &str, union: &BTreeMap<u64, Event>) -> CheckResult<Vec<Op>> {
         let mut ops = Vec::new();
         let mut open_removals = 0_usize;
         let mut explained = BTreeSet::new();
-        let of_key = || self.asked.iter().filter(|asked| asked.key == key);
-        for asked in of_key() {
-            let (back, answer) = match asked.told {
-                Some(told) => told,
-                None if asked.call == Call::Read => continue,
-                None if written(asked.call).is_none() => {
+        let of_key = || self.requests.iter().filter(|request| request.key == key);
+        for request in of_key() {
+            let (back, result) = match request.outcome {
+                Some(outcome) => outcome,
+                None if request.call == Call::Read => continue,
+                None if written(request.call).is_none() => {
                     open_removals += 1;
                     continue;
                 }
                 None => {
                     let own = union
                         .values()
-                        .find(|event| event.key == key && event.value == written(asked.call));
+                        .find(|event| event.key == key && event.value == written(request.call));
                     let Some(own) = own else { continue };
                     (
                         NEVER,
-                        Answer::Done {
+                        CallResult::Done {
                             modified: own.index,
                             prev: own.prev,
                         },
                     )
                 }
             };
-            if let Answer::Done { modified, .. } = answer {
+            if let CallResult::Done { modified, .. } = result {
                 explained.insert(modified);
             }
             ops.push(Op {
-                invoke: asked.invoke,
-                back,
-                call: asked.call,
-                answer,
+                invoke: request.invoke,
+                returned_at: back,
+                call: request.call,
+                response: result,
             });
         }
         let earliest = of_key()
-            .filter(|asked| asked.told.is_none() && written(asked.call).is_none())
-            .map(|asked| asked.invoke)
+            .filter(|request| request.outcome.is_none() && written(request.call).is_none())
+            .map(|request| request.invoke)
             .min();
         for event in union.values().filter(|event| event.key == key) {
             if explained.contains(&event.index) {
@@ -291,9 +296,9 @@ impl History {
             open_removals -= 1;
             ops.push(Op {
                 invoke: earliest.unwrap_or(0),
-                back: NEVER,
+                returned_at: NEVER,
                 call: Call::Delete,
-                answer: Answer::Done {
+                response: CallResult::Done {
                     modified: event.index,
                     prev: event.prev,
                 },

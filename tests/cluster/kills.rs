@@ -5,72 +5,72 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Scratch, rounds, until};
 
 use crate::workload::under_load;
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// How often the leader is killed, and with `BERTH_TEST_FULL`.
 const KILLS: usize = 2;
-const KILLS_IN_FULL: usize = 10;
+const FULL_RUN_KILLS: usize = 10;
 
 /// How often a write comes just after the leader is lost, and with `BERTH_TEST_FULL`.
-const LOST: usize = 2;
-const LOST_IN_FULL: usize = 8;
+const LEADER_LOSSES: usize = 2;
+const FULL_RUN_LEADER_LOSSES: usize = 8;
 
 /// How often the leader is stopped and goes on, and with `BERTH_TEST_FULL`.
-const STOPS: usize = 1;
-const STOPS_IN_FULL: usize = 3;
+const PAUSES: usize = 1;
+const FULL_RUN_PAUSES: usize = 3;
 
 /// The longest time without a write while members restart in order: the leadership is handed on, which an idle machine
 /// does in less than a second.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_RESTART_WRITE_GAP: Duration = Duration::from_secs(10);
 
 /// The longest time without a write after a kill: two of the longest election time-outs of one second, on an
 /// idle machine.
-const LONGEST_GAP: Duration = Duration::from_secs(15);
+const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
 
-fn another_leader(cluster: &Cluster, than: usize) -> usize {
+fn wait_for_new_leader(cluster: &Cluster, old_leader: usize) -> usize {
     until("another leader", Duration::from_secs(30), || {
-        cluster.leader_now().filter(|leader| *leader != than)
+        cluster.current_leader().filter(|leader| *leader != old_leader)
     })
 }
 
-fn pass(time: Duration) {
+fn sleep_for(time: Duration) {
     let end = Instant::now() + time;
     until("a moment", time * 2, || (Instant::now() >= end).then_some(()));
 }
 
 #[test]
 fn killed_leaders_lose_no_acknowledged_write() {
-    let kills = rounds(KILLS, KILLS_IN_FULL);
+    let kills = rounds(KILLS, FULL_RUN_KILLS);
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &["--snapshot-count", "1000"]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let clients = cluster.clients();
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     let report = under_load(&clients, || {
         for round in 0..kills {
             let leader = cluster.leader();
-            pass(Duration::from_millis(200 + 37 * round as u64));
-            moments.push(Instant::now());
+            sleep_for(Duration::from_millis(200 + 37 * round as u64));
+            timestamps.push(Instant::now());
             cluster.kill(leader);
-            another_leader(&cluster, leader);
+            wait_for_new_leader(&cluster, leader);
             cluster.restart(leader);
             cluster.wait_healthy(leader);
         }
     });
     report.check(&cluster);
-    let mut gaps = report.gaps(&moments);
+    let mut gaps = report.gaps(&timestamps);
     gaps.sort_unstable();
     println!(
         "{} writes acknowledged, {} quorum reads; times without a write after {kills} kills: {gaps:?}",
         report.acknowledged.len(),
         report.reads
     );
-    assert!(gaps.iter().all(|gap| *gap < LONGEST_GAP), "{gaps:?}");
+    assert!(gaps.iter().all(|gap| *gap < MAX_WRITE_GAP), "{gaps:?}");
 }
 
 /// Whether a member still has connections to another one, by its metrics.
-fn reaches(cluster: &Cluster, at: usize, id: &str) -> bool {
-    let page = cluster.ask(at, "GET", "/metrics", "").unwrap().text();
+fn is_connected(cluster: &Cluster, at: usize, id: &str) -> bool {
+    let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
     let mut links = page
         .lines()
         .filter(|line| line.starts_with("etcd_network_active_peers"));
@@ -78,36 +78,36 @@ fn reaches(cluster: &Cluster, at: usize, id: &str) -> bool {
 }
 
 #[test]
-fn writes_that_cannot_leave_for_a_lost_leader_are_made_by_the_next_one() {
+fn writes_not_forwarded_to_dead_leader_go_to_new_leader() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
-    for round in 0..rounds(LOST, LOST_IN_FULL) {
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
+    for round in 0..rounds(LEADER_LOSSES, FULL_RUN_LEADER_LOSSES) {
         let leader = cluster.leader();
         let follower = (leader + 1) % 3;
         let id = cluster.id(follower, leader);
         cluster.kill(leader);
         until("a lost connection", Duration::from_secs(10), || {
-            (!reaches(&cluster, follower, &id)).then_some(())
+            (!is_connected(&cluster, follower, &id)).then_some(())
         });
         // The follower may not have looked yet, and still forward to the leader that is gone.
-        let answer = cluster.ask(follower, "PUT", &format!("/v2/keys/lost/{round}"), "value=1");
-        assert_eq!(answer.unwrap().status, 201);
+        let response = cluster.request(follower, "PUT", &format!("/v2/keys/lost/{round}"), "value=1");
+        assert_eq!(response.unwrap().status, 201);
         cluster.restart(leader);
-        cluster.wait_all();
+        cluster.wait_all_healthy();
     }
 }
 
 #[test]
-fn a_stopped_leader_is_replaced_and_follows_when_it_goes_on() {
+fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let clients = cluster.clients();
     let report = under_load(&clients, || {
-        for _ in 0..rounds(STOPS, STOPS_IN_FULL) {
+        for _ in 0..rounds(PAUSES, FULL_RUN_PAUSES) {
             // Writes that were on their way to the last leader have been given up by now, and others were made.
-            pass(crate::workload::PATIENCE + Duration::from_millis(500));
+            sleep_for(crate::workload::REQUEST_TIMEOUT + Duration::from_millis(500));
             let leader = cluster.leader();
             cluster.pause(leader);
             let next = until("another leader", Duration::from_secs(20), || {
@@ -117,7 +117,7 @@ fn a_stopped_leader_is_replaced_and_follows_when_it_goes_on() {
                         .is_some_and(|stats| stats["state"] == "StateLeader")
                 })
             });
-            pass(Duration::from_millis(300));
+            sleep_for(Duration::from_millis(300));
             cluster.resume(leader);
             cluster.wait_healthy(leader);
             assert_ne!(next, leader);
@@ -127,26 +127,26 @@ fn a_stopped_leader_is_replaced_and_follows_when_it_goes_on() {
 }
 
 #[test]
-fn members_restart_one_after_the_other_and_writes_hardly_stop() {
+fn rolling_restart_barely_interrupts_writes() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let clients = cluster.clients();
-    let mut moments = Vec::new();
+    let mut timestamps = Vec::new();
     let report = under_load(&clients, || {
         // The leader first and last, so that it hands over.
         for at in [cluster.leader(), 0, 1, 2] {
-            moments.push(Instant::now());
+            timestamps.push(Instant::now());
             cluster.stop(at);
             cluster.restart(at);
             cluster.wait_healthy(at);
         }
     });
     report.check(&cluster);
-    let gaps = report.gaps(&moments);
+    let gaps = report.gaps(&timestamps);
     println!(
         "{} writes acknowledged; times without one while members restarted: {gaps:?}",
         report.acknowledged.len()
     );
-    assert!(gaps.iter().all(|gap| *gap < LONGEST_PAUSE), "{gaps:?}");
+    assert!(gaps.iter().all(|gap| *gap < MAX_RESTART_WRITE_GAP), "{gaps:?}");
 }

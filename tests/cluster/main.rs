@@ -2,38 +2,38 @@
 #![allow(clippy::print_stdout, reason = "a test says what it measured")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
-mod behind;
+mod bootstrap;
+mod checker_tests;
 mod churn;
 mod clocks;
 mod discovery_full;
-mod follower;
-mod forced;
-mod forming;
-mod gateway;
-mod gone;
+mod fast_failover;
+mod faulty_gateway;
+mod force_new_cluster;
 mod history;
-mod images_cut;
-mod images_large;
 mod kills;
+mod lagging_member;
 mod membership;
 mod membership_clients;
-mod membership_refused;
+mod membership_errors;
 mod metrics;
 mod nemesis;
 mod partitions;
-mod planted;
 mod power;
 mod proxy;
 mod quorum;
 mod recorder;
 mod replay;
 mod restored;
+mod snapshot_interrupted;
+mod snapshot_large;
 mod srv;
-mod strangers;
+mod unknown_peers;
 mod upgrade;
+mod v3_etcd_bugs;
 mod v3_members;
-mod v3_reports;
 mod v3_robustness;
+mod watcher;
 mod workload;
 
 use berth_harness::Berth;
@@ -43,4 +43,4 @@ fn berth() -> Berth {
 }
 
 /// Times that make an election short.
-const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
+const FAST_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];

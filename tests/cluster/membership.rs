@@ -6,15 +6,15 @@ use std::time::Duration;
 use berth_harness::{Cluster, Response, Scratch, free_port, until};
 
 use crate::workload::{put, under_load};
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 fn remove(cluster: &Cluster, through: usize, at: usize) -> Response {
     let id = cluster.id(through, at);
-    cluster.ask_json(through, "DELETE", &format!("/v2/members/{id}"), "")
+    cluster.request_json(through, "DELETE", &format!("/v2/members/{id}"), "")
 }
 
-fn count(cluster: &Cluster, at: usize) -> usize {
-    let listed = cluster.ask_json(at, "GET", "/v2/members", "").json();
+fn member_count(cluster: &Cluster, at: usize) -> usize {
+    let listed = cluster.request_json(at, "GET", "/v2/members", "").json();
     listed["members"].as_array().unwrap().len()
 }
 
@@ -22,20 +22,20 @@ fn count(cluster: &Cluster, at: usize) -> usize {
 fn check_removed(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_removed(at);
     assert_eq!(code, 1, "{log}");
-    let said = "this member was removed from the cluster for ever";
-    assert!(log.contains(said), "{log}");
+    let expected = "this member was removed from the cluster for ever";
+    assert!(log.contains(expected), "{log}");
     cluster.restart(at);
-    let (code, log) = cluster.wait_end(at);
+    let (code, log) = cluster.wait_exit(at);
     assert_eq!(code, 1, "{log}");
-    let said = "was removed from its cluster for ever; to take part again it is added anew";
-    assert!(log.contains(said), "{log}");
+    let expected = "was removed from its cluster for ever; to take part again it is added anew";
+    assert!(log.contains(expected), "{log}");
 }
 
 #[test]
 fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 1, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     // Those that stay.
     let clients = cluster.clients();
     let report = under_load(&clients, || {
@@ -44,7 +44,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
             let at = cluster.join(&scratch, through);
             cluster.wait_healthy(at);
             cluster.wait_voter(at);
-            assert_eq!(count(&cluster, at), size);
+            assert_eq!(member_count(&cluster, at), size);
         }
         for at in [4, 3] {
             let removed = remove(&cluster, (at + 2) % 3, at);
@@ -60,7 +60,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
         cluster.stop(at);
         cluster.restart(at);
         cluster.wait_healthy(at);
-        assert_eq!(count(&cluster, at), 3);
+        assert_eq!(member_count(&cluster, at), 3);
     }
     // Two of three are enough, so all three have a vote.
     cluster.kill(0);
@@ -72,8 +72,8 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
 #[test]
 fn a_dead_member_is_replaced() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let clients = vec![cluster.client(leader), cluster.client(other)];
@@ -81,7 +81,7 @@ fn a_dead_member_is_replaced() {
         cluster.kill(dead);
         let removed = remove(&cluster, other, dead);
         assert_eq!(removed.status, 204, "{}", removed.text());
-        cluster.forget(dead);
+        cluster.mark_removed(dead);
         let new = cluster.join(&scratch, other);
         cluster.wait_healthy(new);
         cluster.wait_voter(new);
@@ -99,14 +99,14 @@ fn a_dead_member_is_replaced() {
 #[test]
 fn the_leader_is_removed_through_itself_and_through_another() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 4, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 4, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     // Writers go on to the next member when one has ended.
     let clients = cluster.clients();
     let report = under_load(&clients, || {
         for through_itself in [true, false] {
             let leader = cluster.leader();
-            let present = cluster.present();
+            let present = cluster.current_members();
             let other = present.into_iter().find(|at| *at != leader).unwrap();
             let through = if through_itself { leader } else { other };
             let removed = remove(&cluster, through, leader);
@@ -121,22 +121,22 @@ fn the_leader_is_removed_through_itself_and_through_another() {
         }
     });
     report.check(&cluster);
-    assert_eq!(cluster.present().len(), 2);
+    assert_eq!(cluster.current_members().len(), 2);
 }
 
 #[test]
-fn a_member_joins_by_an_image_when_the_log_was_cut() {
+fn member_joins_by_snapshot_after_log_compaction() {
     let scratch = Scratch::new();
-    let mut flags = QUICK.to_vec();
+    let mut flags = FAST_ELECTION_FLAGS.to_vec();
     flags.extend(["--snapshot-count", "100"]);
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &flags);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     for number in 0..500 {
         put(cluster.client(0), &format!("/k/{number}"), "v").unwrap();
     }
     // A lone member keeps nothing of the log behind an image.
     until("an image", Duration::from_secs(30), || {
-        (crate::images_large::saved(&cluster, 0) > 0).then_some(())
+        (crate::snapshot_large::snapshots_saved(&cluster, 0) > 0).then_some(())
     });
     let at = cluster.join(&scratch, 0);
     cluster.wait_healthy(at);
@@ -146,36 +146,36 @@ fn a_member_joins_by_an_image_when_the_log_was_cut() {
         "{}",
         cluster.log(at)
     );
-    let listed = cluster.ask(at, "GET", "/v2/keys/k", "").unwrap().json();
+    let listed = cluster.request(at, "GET", "/v2/keys/k", "").unwrap().json();
     assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 500);
     // It knows the members by the image, and after a restart too.
     cluster.kill(at);
     cluster.restart(at);
     cluster.wait_healthy(at);
-    assert_eq!(count(&cluster, at), 2);
+    assert_eq!(member_count(&cluster, at), 2);
 }
 
 #[test]
 fn a_member_moves_to_another_address() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     let (at, through) = ((leader + 1) % 3, (leader + 2) % 3);
     let peer = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let id = cluster.id(through, at);
-    let wish = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
+    let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
     let target = format!("/v2/members/{id}");
     // The same again is the same again.
     for _ in 0..2 {
-        let updated = cluster.ask_json(through, "PUT", &target, &wish);
+        let updated = cluster.request_json(through, "PUT", &target, &body);
         assert_eq!((updated.status, updated.text().as_str()), (204, ""));
     }
     cluster.stop(at);
-    cluster.move_to(at, peer);
+    cluster.set_peer_address(at, peer);
     cluster.restart(at);
     cluster.wait_healthy(at);
-    let listed = cluster.ask_json(at, "GET", "/v2/members", "").json();
+    let listed = cluster.request_json(at, "GET", "/v2/members", "").json();
     let shown = listed["members"].as_array().unwrap();
     let shown = shown.iter().find(|member| member["id"] == id.as_str()).unwrap();
     assert_eq!(shown["peerURLs"][0], format!("http://{peer}"));
@@ -188,13 +188,13 @@ fn a_member_moves_to_another_address() {
 }
 
 #[test]
-fn a_member_that_was_removed_before_it_started_is_told() {
+fn member_removed_during_startup_learns_of_its_removal() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let at = cluster.prepare(&scratch);
-    let wish = format!("{{\"peerURLs\":[\"http://{}\"]}}", cluster.members()[at].peer);
-    let added = cluster.ask_json(0, "POST", "/v2/members", &wish).json();
+    let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", cluster.members()[at].peer);
+    let added = cluster.request_json(0, "POST", "/v2/members", &body).json();
     let list = cluster.initial_cluster(0, at);
     cluster.start_joining(at, &list, &[]);
     // It may know of itself already, or not yet.
@@ -202,33 +202,33 @@ fn a_member_that_was_removed_before_it_started_is_told() {
         cluster.members()[at].data.join("member").exists().then_some(())
     });
     let id = added["id"].as_str().unwrap();
-    let removed = cluster.ask_json(1, "DELETE", &format!("/v2/members/{id}"), "");
+    let removed = cluster.request_json(1, "DELETE", &format!("/v2/members/{id}"), "");
     assert_eq!(removed.status, 204, "{}", removed.text());
     check_removed(&mut cluster, at);
 }
 
 #[test]
-fn a_member_without_a_vote_is_shown_in_our_own_places_only() {
+fn learner_status_appears_only_in_berth_specific_output() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 2, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 2, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     // It never starts, so that it never has a vote.
     let at = cluster.prepare(&scratch);
     let peer = cluster.members()[at].peer;
-    let wish = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
-    let added = cluster.ask_json(leader, "POST", "/v2/members", &wish).json();
+    let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
+    let added = cluster.request_json(leader, "POST", "/v2/members", &body).json();
     let id = added["id"].as_str().unwrap();
-    let listed = cluster.ask_json(leader, "GET", "/v2/members", "").text();
+    let listed = cluster.request_json(leader, "GET", "/v2/members", "").text();
     assert!(listed.contains(id) && !listed.contains("earner"), "{listed}");
-    let page = cluster.ask_json(leader, "GET", "/metrics", "").text();
+    let page = cluster.request_json(leader, "GET", "/metrics", "").text();
     let votes =
         |id: &str, votes: u8| page.contains(&format!("berth_raft_member_votes{{member=\"{id}\"}} {votes}\n"));
     let leading = cluster.id(leader, leader);
     assert!(votes(id, 0) && votes(&leading, 1), "{page}");
     let url = format!("http://{}", cluster.client(leader));
-    let list = |shape: &str| {
-        let finished = berth().run(&["--endpoints", &url, "-o", shape, "member", "list"]);
+    let list = |output_format: &str| {
+        let finished = berth().run(&["--endpoints", &url, "-o", output_format, "member", "list"]);
         finished.ok().to_owned()
     };
     let extended = list("extended");
@@ -241,8 +241,8 @@ fn a_member_without_a_vote_is_shown_in_our_own_places_only() {
         1,
         "{extended}"
     );
-    let told: serde_json::Value = serde_json::from_str(&list("json")).unwrap();
-    let members = told["members"].as_array().unwrap();
+    let parsed: serde_json::Value = serde_json::from_str(&list("json")).unwrap();
+    let members = parsed["members"].as_array().unwrap();
     let learners: Vec<&str> = members
         .iter()
         .filter(|member| member["isLearner"] == true)

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Cluster, Finished, Process, Scratch, free_port, run, until};
+use berth_harness::{Cluster, CommandOutput, Process, Scratch, free_port, run, until};
 
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of the two programs with the same words.
 struct Ctl {
@@ -19,7 +19,7 @@ struct Ctl {
 }
 
 impl Ctl {
-    fn run(&self, words: &[&str]) -> Finished {
+    fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(&self.program);
         command
             // On a busy machine an answer may take longer than the two seconds that etcdctl waits.
@@ -31,25 +31,25 @@ impl Ctl {
                 "--total-timeout",
                 "60s",
             ])
-            .args(words)
+            .args(args)
             .env("ETCDCTL_API", "2")
             .stdin(Stdio::null());
-        run(&mut command, LIMIT)
+        run(&mut command, TIMEOUT)
     }
 
-    fn ok(&self, words: &[&str]) -> String {
-        self.run(words).ok().to_owned()
+    fn ok(&self, args: &[&str]) -> String {
+        self.run(args).ok().to_owned()
     }
 }
 
-fn named(scratch: &Scratch, name: &str) -> PathBuf {
+fn berth_symlink(scratch: &Scratch, name: &str) -> PathBuf {
     let link = scratch.join(name);
     symlink(berth().program(), &link).unwrap();
     link
 }
 
 /// What `member add` says, with what differs between two runs taken out; and the settings in it.
-fn added(output: &str, name: &str, url: &str) -> (String, String, BTreeMap<String, String>) {
+fn parse_member_add(output: &str, name: &str, url: &str) -> (String, String, BTreeMap<String, String>) {
     let (first, rest) = output.split_once('\n').unwrap();
     let id = first.split_whitespace().nth(6).unwrap_or_default().to_owned();
     let plain = output
@@ -64,7 +64,7 @@ fn added(output: &str, name: &str, url: &str) -> (String, String, BTreeMap<Strin
 }
 
 /// Starts a member under etcd's name as etcd's documents say: the settings printed, in the environment.
-fn start_named(scratch: &Scratch, etcd: &Path, peer: &str, settings: &BTreeMap<String, String>) -> Process {
+fn start_as_etcd(scratch: &Scratch, etcd: &Path, peer: &str, settings: &BTreeMap<String, String>) -> Process {
     let client = format!("http://127.0.0.1:{}", free_port());
     let name = &settings["ETCD_NAME"];
     let mut command = Command::new(etcd);
@@ -84,21 +84,25 @@ fn start_named(scratch: &Scratch, etcd: &Path, peer: &str, settings: &BTreeMap<S
 }
 
 #[test]
-fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
+fn member_commands_match_debian_etcdctl_output() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 1, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(0));
-    let [real, ours] = [PathBuf::from("/usr/bin/etcdctl"), named(&scratch, "etcdctl")].map(|program| Ctl {
+    let [real, ours] = [
+        PathBuf::from("/usr/bin/etcdctl"),
+        berth_symlink(&scratch, "etcdctl"),
+    ]
+    .map(|program| Ctl {
         program,
         url: url.clone(),
     });
-    let etcd = named(&scratch, "etcd");
+    let etcd = berth_symlink(&scratch, "etcd");
     let mut members = Vec::new();
-    let mut words = Vec::new();
+    let mut outputs = Vec::new();
     for (ctl, name) in [(&real, "added-1"), (&ours, "added-2")] {
         let peer = format!("http://127.0.0.1:{}", free_port());
-        let (plain, id, settings) = added(&ctl.ok(&["member", "add", name, &peer]), name, &peer);
+        let (plain, id, settings) = parse_member_add(&ctl.ok(&["member", "add", name, &peer]), name, &peer);
         assert_eq!(settings["ETCD_INITIAL_CLUSTER_STATE"], "existing");
         let unstarted = format!("{id}[unstarted]: peerURLs={peer}");
         for ctl in [&real, &ours] {
@@ -108,13 +112,13 @@ fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
                 listed.lines().any(|line| line == unstarted).then_some(())
             });
         }
-        let process = start_named(&scratch, &etcd, &peer, &settings);
-        until("a started member", LIMIT, || {
+        let process = start_as_etcd(&scratch, &etcd, &peer, &settings);
+        until("a started member", TIMEOUT, || {
             let listed = real.ok(&["member", "list"]);
             listed.contains(&format!("name={name} ")).then_some(())
         });
         // The list of the cluster has one member more in the second run.
-        words.push(
+        outputs.push(
             plain
                 .lines()
                 .filter(|line| !line.contains("CLUSTER="))
@@ -123,9 +127,9 @@ fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
         );
         members.push((id, peer, process));
     }
-    assert_eq!(words[0], words[1]);
+    assert_eq!(outputs[0], outputs[1]);
     assert_eq!(real.ok(&["member", "list"]), ours.ok(&["member", "list"]));
-    until("a healthy cluster", LIMIT, || {
+    until("a healthy cluster", TIMEOUT, || {
         let health = real.run(&["cluster-health"]);
         (health.code == 0 && health.stdout.ends_with("cluster is healthy\n")).then_some(())
     });
@@ -149,7 +153,7 @@ fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
     ] {
         let removed = ctl.ok(&["member", "remove", id]);
         assert_eq!(removed, format!("Removed member {id} from cluster"));
-        assert_eq!(process.wait(LIMIT).code(), Some(1));
+        assert_eq!(process.wait(TIMEOUT).code(), Some(1));
         assert!(process.output().contains("removed from the cluster for ever"));
     }
     let again = |ctl: &Ctl| {
@@ -162,19 +166,19 @@ fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
 }
 
 #[test]
-fn berth_chooses_the_leader() {
+fn move_leader_transfers_leadership() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let follower = (cluster.leader() + 1) % 3;
     let url = format!("http://{}", cluster.client(follower));
-    let wanted = &cluster.members()[follower].name;
+    let name = &cluster.members()[follower].name;
     let id = cluster.id(follower, follower);
-    let ctl = |words: &[&str]| berth().run(&[&["--endpoints", &url, "member"], words].concat());
-    for wish in [wanted.as_str(), id.as_str()] {
+    let ctl = |args: &[&str]| berth().run(&[&["--endpoints", &url, "member"], args].concat());
+    for target in [name.as_str(), id.as_str()] {
         assert_eq!(
-            ctl(&["move-leader", wish]).ok(),
-            format!("Member {id} ({wanted}) leads")
+            ctl(&["move-leader", target]).ok(),
+            format!("Member {id} ({name}) leads")
         );
     }
     let other = ctl(&["move-leader"]);
@@ -190,18 +194,18 @@ fn berth_chooses_the_leader() {
 
 /// Patroni and etcd's own proxy ask the port for members who they are.
 #[test]
-fn the_port_for_members_says_who_they_are() {
+fn peer_port_serves_member_list() {
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 1, &[]);
     assert_eq!(cluster.leader(), 0);
     let member = &cluster.members()[0];
-    let ask = |path: &str| {
+    let get = |path: &str| {
         let url = format!("http://{}{path}", member.peer);
-        run(Command::new("curl").args(["-sS", "-i", &url]), LIMIT)
+        run(Command::new("curl").args(["-sS", "-i", &url]), TIMEOUT)
             .ok()
             .to_owned()
     };
-    let members = ask("/members");
+    let members = get("/members");
     assert!(
         members.starts_with("HTTP/1.1 200 ") && members.contains("X-Etcd-Cluster-Id: "),
         "{members}"
@@ -213,6 +217,6 @@ fn the_port_for_members_says_who_they_are() {
         list[0]["id"].is_u64() && list[0]["clientURLs"][0].is_string(),
         "{list}"
     );
-    assert!(ask("/version").contains("\"etcdserver\":\"3."));
-    assert!(ask("/v2/keys").starts_with("HTTP/1.1 501 "));
+    assert!(get("/version").contains("\"etcdserver\":\"3."));
+    assert!(get("/v2/keys").starts_with("HTTP/1.1 501 "));
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Scratch, until};
 
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn page(cluster: &Cluster, at: usize) -> String {
-    cluster.ask(at, "GET", "/metrics", "").unwrap().text()
+fn scrape(cluster: &Cluster, at: usize) -> String {
+    cluster.request(at, "GET", "/metrics", "").unwrap().text()
 }
 
 /// The value of the first sample that begins so.
@@ -20,7 +20,7 @@ fn value(page: &str, sample: &str) -> f64 {
 }
 
 /// What a leader of three tells at least after some writes.
-const SAMPLES: [(&str, f64); 21] = [
+const MIN_METRIC_VALUES: [(&str, f64); 21] = [
     ("etcd_server_has_leader ", 1.0),
     ("etcd_server_is_leader ", 1.0),
     ("etcd_server_leader_changes_seen_total ", 1.0),
@@ -45,55 +45,55 @@ const SAMPLES: [(&str, f64); 21] = [
 ];
 
 #[test]
-fn raft_disk_and_peers_are_told_and_health_is_the_truth() {
+fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     for number in 0..20 {
         let target = format!("/v2/keys/k{number}");
-        cluster.ask(leader, "PUT", &target, "value=1").unwrap();
+        cluster.request(leader, "PUT", &target, "value=1").unwrap();
     }
-    let told = page(&cluster, leader);
-    for (sample, least) in SAMPLES {
-        assert!(value(&told, sample) >= least, "{sample} in:\n{told}");
+    let metrics = scrape(&cluster, leader);
+    for (sample, min) in MIN_METRIC_VALUES {
+        assert!(value(&metrics, sample) >= min, "{sample} in:\n{metrics}");
     }
     // Each is described once.
-    let mut names: Vec<&str> = told
+    let mut names: Vec<&str> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .collect();
     let all = names.len();
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names.len(), all, "{told}");
+    assert_eq!(names.len(), all, "{metrics}");
     for other in [(leader + 1) % 3, (leader + 2) % 3] {
         cluster.kill(other);
     }
-    until("an unhealthy member", LIMIT, || {
-        let health = cluster.ask(leader, "GET", "/health", "").ok()?;
+    until("an unhealthy member", TIMEOUT, || {
+        let health = cluster.request(leader, "GET", "/health", "").ok()?;
         (health.status == 503).then(|| assert_eq!(health.text(), "{\"health\":\"false\"}\n"))
     });
-    until("no leader any more", LIMIT, || {
-        let told = page(&cluster, leader);
+    until("no leader any more", TIMEOUT, || {
+        let metrics = scrape(&cluster, leader);
         let failures: f64 = ["no_leader", "no_quorum"]
             .iter()
             .map(|reason| {
                 value(
-                    &told,
+                    &metrics,
                     &format!("berth_health_failures_total{{reason=\"{reason}\"}}"),
                 )
             })
             .sum();
         assert!(
-            failures >= 1.0 && value(&told, "etcd_server_health_failures ") >= 1.0,
-            "{told}"
+            failures >= 1.0 && value(&metrics, "etcd_server_health_failures ") >= 1.0,
+            "{metrics}"
         );
-        (value(&told, "etcd_server_has_leader ") < 1.0).then_some(())
+        (value(&metrics, "etcd_server_has_leader ") < 1.0).then_some(())
     });
-    until("nobody is reached", LIMIT, || {
-        let told = page(&cluster, leader);
-        let mut active = told
+    until("nobody is reached", TIMEOUT, || {
+        let metrics = scrape(&cluster, leader);
+        let mut active = metrics
             .lines()
             .filter(|line| line.starts_with("etcd_network_active_peers{"));
         active.all(|line| line.ends_with(" 0")).then_some(())

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use berth_checker::prng::Prng;
 use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
-use crate::recorder::{check, recorded};
-use crate::{QUICK, berth};
+use crate::recorder::{check, record_history};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// How long a fault lasts at least, in milliseconds, and how much longer at most.
-const FAULT: (u64, u64) = (300, 1_700);
+const FAULT_DURATION_MS: (u64, u64) = (300, 1_700);
 /// The time between faults, in milliseconds, at most.
-pub(crate) const REST: u64 = 600;
+pub(crate) const MAX_FAULT_INTERVAL_MS: u64 = 600;
 
-pub(crate) fn pass(milliseconds: u64) {
+pub(crate) fn sleep_ms(milliseconds: u64) {
     let end = Instant::now() + Duration::from_millis(milliseconds);
     let limit = Duration::from_millis(milliseconds) + Duration::from_secs(5);
     until("a moment", limit, || (Instant::now() >= end).then_some(()));
@@ -35,21 +35,26 @@ fn restart_all(cluster: &mut Cluster, present: &[usize]) -> &'static str {
 }
 
 /// One fault of those members that have not left, and its end. `hosts` tells where each stands.
-pub(crate) fn strike(cluster: &mut Cluster, lan: &Lan, hosts: &[u8], prng: &mut Prng) -> &'static str {
-    let present = cluster.present();
+pub(crate) fn inject_random_fault(
+    cluster: &mut Cluster,
+    lan: &Lan,
+    hosts: &[u8],
+    prng: &mut Prng,
+) -> &'static str {
+    let present = cluster.current_members();
     let host = |at: usize| hosts[at];
     // Every other fault meets the leader.
-    let victim = match cluster.leader_now().filter(|_| prng.coin()) {
+    let victim = match cluster.current_leader().filter(|_| prng.coin()) {
         Some(leader) => leader,
         None => pick(prng, &present),
     };
     let others: Vec<usize> = present.iter().copied().filter(|at| *at != victim).collect();
     let other = pick(prng, &others);
-    let time = FAULT.0 + prng.below(FAULT.1);
+    let time = FAULT_DURATION_MS.0 + prng.below(FAULT_DURATION_MS.1);
     match prng.below(9) {
         0 => {
             cluster.kill(victim);
-            pass(time);
+            sleep_ms(time);
             cluster.restart(victim);
             "kill"
         }
@@ -58,90 +63,90 @@ pub(crate) fn strike(cluster: &mut Cluster, lan: &Lan, hosts: &[u8], prng: &mut 
             let further = others.iter().copied().take(present.len() / 2);
             let majority: Vec<usize> = further.chain([victim]).collect();
             majority.iter().for_each(|at| cluster.kill(*at));
-            pass(time / 2);
+            sleep_ms(time / 2);
             majority.iter().for_each(|at| cluster.restart(*at));
             "kill of a majority"
         }
         2 => {
             cluster.pause(victim);
-            pass(time);
+            sleep_ms(time);
             cluster.resume(victim);
             "pause"
         }
         3 => {
             lan.isolate(host(victim));
-            pass(time);
+            sleep_ms(time);
             lan.heal();
             "isolation"
         }
         4 => {
-            lan.cut(host(victim), host(other));
-            pass(time);
+            lan.cut_link(host(victim), host(other));
+            sleep_ms(time);
             lan.heal();
             "one-way cut"
         }
         5 => {
-            lan.lose(host(victim), 20);
-            lan.lose(host(other), 20);
-            pass(time);
-            lan.mend(host(victim));
-            lan.mend(host(other));
+            lan.add_packet_loss(host(victim), 20);
+            lan.add_packet_loss(host(other), 20);
+            sleep_ms(time);
+            lan.restore_link(host(victim));
+            lan.restore_link(host(other));
             "loss"
         }
         6 => {
-            lan.slow(host(victim), 400);
-            pass(time);
-            lan.mend(host(victim));
+            lan.throttle_egress(host(victim), 400);
+            sleep_ms(time);
+            lan.restore_link(host(victim));
             "slow link"
         }
         7 => restart_all(cluster, &present),
         _ => {
             cluster.stop(victim);
-            pass(time / 4);
+            sleep_ms(time / 4);
             cluster.restart(victim);
             "restart"
         }
     }
 }
 
-fn survive(size: u8, seed: u64, time: Duration) {
+fn run_nemesis(size: u8, seed: u64, time: Duration) {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, size);
-    let flags = [&QUICK[..], &["--snapshot-count", "500"]].concat();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &flags);
-    lan.within(|| {
-        cluster.wait_all();
+    let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "500"]].concat();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         let clients = cluster.clients();
         let mut prng = Prng::new(seed, "nemesis");
-        let mut struck = Vec::new();
+        let mut faults = Vec::new();
         let hosts: Vec<u8> = (0..size).collect();
-        let history = recorded(&clients, seed, |_| {
-            let begun = Instant::now();
-            while begun.elapsed() < time {
-                struck.push(strike(&mut cluster, &lan, &hosts, &mut prng));
-                pass(prng.below(REST));
+        let history = record_history(&clients, seed, |_| {
+            let started = Instant::now();
+            while started.elapsed() < time {
+                faults.push(inject_random_fault(&mut cluster, &lan, &hosts, &mut prng));
+                sleep_ms(prng.below(MAX_FAULT_INTERVAL_MS));
             }
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         });
-        println!("seed {seed}, {size} members: {struck:?}");
+        println!("seed {seed}, {size} members: {faults:?}");
         check(&history, &cluster);
     });
 }
 
 /// Another length of the runs in seconds, and another seed, for those who have the time.
-pub(crate) fn wished(name: &str, default: u64) -> u64 {
+pub(crate) fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
 }
 
 #[test]
 fn three_members_survive_any_order_of_faults() {
-    let time = wished("BERTH_FAULT_SECONDS", rounds(5, 12));
-    survive(3, wished("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
+    let time = env_or("BERTH_FAULT_SECONDS", rounds(5, 12));
+    run_nemesis(3, env_or("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
 }
 
 #[test]
 fn five_members_survive_any_order_of_faults() {
-    let time = wished("BERTH_FAULT_SECONDS", rounds(4, 10));
-    survive(5, wished("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
+    let time = env_or("BERTH_FAULT_SECONDS", rounds(4, 10));
+    run_nemesis(5, env_or("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
 }

@@ -4,96 +4,96 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
-use crate::nemesis::{pass, wished};
-use crate::recorder::{check, recorded};
+use crate::nemesis::{env_or, sleep_ms};
+use crate::recorder::{check, record_history};
 use crate::workload::under_load;
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 #[test]
-fn cut_off_leaders_are_replaced_and_nothing_acknowledged_is_lost() {
+fn partitioned_leader_is_replaced_without_losing_writes() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
-    lan.within(|| {
-        cluster.wait_all();
+    let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         let clients = cluster.clients();
         let report = under_load(&clients, || {
             // Cut off altogether.
             let leader = cluster.leader();
-            lan.isolate(number(leader));
-            replaced(&cluster, leader);
+            lan.isolate(host_of(leader));
+            wait_until_replaced(&cluster, leader);
             lan.heal();
-            cluster.wait_all();
+            cluster.wait_all_healthy();
             // Its words arrive, and it hears nobody.
             let leader = cluster.leader();
             for other in (0..3).filter(|other| *other != leader) {
-                lan.cut(number(other), number(leader));
+                lan.cut_link(host_of(other), host_of(leader));
             }
-            replaced(&cluster, leader);
+            wait_until_replaced(&cluster, leader);
             lan.heal();
-            cluster.wait_all();
+            cluster.wait_all_healthy();
             // Two members do not see each other; both see the third.
             let leader = cluster.leader();
-            lan.cut(number(leader), number((leader + 1) % 3));
-            lan.cut(number((leader + 1) % 3), number(leader));
+            lan.cut_link(host_of(leader), host_of((leader + 1) % 3));
+            lan.cut_link(host_of((leader + 1) % 3), host_of(leader));
             until("a write", Duration::from_secs(20), || {
                 let third = cluster.client((leader + 2) % 3);
                 crate::workload::put(third, "/third", "x")
             });
             lan.heal();
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         });
         report.check(&cluster);
     });
 }
 
 /// Of what the leader sends, so many in a hundred packets get lost, for so long if nobody asks for more.
-const LOST: u8 = 30;
+const PACKET_LOSS_PERCENT: u8 = 30;
 const LOSSY_SECONDS: u64 = 4;
-const LOSSY_SECONDS_IN_FULL: u64 = 8;
+const FULL_RUN_LOSSY_SECONDS: u64 = 8;
 /// Writes acknowledged in that time, at least: TCP repeats what is lost, and a leader that is hardly heard is replaced.
-const AT_LEAST: usize = 100;
-const AT_LEAST_IN_FULL: usize = 200;
+const MIN_WRITES: usize = 100;
+const FULL_RUN_MIN_WRITES: usize = 200;
 
 #[test]
-fn a_leader_that_is_badly_heard_for_long_loses_nothing() {
+fn sustained_packet_loss_at_leader_loses_no_writes() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
-    lan.within(|| {
-        cluster.wait_all();
+    let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         let leader = cluster.leader();
-        let history = recorded(&cluster.clients(), 13, |_| {
-            lan.lose(number(leader), LOST);
-            pass(
-                wished(
+        let history = record_history(&cluster.clients(), 13, |_| {
+            lan.add_packet_loss(host_of(leader), PACKET_LOSS_PERCENT);
+            sleep_ms(
+                env_or(
                     "BERTH_FAULT_SECONDS",
-                    rounds(LOSSY_SECONDS, LOSSY_SECONDS_IN_FULL),
+                    rounds(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS),
                 ) * 1_000,
             );
-            println!("led first by {leader}, then by {:?}", cluster.leader_now());
-            lan.mend(number(leader));
-            cluster.wait_all();
+            println!("led first by {leader}, then by {:?}", cluster.current_leader());
+            lan.restore_link(host_of(leader));
+            cluster.wait_all_healthy();
         });
         check(&history, &cluster);
         let counts = history.check().unwrap();
         assert!(
-            counts.acknowledged > rounds(AT_LEAST, AT_LEAST_IN_FULL),
+            counts.acknowledged > rounds(MIN_WRITES, FULL_RUN_MIN_WRITES),
             "{counts:?}"
         );
     });
 }
 
-fn number(member: usize) -> u8 {
+fn host_of(member: usize) -> u8 {
     u8::try_from(member).unwrap()
 }
 
 /// Waits until another member leads and this one knows that it does not.
-fn replaced(cluster: &Cluster, leader: usize) {
+fn wait_until_replaced(cluster: &Cluster, leader: usize) {
     until("another leader", Duration::from_secs(30), || {
-        cluster.leader_now().filter(|now| *now != leader)
+        cluster.current_leader().filter(|now| *now != leader)
     });
     until("the end of the old one", Duration::from_secs(20), || {
         (cluster.stats(leader)?["state"] != "StateLeader").then_some(())

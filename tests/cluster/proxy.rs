@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Process, Response, Scratch, Stream, free_port, request, until};
 
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -23,8 +23,8 @@ fn put(at: SocketAddr, key: &str, form: &str) -> Response {
 }
 
 fn endpoints(at: SocketAddr) -> Option<Vec<String>> {
-    let answer = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
-    let mut urls: Vec<String> = answer.json()["endpoints"]
+    let response = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
+    let mut urls: Vec<String> = response.json()["endpoints"]
         .as_array()?
         .iter()
         .map(|url| url.as_str().unwrap().to_owned())
@@ -42,18 +42,18 @@ fn gateway(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, Socke
         .args(["--refresh-interval", "300", "--failure-wait", "1000"])
         .args(more);
     let mut process = Process::start(&mut command, &scratch.join("gateway.log"));
-    until("a gateway", LIMIT, || {
-        assert_eq!(process.ended(), None, "{}", process.output());
+    until("a gateway", TIMEOUT, || {
+        assert_eq!(process.exit_status(), None, "{}", process.output());
         self::endpoints(at)
     });
     (process, at)
 }
 
 #[test]
-fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
+fn gateway_discovers_members_streams_watches_and_fails_over() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let (mut process, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
     let mut all: Vec<String> = cluster
         .clients()
@@ -61,10 +61,10 @@ fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
         .map(|at| format!("http://{at}"))
         .collect();
     all.sort();
-    until("all members", LIMIT, || (endpoints(at)? == all).then_some(()));
-    let made = put(at, "/k", "value=1");
-    assert_eq!(made.status, 201, "{}", made.text());
-    assert!(made.header("x-etcd-index").is_some() && made.header("x-raft-term").is_some());
+    until("all members", TIMEOUT, || (endpoints(at)? == all).then_some(()));
+    let created = put(at, "/k", "value=1");
+    assert_eq!(created.status, 201, "{}", created.text());
+    assert!(created.header("x-etcd-index").is_some() && created.header("x-raft-term").is_some());
     let read = request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap();
     assert_eq!(read.json()["node"]["value"], "1");
     let missing = request(at, "GET", "/v2/keys/nope", &[], b"").unwrap();
@@ -87,16 +87,16 @@ fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
         let read = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
         assert_eq!(read.json()["node"]["value"], "1", "{}", read.text());
         if victim == 1 {
-            until("a write by the others", LIMIT, || {
+            until("a write by the others", TIMEOUT, || {
                 (put(at, "/k2", "value=2").status < 300).then_some(())
             });
         }
     }
     cluster.kill(2);
-    until("nobody to be tried", LIMIT, || {
-        let answer = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
-        let message = answer.json()["message"].as_str()?.to_owned();
-        match answer.status {
+    until("nobody to be tried", TIMEOUT, || {
+        let response = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
+        let message = response.json()["message"].as_str()?.to_owned();
+        match response.status {
             502 => {
                 assert!(
                     message.starts_with("proxy: unable to get response from "),
@@ -115,7 +115,7 @@ fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
     for at in 0..3 {
         cluster.restart(at);
     }
-    until("the members again", LIMIT, || {
+    until("the members again", TIMEOUT, || {
         let read = request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").ok()?;
         (read.status == 200).then_some(())
     });
@@ -123,7 +123,7 @@ fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
 }
 
 /// A member that shows what it is sent, and answers with this.
-fn upstream(answer: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
+fn upstream(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
@@ -139,14 +139,14 @@ fn upstream(answer: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
             if !head.is_empty() && !head[0].contains("/v2/members") && sender.send(head).is_err() {
                 return;
             }
-            drop(socket.write_all(answer.as_bytes()));
+            drop(socket.write_all(response.as_bytes()));
         }
     });
     (at, seen)
 }
 
 #[test]
-fn headers_are_passed_on_but_for_those_of_a_connection_and_nothing_is_followed() {
+fn strips_hop_by_hop_headers_and_does_not_follow_redirects() {
     let scratch = Scratch::new();
     let (member, seen) = upstream(
         "HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:1/elsewhere\r\nX-Etcd-Index: 7\r\n\
@@ -160,14 +160,14 @@ fn headers_are_passed_on_but_for_those_of_a_connection_and_nothing_is_followed()
         ("Authorization", "Basic yes"),
         ("X-Own", "kept"),
     ];
-    let answer = request(at, "GET", "/v2/keys/a%20b?wait=false", &headers, b"").unwrap();
-    assert_eq!(answer.status, 307);
-    assert_eq!(answer.header("location"), Some("http://127.0.0.1:1/elsewhere"));
-    assert_eq!(answer.header("x-etcd-index"), Some("7"));
-    assert_eq!(answer.header("keep-alive"), None);
-    let head = seen.recv_timeout(LIMIT).unwrap();
+    let response = request(at, "GET", "/v2/keys/a%20b?wait=false", &headers, b"").unwrap();
+    assert_eq!(response.status, 307);
+    assert_eq!(response.header("location"), Some("http://127.0.0.1:1/elsewhere"));
+    assert_eq!(response.header("x-etcd-index"), Some("7"));
+    assert_eq!(response.header("keep-alive"), None);
+    let head = seen.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(head[0], "GET /v2/keys/a%20b?wait=false HTTP/1.1");
-    let has = |wanted: &str| head.iter().any(|line| line.eq_ignore_ascii_case(wanted));
+    let has = |expected: &str| head.iter().any(|line| line.eq_ignore_ascii_case(expected));
     assert!(has("X-Forwarded-For: 10.1.2.3, 127.0.0.1"), "{head:?}");
     assert!(
         has("Authorization: Basic yes") && has("X-Own: kept") && has("Host: test"),
@@ -182,7 +182,7 @@ fn headers_are_passed_on_but_for_those_of_a_connection_and_nothing_is_followed()
 }
 
 #[test]
-fn a_write_whose_fate_is_unknown_is_not_sent_to_another_member() {
+fn write_with_unknown_outcome_is_not_retried() {
     let scratch = Scratch::new();
     let transact = |at| {
         let kind = [("Content-Type", "application/json")];
@@ -193,18 +193,18 @@ fn a_write_whose_fate_is_unknown_is_not_sent_to_another_member() {
         // Both take the request, and hang up without a word.
         let ((one, seen_one), (two, seen_two)) = (upstream(""), upstream(""));
         let (_process, at) = gateway(&scratch, &format!("http://{one},http://{two}"), &[]);
-        let answer = write(at);
-        assert_eq!(answer.status, 502, "{}", answer.text());
+        let response = write(at);
+        assert_eq!(response.status, 502, "{}", response.text());
         let count = seen_one.try_iter().count() + seen_two.try_iter().count();
         assert_eq!(count, 1, "the write was sent {count} times");
     }
 }
 
 #[test]
-fn readonly_lets_gets_through_and_wrong_words_are_refused() {
+fn read_only_allows_only_get_and_invalid_flags_are_rejected() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(1));
     let (_process, at) = gateway(&scratch, &url, &["--read-only"]);
     assert_eq!(put(cluster.client(0), "/k", "value=1").status, 201);
@@ -215,10 +215,10 @@ fn readonly_lets_gets_through_and_wrong_words_are_refused() {
         200
     );
     for method in ["PUT", "POST", "DELETE", "HEAD", "OPTIONS"] {
-        let answer = request(at, method, "/v2/keys/k", &[], b"").unwrap();
-        assert_eq!((answer.status, answer.body.len()), (501, 0), "{method}");
+        let response = request(at, method, "/v2/keys/k", &[], b"").unwrap();
+        assert_eq!((response.status, response.body.len()), (501, 0), "{method}");
     }
-    for (words, wanted) in [
+    for (args, expected) in [
         (&["--endpoints", "ftp://127.0.0.1:1"][..], "--endpoints"),
         (
             &["--endpoints", "http://127.0.0.1:2379"],
@@ -226,9 +226,9 @@ fn readonly_lets_gets_through_and_wrong_words_are_refused() {
         ),
         (&["--initial-cluster", "nonsense"], "--initial-cluster"),
     ] {
-        let refused = berth().run(&[&["proxy"], words].concat());
+        let refused = berth().run(&[&["proxy"], args].concat());
         assert!(
-            refused.code != 0 && refused.stderr.contains(wanted),
+            refused.code != 0 && refused.stderr.contains(expected),
             "{}",
             refused.stderr
         );
@@ -238,8 +238,8 @@ fn readonly_lets_gets_through_and_wrong_words_are_refused() {
 #[test]
 fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let program = scratch.join("etcd");
     symlink(berth().program(), &program).unwrap();
     let at = local(free_port());
@@ -250,9 +250,9 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
         .map(|member| format!("{}=http://{}", member.name, member.peer))
         .collect();
     let list = list.join(",");
-    let start = |words: &[&str]| {
+    let start = |args: &[&str]| {
         let mut command = Command::new(&program);
-        command.current_dir(scratch.path()).args(words);
+        command.current_dir(scratch.path()).args(args);
         command.args(["--data-dir", "gw", "--listen-client-urls", &listen]);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
             command.env_remove(name);
@@ -261,34 +261,36 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
     };
     let first = ["--proxy", "on", "--initial-cluster", &list];
     // What was found counts at the next start, with other flags or none.
-    for words in [
+    for args in [
         &first[..],
         &["--proxy", "on", "--initial-cluster", "x=http://127.0.0.1:1"],
         &[],
     ] {
-        let mut process = start(words);
-        until("the members", LIMIT, || {
-            assert_eq!(process.ended(), None, "{}", process.output());
+        let mut process = start(args);
+        until("the members", TIMEOUT, || {
+            assert_eq!(process.exit_status(), None, "{}", process.output());
             (endpoints(at)?.len() == 3).then_some(())
         });
         assert!(put(at, "/k", "value=1").status < 300);
-        until("the members in a file", LIMIT, || {
+        until("the members in a file", TIMEOUT, || {
             let kept = std::fs::read_to_string(scratch.join("gw/proxy/cluster")).ok()?;
             (kept.starts_with("{\"PeerURLs\":[") && kept.matches("http://").count() == 3).then_some(())
         });
         assert!(process.stop().success());
     }
     let mut process = start(&["--proxy", "sometimes"]);
-    assert_eq!(process.wait(LIMIT).code(), Some(2), "{}", process.output());
+    assert_eq!(process.wait(TIMEOUT).code(), Some(2), "{}", process.output());
 }
 
 #[test]
-fn a_gateway_and_its_open_watches_leave_a_member_that_is_silent() {
+fn gateway_abandons_unresponsive_member_and_closes_its_watches() {
     let scratch = Scratch::new();
-    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let (_gateway, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
-    until("all members", LIMIT, || (endpoints(at)?.len() == 3).then_some(()));
+    until("all members", TIMEOUT, || {
+        (endpoints(at)?.len() == 3).then_some(())
+    });
     let name =
         |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
     let mut watch = Stream::open(at, "/v2/keys/never?wait=true");
@@ -298,7 +300,7 @@ fn a_gateway_and_its_open_watches_leave_a_member_that_is_silent() {
     cluster.pause(used);
     assert_eq!(watch.chunk(), None);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    until("a write through another member", LIMIT, || {
+    until("a write through another member", TIMEOUT, || {
         let response = request(at, "PUT", "/v2/keys/after", &form, b"value=x").ok()?;
         (response.status < 300).then_some(())
     });

@@ -5,32 +5,32 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Scratch, until};
 
 use crate::workload::put;
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 #[test]
-fn without_a_quorum_reads_go_on_and_writes_are_refused_in_time() {
+fn without_quorum_reads_work_and_writes_time_out() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     put(cluster.client(leader), "/k", "1").unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     for other in others {
         cluster.kill(other);
     }
-    let read = cluster.ask(leader, "GET", "/v2/keys/k", "").unwrap();
+    let read = cluster.request(leader, "GET", "/v2/keys/k", "").unwrap();
     assert_eq!(read.json()["node"]["value"], "1");
     let started = Instant::now();
     for (method, target, body) in [
         ("PUT", "/v2/keys/k", "value=2"),
         ("GET", "/v2/keys/k?quorum=true", ""),
     ] {
-        let answer = cluster.ask(leader, method, target, body).unwrap();
+        let response = cluster.request(leader, method, target, body).unwrap();
         assert_eq!(
-            (answer.status, answer.json()["errorCode"].as_u64()),
+            (response.status, response.json()["errorCode"].as_u64()),
             (500, Some(300)),
             "{}",
-            answer.text()
+            response.text()
         );
     }
     // Twice 5 s and two election time-outs.
@@ -40,37 +40,39 @@ fn without_a_quorum_reads_go_on_and_writes_are_refused_in_time() {
         started.elapsed()
     );
     until("no leader", Duration::from_secs(10), || {
-        let answer = cluster.ask(leader, "GET", "/v2/members/leader", "").ok()?;
-        (answer.status == 503).then_some(())
+        let response = cluster.request(leader, "GET", "/v2/members/leader", "").ok()?;
+        (response.status == 503).then_some(())
     });
-    assert_eq!(cluster.ask(leader, "GET", "/health", "").unwrap().status, 503);
+    assert_eq!(cluster.request(leader, "GET", "/health", "").unwrap().status, 503);
     cluster.restart(others[0]);
     cluster.wait_healthy(leader);
     cluster.wait_healthy(others[0]);
     // The refused write may have been made or not; the next one is.
     put(cluster.client(others[0]), "/k", "3").unwrap();
-    let read = cluster.ask(leader, "GET", "/v2/keys/k?quorum=true", "").unwrap();
+    let read = cluster
+        .request(leader, "GET", "/v2/keys/k?quorum=true", "")
+        .unwrap();
     assert_eq!(read.json()["node"]["value"], "3");
     cluster.restart(others[1]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
 }
 
 #[test]
-fn what_comes_from_another_member_is_never_left_lying_until_the_next_tick() {
+fn peer_messages_are_handled_without_waiting_for_a_tick() {
     let scratch = Scratch::new();
     // Slow ticks, so that whatever waits for one is seen.
     let slow = ["--heartbeat-interval", "400", "--election-timeout", "4000"];
     let cluster = Cluster::start(&berth(), &scratch, 3, &slow);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
     put(cluster.client(leader), "/k", "1").unwrap();
     let started = Instant::now();
     for _ in 0..200 {
         for follower in (0..3).filter(|at| *at != leader) {
-            let answer = cluster
-                .ask(follower, "GET", "/v2/keys/k?quorum=true", "")
+            let response = cluster
+                .request(follower, "GET", "/v2/keys/k?quorum=true", "")
                 .unwrap();
-            assert_eq!(answer.status, 200, "{}", answer.text());
+            assert_eq!(response.status, 200, "{}", response.text());
         }
     }
     println!("400 quorum reads through followers took {:?}", started.elapsed());

@@ -9,13 +9,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_checker::{Answer, Call, Cell, Compare};
+use berth_checker::{Call, CallResult, Compare, RegisterValue};
 use berth_harness::{Cluster, Response, request_within, until};
 use serde_json::Value;
 
-use crate::follower::{follow, poll};
-use crate::history::{Asked, Counts, Followed, History, Lease};
-use crate::replay::{Look, files};
+use crate::history::{Counts, History, Lease, RecordedRequest, WatchLog};
+use crate::replay::{Observation, collect_keys};
+use crate::watcher::{follow, poll};
 
 /// Clients that write and read the same few keys.
 const CLIENTS: u64 = 5;
@@ -24,34 +24,34 @@ const KEYS: u64 = 5;
 /// Time to live of the leases, in seconds: longer than an election, so that some expire during faults and some later.
 const TTL: u64 = 2;
 /// How long a client waits for an answer before it goes on with another member; some answers get lost on purpose.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(1_500);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The least time between two requests of a client: the history of events is bounded, and watchers must keep up.
-pub(crate) const PACE: Duration = Duration::from_millis(4);
+pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 /// The least time between two leases.
-const LEASE_PACE: Duration = Duration::from_millis(150);
+const LEASE_INTERVAL: Duration = Duration::from_millis(150);
 /// How long everything may take to settle after the faults.
-const SETTLED: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long leases may go on when all members are well again: their time to live, half a second to notice, and the rest
 /// for a busy machine.
-const LEASES_END: Duration = Duration::from_secs(TTL + 10);
+const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(TTL + 10);
 
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
-pub(crate) const BEGIN: &str = "/h/begin";
-pub(crate) const END: &str = "/h/end";
+pub(crate) const BEGIN_KEY: &str = "/h/begin";
+pub(crate) const END_KEY: &str = "/h/end";
 /// Up to here an index may be one of those that the forming of five members takes, as in etcd: two each, and one more.
-const FORMED: u64 = 11;
+const MAX_BOOTSTRAP_INDEX: u64 = 11;
 /// How long after the last event of all every watcher must have been told of it.
-const LAST_EVENT: Duration = Duration::from_secs(20);
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Written before a member leaves: its watcher has to see it.
-pub(crate) const FAREWELL: &str = "/h/farewell";
+pub(crate) const DEPARTURE_KEY: &str = "/h/farewell";
 /// One of the keys that clients ask for, of which a second watcher of each member asks for one event after the other.
-pub(crate) const POLLED: &str = "/h/0";
+pub(crate) const POLLED_KEY: &str = "/h/0";
 /// Values from here on are written to it when nobody else writes any more.
-pub(crate) const LAST: u64 = 1_000_000_000_000;
+pub(crate) const MIN_FINAL_VALUE: u64 = 1_000_000_000_000;
 /// Written by whoever makes faults, to see whether it can be.
-pub(crate) const MARK: &str = "/h/mark";
+pub(crate) const PROBE_KEY: &str = "/h/mark";
 /// The least time between two looks at what the members hold.
-const LOOK_PACE: Duration = Duration::from_millis(15);
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Clock(Instant);
@@ -63,53 +63,58 @@ impl Clock {
 }
 
 /// Waits for the next moment of a steady pace.
-fn keep_pace(next: &mut Instant, pace: Duration) {
+fn throttle(next: &mut Instant, interval: Duration) {
     let now = Instant::now();
     if *next > now {
         std::thread::park_timeout(*next - now);
     }
-    *next = Instant::now() + pace;
+    *next = Instant::now() + interval;
 }
 
-pub(crate) fn cell(node: &Value) -> Option<Cell> {
-    Some(Cell {
+pub(crate) fn cell(node: &Value) -> Option<RegisterValue> {
+    Some(RegisterValue {
         value: node["value"].as_str()?.parse().ok()?,
         modified: node["modifiedIndex"].as_u64()?,
     })
 }
 
 /// What an answer tells; nothing when the outcome is unknown.
-fn told(call: Call, answer: &Response) -> Option<Answer> {
-    match answer.status {
+fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
+    match response.status {
         200 | 201 => {
-            let told = answer.json();
+            let outcome = response.json();
             if call == Call::Read {
-                return Some(Answer::Found(cell(&told["node"]).unwrap()));
+                return Some(CallResult::Found(cell(&outcome["node"]).unwrap()));
             }
-            Some(Answer::Done {
-                modified: told["node"]["modifiedIndex"].as_u64().unwrap(),
-                prev: cell(&told["prevNode"]),
+            Some(CallResult::Done {
+                modified: outcome["node"]["modifiedIndex"].as_u64().unwrap(),
+                prev: cell(&outcome["prevNode"]),
             })
         }
-        404 if answer.json()["errorCode"] == 100 => Some(Answer::Missing),
-        412 if answer.json()["errorCode"] == 101 => Some(Answer::CompareFailed),
-        412 if answer.json()["errorCode"] == 105 => Some(Answer::Exists),
+        404 if response.json()["errorCode"] == 100 => Some(CallResult::Missing),
+        412 if response.json()["errorCode"] == 101 => Some(CallResult::CompareFailed),
+        412 if response.json()["errorCode"] == 105 => Some(CallResult::Exists),
         500..=599 => None,
-        _ => panic!("{call:?}: {} {}", answer.status, answer.text()),
+        _ => panic!("{call:?}: {} {}", response.status, response.text()),
     }
 }
 
 /// What a member showed of one key, or of all.
-fn look(answer: &Response, invoke: u64, quorum: bool, key: Option<&str>) -> Option<Look> {
+fn parse_observation(
+    response: &Response,
+    invoke: u64,
+    quorum: bool,
+    key: Option<&str>,
+) -> Option<Observation> {
     let mut shown = BTreeMap::new();
-    match answer.status {
-        200 => files(&answer.json()["node"], &mut shown),
+    match response.status {
+        200 => collect_keys(&response.json()["node"], &mut shown),
         404 => (),
         _ => return None,
     }
-    Some(Look {
+    Some(Observation {
         invoke,
-        index: answer.header("x-etcd-index")?.parse().ok()?,
+        index: response.header("x-etcd-index")?.parse().ok()?,
         quorum,
         key: key.map(str::to_owned),
         shown,
@@ -117,14 +122,14 @@ fn look(answer: &Response, invoke: u64, quorum: bool, key: Option<&str>) -> Opti
 }
 
 /// Looks at one key or at all, with a quorum or without, at one member after the other, until told to stop.
-fn look_on(recording: &Recording, mut prng: Prng) -> Vec<Look> {
-    let mut looks = Vec::new();
+fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
+    let mut observations = Vec::new();
     let mut next = Instant::now();
     for member in 0_usize.. {
         if recording.stopped() {
             break;
         }
-        keep_pace(&mut next, LOOK_PACE);
+        throttle(&mut next, OBSERVE_INTERVAL);
         let key = (prng.below(4) > 0).then(|| format!("/h/{}", prng.below(KEYS)));
         let quorum = prng.below(4) == 0;
         let clients = recording.clients();
@@ -134,10 +139,12 @@ fn look_on(recording: &Recording, mut prng: Prng) -> Vec<Look> {
         };
         let invoke = recording.clock.now();
         let address = clients[member % clients.len()];
-        let answer = request_within(address, "GET", &target, &[], b"", PATIENCE).ok();
-        looks.extend(answer.and_then(|answer| look(&answer, invoke, quorum, key.as_deref())));
+        let response = request_within(address, "GET", &target, &[], b"", REQUEST_TIMEOUT).ok();
+        observations.extend(
+            response.and_then(|response| parse_observation(&response, invoke, quorum, key.as_deref())),
+        );
     }
-    looks
+    observations
 }
 
 /// The request of a call: method, target, body.
@@ -159,8 +166,8 @@ fn request_of(key: &str, call: Call) -> (&'static str, String, String) {
     }
 }
 
-fn choose(prng: &mut Prng, value: u64, known: Option<Cell>) -> Call {
-    let known = known.unwrap_or(Cell {
+fn random_call(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Call {
+    let known = known.unwrap_or(RegisterValue {
         value: 1,
         modified: 1,
     });
@@ -186,19 +193,19 @@ struct Watcher {
     next: Arc<AtomicU64>,
     /// The last index that its member must tell of, once the member has left.
     left: Arc<Mutex<Option<u64>>>,
-    thread: JoinHandle<Followed>,
-    poller: JoinHandle<Followed>,
+    thread: JoinHandle<WatchLog>,
+    poller: JoinHandle<WatchLog>,
 }
 
 /// What goes on while faults are made, and who takes part in it.
 pub(crate) struct Recording {
     pub(crate) clock: Clock,
     /// The index that watchers begin behind, those of members that join later too.
-    begun: u64,
+    start_index: u64,
     clients: Mutex<Vec<SocketAddr>>,
     watchers: Mutex<Vec<Watcher>>,
     stop: AtomicBool,
-    pub(crate) given_up: AtomicBool,
+    pub(crate) aborted: AtomicBool,
     /// The clients send few requests, while a test only waits for a timeout.
     pub(crate) is_slow: AtomicBool,
 }
@@ -216,15 +223,15 @@ impl Recording {
     }
 
     /// A member takes part: clients ask it, and a watcher follows it from the beginning of the recording.
-    pub(crate) fn joined(self: &Arc<Self>, address: SocketAddr) {
-        let (next, left) = (Arc::new(AtomicU64::new(self.begun + 1)), Arc::default());
+    pub(crate) fn add_member(self: &Arc<Self>, address: SocketAddr) {
+        let (next, left) = (Arc::new(AtomicU64::new(self.start_index + 1)), Arc::default());
         let thread = {
             let (recording, next, left) = (Arc::clone(self), Arc::clone(&next), Arc::clone(&left));
             std::thread::spawn(move || follow(address, &recording, &next, &left))
         };
         let poller = {
             let (recording, left) = (Arc::clone(self), Arc::clone(&left));
-            std::thread::spawn(move || poll(address, &recording, recording.begun + 1, &left))
+            std::thread::spawn(move || poll(address, &recording, recording.start_index + 1, &left))
         };
         self.watchers.lock().unwrap().push(Watcher {
             address,
@@ -237,43 +244,43 @@ impl Recording {
     }
 
     /// Writes a farewell and waits until the member's watcher has it: the index that the member owes all events up to.
-    pub(crate) fn farewell(&self, address: SocketAddr) -> u64 {
-        let told = until("a farewell", SETTLED, || {
+    pub(crate) fn mark_departure(&self, address: SocketAddr) -> u64 {
+        let index = until("a farewell", SETTLE_TIMEOUT, || {
             let client = *self.clients().iter().find(|client| **client != address)?;
-            put_marker(client, FAREWELL)
+            put_marker(client, DEPARTURE_KEY)
         });
         let next = {
             let watchers = self.watchers.lock().unwrap();
             let own = watchers.iter().rfind(|watcher| watcher.address == address);
             Arc::clone(&own.expect("a watcher of the member").next)
         };
-        until("the farewell at a member that leaves", SETTLED, || {
-            (next.load(Ordering::Relaxed) > told).then_some(())
+        until("the farewell at a member that leaves", SETTLE_TIMEOUT, || {
+            (next.load(Ordering::Relaxed) > index).then_some(())
         });
-        told
+        index
     }
 
     /// A member has ended, and left after a farewell: nobody asks it any more, and its watcher ends.
-    pub(crate) fn left(&self, address: SocketAddr, farewell: u64) {
+    pub(crate) fn remove_member(&self, address: SocketAddr, departure: u64) {
         self.clients.lock().unwrap().retain(|client| *client != address);
         let watchers = self.watchers.lock().unwrap();
         let own = watchers.iter().rfind(|watcher| watcher.address == address);
         let own = own.expect("a watcher of the member");
-        *own.left.lock().unwrap() = Some(farewell);
-        until("the end of a watcher", SETTLED, || {
+        *own.left.lock().unwrap() = Some(departure);
+        until("the end of a watcher", SETTLE_TIMEOUT, || {
             own.thread.is_finished().then_some(())
         });
     }
 
     /// No watcher waits for anything more.
-    fn ended(&self) -> bool {
+    fn watchers_finished(&self) -> bool {
         let watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
         let done = |watcher: &Watcher| watcher.thread.is_finished() && watcher.poller.is_finished();
         watchers.iter().all(done)
     }
 
     /// All watchers' records, when they have ended.
-    fn followed(&self) -> Vec<Followed> {
+    fn take_watch_logs(&self) -> Vec<WatchLog> {
         let watchers = std::mem::take(&mut *self.watchers.lock().unwrap_or_else(PoisonError::into_inner));
         watchers
             .into_iter()
@@ -286,15 +293,19 @@ impl Recording {
 /// Writes a key that no client asks for; its index.
 fn put_marker(address: SocketAddr, key: &str) -> Option<u64> {
     let target = format!("/v2/keys{key}");
-    let answer = request_within(address, "PUT", &target, &FORM, b"value=1", PATIENCE).ok()?;
-    answer.json()["node"]["modifiedIndex"].as_u64()
+    let response = request_within(address, "PUT", &target, &FORM, b"value=1", REQUEST_TIMEOUT).ok()?;
+    response.json()["node"]["modifiedIndex"].as_u64()
 }
 
 /// One client, until told to stop.
-fn ask_on(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Asked>, Vec<Look>) {
+fn run_client(
+    recording: &Recording,
+    mut prng: Prng,
+    client: u64,
+) -> (Vec<RecordedRequest>, Vec<Observation>) {
     let clock = recording.clock;
-    let (mut asked, mut looks) = (Vec::new(), Vec::new());
-    let mut known: BTreeMap<String, Cell> = BTreeMap::new();
+    let (mut requests, mut observations) = (Vec::new(), Vec::new());
+    let mut known: BTreeMap<String, RegisterValue> = BTreeMap::new();
     let mut member = usize::try_from(client).unwrap();
     let mut next = Instant::now();
     for number in 1.. {
@@ -302,9 +313,16 @@ fn ask_on(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Asked>, Ve
             break;
         }
         let is_slow = recording.is_slow.load(Ordering::Relaxed);
-        keep_pace(&mut next, if is_slow { PACE * 25 } else { PACE });
+        throttle(
+            &mut next,
+            if is_slow {
+                REQUEST_INTERVAL * 25
+            } else {
+                REQUEST_INTERVAL
+            },
+        );
         let key = format!("/h/{}", prng.below(KEYS));
-        let call = choose(
+        let call = random_call(
             &mut prng,
             client * 1_000_000_000 + number,
             known.get(&key).copied(),
@@ -313,50 +331,50 @@ fn ask_on(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Asked>, Ve
         let clients = recording.clients();
         let invoke = clock.now();
         let address = clients[member % clients.len()];
-        let answer = request_within(address, method, &target, &FORM, body.as_bytes(), PATIENCE).ok();
-        if let Some(answer) = answer.as_ref().filter(|_| call == Call::Read) {
-            looks.extend(look(answer, invoke, true, Some(&key)));
+        let response = request_within(address, method, &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
+        if let Some(response) = response.as_ref().filter(|_| call == Call::Read) {
+            observations.extend(parse_observation(response, invoke, true, Some(&key)));
         }
-        let told = answer.and_then(|answer| Some((clock.now(), told(call, &answer)?)));
-        match told {
+        let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
+        match outcome {
             None => member += 1,
-            Some((_, Answer::Found(cell))) => {
+            Some((_, CallResult::Found(cell))) => {
                 known.insert(key.clone(), cell);
             }
             Some(_) => (),
         }
-        asked.push(Asked {
+        requests.push(RecordedRequest {
             key,
             invoke,
-            told,
+            outcome,
             call,
         });
     }
-    (asked, looks)
+    (requests, observations)
 }
 
 /// Writes keys with a time to live, until told to stop.
-fn lease_on(recording: &Recording) -> Vec<Lease> {
+fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
     let mut leases = Vec::new();
     let mut next = Instant::now();
     for number in 1_usize.. {
         if recording.stopped() {
             break;
         }
-        keep_pace(&mut next, LEASE_PACE);
+        throttle(&mut next, LEASE_INTERVAL);
         let key = format!("/h/l/{number}");
         let clients = recording.clients();
         let sent = recording.clock.now();
         let body = format!("value={number}&ttl={TTL}");
         let address = clients[number % clients.len()];
         let target = format!("/v2/keys{key}");
-        let answer = request_within(address, "PUT", &target, &FORM, body.as_bytes(), PATIENCE);
+        let response = request_within(address, "PUT", &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT);
         leases.push(Lease {
             key,
             sent,
             ttl: TTL * 1_000_000,
             value: number as u64,
-            held: answer.is_ok_and(|answer| answer.status == 201),
+            acknowledged: response.is_ok_and(|response| response.status == 201),
         });
     }
     leases
@@ -364,41 +382,45 @@ fn lease_on(recording: &Recording) -> Vec<Lease> {
 
 /// Keeps recording clients, a client with leases, and a watcher at every member busy while `faults` runs. `faults` must
 /// leave all members running that have not left.
-pub(crate) fn recorded(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&Arc<Recording>)) -> History {
+pub(crate) fn record_history(
+    clients: &[SocketAddr],
+    seed: u64,
+    faults: impl FnOnce(&Arc<Recording>),
+) -> History {
     let recording = Arc::new(Recording {
         clock: Clock(Instant::now()),
-        begun: until("a first write", SETTLED, || {
-            put_marker(clients[0], BEGIN).filter(|index| *index > FORMED)
+        start_index: until("a first write", SETTLE_TIMEOUT, || {
+            put_marker(clients[0], BEGIN_KEY).filter(|index| *index > MAX_BOOTSTRAP_INDEX)
         }),
         clients: Mutex::default(),
         watchers: Mutex::default(),
         stop: AtomicBool::new(false),
-        given_up: AtomicBool::new(false),
+        aborted: AtomicBool::new(false),
         is_slow: AtomicBool::new(false),
     });
-    clients.iter().for_each(|address| recording.joined(*address));
+    clients.iter().for_each(|address| recording.add_member(*address));
     let mut history = History {
-        begun: recording.begun,
+        start_index: recording.start_index,
         ..History::default()
     };
     let done = std::thread::scope(|scope| {
-        let known = &recording;
-        let askers: Vec<_> = (1..=CLIENTS)
+        let shared = &recording;
+        let client_threads: Vec<_> = (1..=CLIENTS)
             .map(|client| {
                 let prng = Prng::new(seed, &format!("client {client}"));
-                scope.spawn(move || ask_on(known, prng, client))
+                scope.spawn(move || run_client(shared, prng, client))
             })
             .collect();
-        let leaser = scope.spawn(move || lease_on(known));
-        let looker = scope.spawn(move || look_on(known, Prng::new(seed, "looks")));
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| faults(known)));
+        let leaser = scope.spawn(move || run_lease_writer(shared));
+        let observer = scope.spawn(move || run_observer(shared, Prng::new(seed, "looks")));
+        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| faults(shared)));
         recording.stop.store(true, Ordering::Relaxed);
-        for asker in askers {
-            let (asked, looks) = asker.join().unwrap();
-            history.asked.extend(asked);
-            history.looks.extend(looks);
+        for client_thread in client_threads {
+            let (requests, observations) = client_thread.join().unwrap();
+            history.requests.extend(requests);
+            history.observations.extend(observations);
         }
-        history.looks.extend(looker.join().unwrap());
+        history.observations.extend(observer.join().unwrap());
         history.leases = leaser.join().unwrap();
         done
     });
@@ -407,59 +429,68 @@ pub(crate) fn recorded(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&A
         let clients = recording.clients();
         std::panic::catch_unwind(|| settle(&clients, recording.clock))
     });
-    let done = done.map(|last| history.asked.extend(last));
+    let done = done.map(|last| history.requests.extend(last));
     // Whoever waits for an event that does not come is given up, and the check tells what it is.
-    let patience = Instant::now() + LAST_EVENT;
-    while done.is_ok() && !recording.ended() && Instant::now() < patience {
-        std::thread::park_timeout(PACE);
+    let deadline = Instant::now() + LAST_EVENT_TIMEOUT;
+    while done.is_ok() && !recording.watchers_finished() && Instant::now() < deadline {
+        std::thread::park_timeout(REQUEST_INTERVAL);
     }
-    recording.given_up.store(true, Ordering::Relaxed);
-    history.followed = recording.followed();
+    recording.aborted.store(true, Ordering::Relaxed);
+    history.watch_logs = recording.take_watch_logs();
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     history
 }
 
 /// All leases are over, and the last events of the history are written. Gives those of the key that is polled.
-fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<Asked> {
-    until("the end of the leases", LEASES_END, || {
+fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
+    until("the end of the leases", LEASE_EXPIRY_TIMEOUT, || {
         let target = "/v2/keys/h/l?quorum=true";
-        let answer = request_within(clients[0], "GET", target, &[], b"", PATIENCE).ok()?;
-        let none = answer.status == 404 || answer.status == 200 && answer.json()["node"]["nodes"].is_null();
+        let response = request_within(clients[0], "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
+        let none =
+            response.status == 404 || response.status == 200 && response.json()["node"]["nodes"].is_null();
         none.then_some(())
     });
     let mut last = Vec::new();
-    until("the last write of a key", SETTLED, || {
-        let call = Call::Set(LAST + last.len() as u64);
-        let (method, target, body) = request_of(POLLED, call);
+    until("the last write of a key", SETTLE_TIMEOUT, || {
+        let call = Call::Set(MIN_FINAL_VALUE + last.len() as u64);
+        let (method, target, body) = request_of(POLLED_KEY, call);
         let invoke = clock.now();
-        let answer = request_within(clients[0], method, &target, &FORM, body.as_bytes(), PATIENCE).ok();
-        let told = answer.and_then(|answer| Some((clock.now(), told(call, &answer)?)));
-        last.push(Asked {
-            key: POLLED.to_owned(),
+        let response = request_within(
+            clients[0],
+            method,
+            &target,
+            &FORM,
+            body.as_bytes(),
+            REQUEST_TIMEOUT,
+        )
+        .ok();
+        let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
+        last.push(RecordedRequest {
+            key: POLLED_KEY.to_owned(),
             invoke,
-            told,
+            outcome,
             call,
         });
-        told.map(drop)
+        outcome.map(drop)
     });
-    until("the last write", SETTLED, || {
-        let target = format!("/v2/keys{END}");
-        let answer = request_within(clients[0], "PUT", &target, &FORM, b"value=1", PATIENCE).ok()?;
-        (answer.status < 300).then_some(())
+    until("the last write", SETTLE_TIMEOUT, || {
+        let target = format!("/v2/keys{END_KEY}");
+        let response = request_within(clients[0], "PUT", &target, &FORM, b"value=1", REQUEST_TIMEOUT).ok()?;
+        (response.status < 300).then_some(())
     });
     last
 }
 
 /// Checks what was recorded, and that all members hold in the end what it leads to.
 pub(crate) fn check(history: &History, cluster: &Cluster) {
-    let present = cluster.present().into_iter();
+    let present = cluster.current_members().into_iter();
     let clients: Vec<SocketAddr> = present.map(|at| cluster.client(at)).collect();
     let counts = verdict(history, &clients).unwrap_or_else(|error| panic!("{error}"));
     println!("history: {counts:?}");
     // The usual run records for less than half the time.
-    let least = berth_harness::rounds(20, 50);
+    let min_count = berth_harness::rounds(20, 50);
     assert!(
-        counts.acknowledged > 2 * least && counts.reads > least && counts.looks > least,
+        counts.acknowledged > 2 * min_count && counts.reads > min_count && counts.observations > min_count,
         "hardly anything was done: {counts:?}"
     );
     assert_eq!(counts.undecided, 0, "too many orders were possible");
@@ -468,12 +499,12 @@ pub(crate) fn check(history: &History, cluster: &Cluster) {
 /// The same of the members that these addresses lead to, without a panic.
 pub(crate) fn verdict(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
     let counts = history.check()?;
-    let end = history.end()?;
+    let end = history.final_state()?;
     let state = |client: &SocketAddr| {
-        until("a listing with a quorum", SETTLED, || {
+        until("a listing with a quorum", SETTLE_TIMEOUT, || {
             let target = "/v2/keys/h?recursive=true&sorted=true&quorum=true";
-            let answer = request_within(*client, "GET", target, &[], b"", PATIENCE).ok()?;
-            (answer.status == 200).then(|| answer.json())
+            let response = request_within(*client, "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
+            (response.status == 200).then(|| response.json())
         })
     };
     let states: Vec<Value> = clients.iter().map(state).collect();
@@ -483,7 +514,7 @@ pub(crate) fn verdict(history: &History, clients: &[SocketAddr]) -> Result<Count
         }
     }
     let mut held = BTreeMap::new();
-    files(&states[0]["node"], &mut held);
+    collect_keys(&states[0]["node"], &mut held);
     match end.filter(|end| *end != held) {
         Some(end) => Err(format!("the events lead to {end:?}, the members hold {held:?}")),
         None => Ok(counts),

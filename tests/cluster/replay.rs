@@ -2,30 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_checker::{Answer, Call, Cell};
+use berth_checker::{Call, CallResult, RegisterValue};
 
-use crate::history::{Checked, Event, Followed, History};
-use crate::recorder::{BEGIN, FAREWELL, MARK};
+use crate::history::{CheckResult, Event, History, WatchLog};
+use crate::recorder::{BEGIN_KEY, DEPARTURE_KEY, PROBE_KEY};
 
 /// So many indices the history of events reaches back: who asks for one of them is never told that it is gone.
-const REMEMBERED: u64 = 1_000;
+const EVENT_HISTORY_SIZE: u64 = 1_000;
 
 /// What a member showed, whether or not with a quorum: always the state as of the index that it told.
 #[derive(Clone, Debug)]
-pub(crate) struct Look {
+pub(crate) struct Observation {
     pub(crate) invoke: u64,
     /// `X-Etcd-Index` of the answer.
     pub(crate) index: u64,
     pub(crate) quorum: bool,
     /// The one key that was asked for; nothing for all of them.
     pub(crate) key: Option<String>,
-    pub(crate) shown: BTreeMap<String, Cell>,
+    pub(crate) shown: BTreeMap<String, RegisterValue>,
 }
 
 /// The keys after some event.
 #[derive(Default)]
 struct State {
-    cells: BTreeMap<String, Cell>,
+    cells: BTreeMap<String, RegisterValue>,
     /// Keys of which nothing is known since events were missing, until their next event; all but these if some were.
     since_gap: Option<BTreeSet<String>>,
 }
@@ -41,7 +41,7 @@ impl State {
         self.since_gap = Some(BTreeSet::new());
     }
 
-    fn apply(&mut self, event: &Event) -> Checked {
+    fn apply(&mut self, event: &Event) -> CheckResult {
         let before = self.cells.get(&event.key).copied();
         if self.knows(&event.key) && before != event.prev {
             return Err(format!("{event:?} came after {before:?}"));
@@ -49,7 +49,8 @@ impl State {
         match event.value {
             Some(value) => {
                 let modified = event.index;
-                self.cells.insert(event.key.clone(), Cell { value, modified });
+                self.cells
+                    .insert(event.key.clone(), RegisterValue { value, modified });
             }
             None => drop(self.cells.remove(&event.key)),
         }
@@ -60,10 +61,10 @@ impl State {
     }
 
     /// Whether a look shows this.
-    fn explains(&self, look: &Look) -> bool {
-        match &look.key {
-            Some(key) => !self.knows(key) || self.cells.get(key) == look.shown.get(key),
-            None => self.since_gap.is_some() || self.cells == look.shown,
+    fn explains(&self, observation: &Observation) -> bool {
+        match &observation.key {
+            Some(key) => !self.knows(key) || self.cells.get(key) == observation.shown.get(key),
+            None => self.since_gap.is_some() || self.cells == observation.shown,
         }
     }
 }
@@ -83,8 +84,12 @@ fn action(call: Call) -> &'static str {
 }
 
 /// Nobody is told that events are gone which the history still has.
-pub(crate) fn gaps_are_large(followed: &Followed) -> Checked {
-    match followed.gaps.iter().find(|(from, to)| to - from <= REMEMBERED) {
+pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
+    match watch_log
+        .gaps
+        .iter()
+        .find(|(from, to)| to - from <= EVENT_HISTORY_SIZE)
+    {
         Some((from, to)) => Err(format!("cleared although the history has them: {from} to {to}")),
         None => Ok(()),
     }
@@ -92,8 +97,12 @@ pub(crate) fn gaps_are_large(followed: &Followed) -> Checked {
 
 impl History {
     /// Each event is of a key that was asked for, and does what was asked for.
-    pub(crate) fn events_were_asked_for(&self, union: &BTreeMap<u64, Event>) -> Checked {
-        let asked: BTreeSet<&str> = self.asked.iter().map(|asked| asked.key.as_str()).collect();
+    pub(crate) fn check_events_match_requests(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
+        let requested: BTreeSet<&str> = self
+            .requests
+            .iter()
+            .map(|requested| requested.key.as_str())
+            .collect();
         let leases: BTreeMap<&str, u64> = self
             .leases
             .iter()
@@ -108,40 +117,40 @@ impl History {
                 let same = removes || event.value == Some(*value);
                 same && event.action == expected && lived.insert((key, removes))
             } else {
-                let known = asked.contains(key) || [FAREWELL, MARK].contains(&key);
+                let known = requested.contains(key) || [DEPARTURE_KEY, PROBE_KEY].contains(&key);
                 known && removes == event.action.to_lowercase().ends_with("delete")
             };
             if !fits {
                 return Err(format!("nobody asked for {event:?}"));
             }
         }
-        for asked in &self.asked {
-            let Some((_, Answer::Done { modified, .. })) = asked.told else {
+        for requested in &self.requests {
+            let Some((_, CallResult::Done { modified, .. })) = requested.outcome else {
                 continue;
             };
             let done = union.get(&modified).map(|event| event.action.as_str());
-            if done.is_some_and(|done| done != action(asked.call)) {
-                return Err(format!("{asked:?} was done as {done:?}"));
+            if done.is_some_and(|done| done != action(requested.call)) {
+                return Err(format!("{requested:?} was done as {done:?}"));
             }
         }
         Ok(())
     }
 
     /// No index is left out: nothing happens but what is told, unless all watchers missed it and were told so.
-    fn missing_is_declared(&self, from: u64, to: u64) -> Checked {
-        let of_all = || {
-            let all = self.followed.iter();
-            all.filter(|followed| followed.only.is_none())
+    fn check_gap_was_reported(&self, from: u64, to: u64) -> CheckResult {
+        let recursive_watches = || {
+            let all = self.watch_logs.iter();
+            all.filter(|watch_log| watch_log.only_key.is_none())
         };
         for index in from..to {
-            let excused = |followed: &Followed| {
-                let cleared = followed
+            let excused = |watch_log: &WatchLog| {
+                let cleared = watch_log
                     .gaps
                     .iter()
                     .any(|(from, to)| (*from..*to).contains(&index));
-                cleared || followed.bound() < index
+                cleared || watch_log.last_required_index() < index
             };
-            if !of_all().all(excused) {
+            if !recursive_watches().all(excused) {
                 return Err(format!("nobody was told of index {index}"));
             }
         }
@@ -150,38 +159,41 @@ impl History {
 
     /// Goes through the events one by one: each stands on the one before, and whatever a member showed as of some index is
     /// what the events up to there lead to. Gives the keys at the end, unless events are missing.
-    pub(crate) fn replay(&self, union: &BTreeMap<u64, Event>) -> Checked<Option<BTreeMap<String, Cell>>> {
-        let mut looks: Vec<&Look> = self.looks.iter().collect();
-        looks.sort_by_key(|look| look.index);
-        let mut looks = looks.into_iter().peekable();
+    pub(crate) fn replay(
+        &self,
+        union: &BTreeMap<u64, Event>,
+    ) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
+        let mut observations: Vec<&Observation> = self.observations.iter().collect();
+        observations.sort_by_key(|observation| observation.index);
+        let mut observations = observations.into_iter().peekable();
         let mut state = State::default();
-        let mut last = self.begun;
+        let mut last = self.start_index;
         for event in union.values() {
             let before = event.index;
-            while let Some(look) = looks.next_if(|look| look.index < before) {
-                check_look(&state, look)?;
+            while let Some(observation) = observations.next_if(|observation| observation.index < before) {
+                check_observation(&state, observation)?;
             }
             if event.index != last + 1 {
-                self.missing_is_declared(last + 1, event.index)?;
+                self.check_gap_was_reported(last + 1, event.index)?;
                 state.forget();
             }
             last = event.index;
             state.apply(event)?;
         }
-        for look in looks {
-            check_look(&state, look)?;
+        for observation in observations {
+            check_observation(&state, observation)?;
         }
-        self.looks_are_recent()?;
+        self.check_quorum_reads_are_fresh()?;
         Ok(state.since_gap.is_none().then_some(state.cells))
     }
 
     /// A read with a quorum shows everything that was acknowledged before it was asked for.
-    fn looks_are_recent(&self) -> Checked {
-        let told = |asked: &crate::history::Asked| match asked.told {
-            Some((back, Answer::Done { modified, .. })) => Some((back, modified)),
+    fn check_quorum_reads_are_fresh(&self) -> CheckResult {
+        let acknowledgement = |request: &crate::history::RecordedRequest| match request.outcome {
+            Some((back, CallResult::Done { modified, .. })) => Some((back, modified)),
             Some(_) | None => None,
         };
-        let mut done: Vec<(u64, u64)> = self.asked.iter().filter_map(told).collect();
+        let mut done: Vec<(u64, u64)> = self.requests.iter().filter_map(acknowledgement).collect();
         done.sort_unstable();
         let mut newest = 0;
         let highest: Vec<(u64, u64)> = done
@@ -191,12 +203,12 @@ impl History {
                 (back, newest)
             })
             .collect();
-        for look in self.looks.iter().filter(|look| look.quorum) {
-            let before = highest.partition_point(|(back, _)| *back < look.invoke);
+        for observation in self.observations.iter().filter(|observation| observation.quorum) {
+            let before = highest.partition_point(|(back, _)| *back < observation.invoke);
             let expected = before.checked_sub(1).map_or(0, |at| highest[at].1);
-            if look.index < expected {
+            if observation.index < expected {
                 return Err(format!(
-                    "{look:?} is older than {expected}, which was acknowledged"
+                    "{observation:?} is older than {expected}, which was acknowledged"
                 ));
             }
         }
@@ -204,25 +216,27 @@ impl History {
     }
 }
 
-fn check_look(state: &State, look: &Look) -> Checked {
-    if state.explains(look) {
+fn check_observation(state: &State, observation: &Observation) -> CheckResult {
+    if state.explains(observation) {
         return Ok(());
     }
-    let expected = match &look.key {
+    let expected = match &observation.key {
         Some(key) => format!("{:?}", state.cells.get(key)),
         None => format!("{:?}", state.cells),
     };
-    Err(format!("{look:?} shows no state that ever was: {expected}"))
+    Err(format!(
+        "{observation:?} shows no state that ever was: {expected}"
+    ))
 }
 
 /// The files of a listing; what marks the beginning and the end of a recording is left out.
-pub(crate) fn files(node: &serde_json::Value, found: &mut BTreeMap<String, Cell>) {
+pub(crate) fn collect_keys(node: &serde_json::Value, found: &mut BTreeMap<String, RegisterValue>) {
     match node["nodes"].as_array() {
-        Some(nodes) => nodes.iter().for_each(|node| files(node, found)),
+        Some(nodes) => nodes.iter().for_each(|node| collect_keys(node, found)),
         None => {
             let key = node["key"].as_str().unwrap();
-            let marks = key == BEGIN || key == crate::recorder::END;
-            if let Some(cell) = crate::recorder::cell(node).filter(|_| !marks) {
+            let is_marker = key == BEGIN_KEY || key == crate::recorder::END_KEY;
+            if let Some(cell) = crate::recorder::cell(node).filter(|_| !is_marker) {
                 found.insert(key.to_owned(), cell);
             }
         }

@@ -6,24 +6,24 @@ use std::time::Duration;
 use berth_harness::{Cluster, Process, Scratch, free_port, request, until};
 
 use crate::workload::put;
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
+fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let url = |cluster: &Cluster, at: usize| format!("http://{}", cluster.client(at));
     assert!(put(cluster.client(0), "/k", "old").is_some());
     let backup = scratch.join("backup").display().to_string();
     let endpoint = url(&cluster, 0);
-    let on_first = |words: &[&str]| berth().run(&[&["--endpoints", &endpoint], words].concat());
+    let on_first = |args: &[&str]| berth().run(&[&["--endpoints", &endpoint], args].concat());
     on_first(&["backup", &backup]).ok();
     assert!(put(cluster.client(0), "/k", "new").is_some());
     // A member tells the others where its clients reach it a moment after its start.
-    until("a healthy cluster", LIMIT, || {
+    until("a healthy cluster", TIMEOUT, || {
         let health = on_first(&["cluster-health"]).stdout;
         health.ends_with("cluster is healthy\n").then_some(())
     });
@@ -37,14 +37,14 @@ fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
         .ok();
     cluster.restart(2);
     // From the first answer on: it asks the others before it serves anybody.
-    is_refused(&cluster);
-    until("an unhealthy member", LIMIT, || {
-        let answer = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;
+    assert_rejects_requests(&cluster);
+    until("an unhealthy member", TIMEOUT, || {
+        let response = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;
         let metrics = request(cluster.client(2), "GET", "/metrics", &[], b"")
             .ok()?
             .text();
-        let told = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
-        (answer.status == 503 && told).then_some(())
+        let reported = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
+        (response.status == 503 && reported).then_some(())
     });
     // It knows that also while nobody can tell it.
     cluster.stop(2);
@@ -52,7 +52,7 @@ fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
         cluster.pause(other);
     }
     cluster.restart(2);
-    is_refused(&cluster);
+    assert_rejects_requests(&cluster);
     for other in [0, 1] {
         cluster.resume(other);
     }
@@ -67,19 +67,19 @@ fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
     );
     assert!(health.stdout.ends_with("cluster is degraded\n"), "{health:?}");
 
-    gateways_pass_it_over(&cluster, &scratch);
+    assert_gateway_skips_restored_member(&cluster, &scratch);
 
-    mend(&mut cluster);
+    run_recovery_commands(&mut cluster);
     let read = request(cluster.client(2), "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap();
     assert_eq!(read.json()["node"]["value"], "new");
-    until("a healthy cluster", LIMIT, || {
+    until("a healthy cluster", TIMEOUT, || {
         let health = on_first(&["cluster-health"]).stdout;
         health.ends_with("cluster is healthy\n").then_some(())
     });
 }
 
 /// Whichever member a gateway asks first.
-fn gateways_pass_it_over(cluster: &Cluster, scratch: &Scratch) {
+fn assert_gateway_skips_restored_member(cluster: &Cluster, scratch: &Scratch) {
     let at = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     let endpoints = [0, 1]
         .map(|at| format!("http://{}", cluster.client(at)))
@@ -88,12 +88,12 @@ fn gateways_pass_it_over(cluster: &Cluster, scratch: &Scratch) {
     gateway.args(["--failure-wait", "1", "--listen-client", &at.to_string()]);
     let _gateway = Process::start(&mut gateway, &scratch.join("gateway.log"));
     let read = || {
-        let answer = request(at, "GET", "/v2/keys/k", &[], b"").ok()?;
-        Some(answer.json()["node"]["value"].as_str()?.to_owned())
+        let response = request(at, "GET", "/v2/keys/k", &[], b"").ok()?;
+        Some(response.json()["node"]["value"].as_str()?.to_owned())
     };
-    until("a gateway that knows all members", LIMIT, || {
-        let answer = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
-        let known = answer.json()["endpoints"].as_array()?.len();
+    until("a gateway that knows all members", TIMEOUT, || {
+        let response = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
+        let known = response.json()["endpoints"].as_array()?.len();
         (known == 3 && read().is_some()).then_some(())
     });
     for _ in 0..20 {
@@ -102,9 +102,9 @@ fn gateways_pass_it_over(cluster: &Cluster, scratch: &Scratch) {
 }
 
 /// Waits for the restored member, which tells nobody what it has, and takes nothing.
-fn is_refused(cluster: &Cluster) {
-    let ask = |method: &str, target: &str| request(cluster.client(2), method, target, &[], b"");
-    let first = until("an answer", LIMIT, || ask("GET", "/v2/keys/k").ok());
+fn assert_rejects_requests(cluster: &Cluster) {
+    let send = |method: &str, target: &str| request(cluster.client(2), method, target, &[], b"");
+    let first = until("an answer", TIMEOUT, || send("GET", "/v2/keys/k").ok());
     assert_eq!(first.status, 503, "{}", first.text());
     assert_eq!(first.json()["errorCode"], 300);
     assert!(first.text().contains("old data"), "{}", first.text());
@@ -117,13 +117,13 @@ fn is_refused(cluster: &Cluster) {
         ("POST", "/mod/v2/lock/l?ttl=5"),
         ("GET", "/berth/backup"),
     ] {
-        let answer = ask(method, target).unwrap();
-        assert_eq!(answer.status, 503, "{method} {target}: {}", answer.text());
+        let response = send(method, target).unwrap();
+        assert_eq!(response.status, 503, "{method} {target}: {}", response.text());
     }
 }
 
 /// Does what the log of the restored member says, word for word.
-fn mend(cluster: &mut Cluster) {
+fn run_recovery_commands(cluster: &mut Cluster) {
     let log = cluster.log(2);
     let commands = log
         .lines()
@@ -137,12 +137,12 @@ fn mend(cluster: &mut Cluster) {
     cluster.stop(2);
     let printed: Vec<String> = commands
         .iter()
-        .map(|words| berth().run(words).ok().to_owned())
+        .map(|args| berth().run(args).ok().to_owned())
         .collect();
     std::fs::remove_dir_all(&cluster.members()[2].data).unwrap();
-    let mut words = printed[1].split_whitespace();
-    words.find(|word| *word == "--initial-cluster").unwrap();
-    let list = words.next().unwrap().to_owned();
+    let mut args = printed[1].split_whitespace();
+    args.find(|arg| *arg == "--initial-cluster").unwrap();
+    let list = args.next().unwrap().to_owned();
     cluster.start_joining(2, &list, &[]);
     cluster.wait_healthy(2);
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use berth_harness::{Dns, Process, Scratch, Zone, free_port, request, srv_zone, until};
 
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 fn zone(service: &str, ports: &[u16]) -> Zone {
     srv_zone(&format!("{service}.example.test"), ports)
 }
@@ -22,22 +22,22 @@ fn start(scratch: &Scratch, at: usize, client: u16, peer: u16, dns: SocketAddr, 
         .args(["--listen-client", &format!("127.0.0.1:{client}")])
         .args(["--listen-peer", &format!("127.0.0.1:{peer}")])
         .args(["--dns-server", &dns.to_string()])
-        .args(QUICK)
+        .args(FAST_ELECTION_FLAGS)
         .args(more);
     Process::start(&mut command, &scratch.join(&format!("m{at}.log")))
 }
 
-fn healthy(process: &mut Process, client: u16) {
-    until("a healthy member", LIMIT, || {
-        assert_eq!(process.ended(), None, "{}", process.output());
+fn wait_healthy(process: &mut Process, client: u16) {
+    until("a healthy member", TIMEOUT, || {
+        assert_eq!(process.exit_status(), None, "{}", process.output());
         let at = SocketAddr::from(([127, 0, 0, 1], client));
-        let answer = request(at, "GET", "/health", &[], b"").ok()?;
-        (answer.status == 200).then_some(())
+        let response = request(at, "GET", "/health", &[], b"").ok()?;
+        (response.status == 200).then_some(())
     });
 }
 
 #[test]
-fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only() {
+fn srv_records_bootstrap_cluster_on_first_start_only() {
     let scratch = Scratch::new();
     let peers = [free_port(), free_port(), free_port()];
     let clients = [free_port(), free_port(), free_port()];
@@ -48,10 +48,10 @@ fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only
         .map(|at| start(&scratch, at, clients[at], peers[at], dns.address(), &[]))
         .collect();
     for at in 0..3 {
-        healthy(&mut members[at], clients[at]);
+        wait_healthy(&mut members[at], clients[at]);
     }
     let at = SocketAddr::from(([127, 0, 0, 1], clients[0]));
-    until("the members' names", LIMIT, || {
+    until("the members' names", TIMEOUT, || {
         let list = request(at, "GET", "/v2/members", &[], b"").ok()?.json();
         let mut names: Vec<String> = list["members"]
             .as_array()?
@@ -70,7 +70,7 @@ fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only
     assert_eq!(put.status, 201, "{}", put.text());
     // Clients find them by the same domain.
     let server = dns.address().to_string();
-    let words = [
+    let args = [
         "--discovery-srv",
         "example.test",
         "--dns-server",
@@ -78,8 +78,8 @@ fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only
         "get",
         "/k",
     ];
-    assert_eq!(berth().run(&words).ok(), "1");
-    let words = [
+    assert_eq!(berth().run(&args).ok(), "1");
+    let args = [
         "--discovery-srv",
         "elsewhere.test",
         "--dns-server",
@@ -87,7 +87,7 @@ fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only
         "get",
         "/k",
     ];
-    let unknown = berth().run(&words);
+    let unknown = berth().run(&args);
     assert_eq!(unknown.code, 2, "{}", unknown.stderr);
     assert!(
         unknown.stderr.contains("no records for _etcd-client._tcp"),
@@ -95,39 +95,39 @@ fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only
         unknown.stderr
     );
     // A further start asks nobody.
-    let asked = dns.asked();
-    assert!(asked > 0);
+    let queries = dns.query_count();
+    assert!(queries > 0);
     assert!(members[2].stop().success());
     members[2] = start(&scratch, 2, clients[2], peers[2], dns.address(), &[]);
-    healthy(&mut members[2], clients[2]);
-    assert_eq!(dns.asked(), asked);
+    wait_healthy(&mut members[2], clients[2]);
+    assert_eq!(dns.query_count(), queries);
 }
 
 #[test]
-fn what_the_records_lack_ends_the_start_with_the_flag_named() {
+fn missing_srv_records_fail_startup_and_name_the_flag() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
     let refused = |dns: &Dns, more: &[&str]| {
         let mut process = start(&scratch, 9, client, peer, dns.address(), more);
-        assert!(!process.wait(LIMIT).success());
+        assert!(!process.wait(TIMEOUT).success());
         process.output()
     };
     let nothing = Dns::start(Zone::new());
-    let said = refused(&nothing, &[]);
+    let output = refused(&nothing, &[]);
     assert!(
-        said.contains("--discovery-srv example.test: no records for _etcd-server._tcp"),
-        "{said}"
+        output.contains("--discovery-srv example.test: no records for _etcd-server._tcp"),
+        "{output}"
     );
     let others = Dns::start(zone("_etcd-server._tcp", &[peer + 1]));
-    let said = refused(&others, &[]);
-    assert!(said.contains("no record names this member"), "{said}");
+    let output = refused(&others, &[]);
+    assert!(output.contains("no record names this member"), "{output}");
     let named = Dns::start(zone("_etcd-server-blue._tcp", &[peer]));
-    let said = refused(&named, &[]);
-    assert!(said.contains("no records for"), "{said}");
-    let said = refused(&named, &["--initial-cluster", "m9=http://127.0.0.1:1"]);
+    let output = refused(&named, &[]);
+    assert!(output.contains("no records for"), "{output}");
+    let output = refused(&named, &["--initial-cluster", "m9=http://127.0.0.1:1"]);
     assert!(
-        said.contains("--discovery-srv: not together with --initial-cluster"),
-        "{said}"
+        output.contains("--discovery-srv: not together with --initial-cluster"),
+        "{output}"
     );
     let mut blue = start(
         &scratch,
@@ -137,7 +137,7 @@ fn what_the_records_lack_ends_the_start_with_the_flag_named() {
         named.address(),
         &["--discovery-srv-name", "blue"],
     );
-    healthy(&mut blue, client);
+    wait_healthy(&mut blue, client);
 }
 
 /// A gateway that knows the domain only.
@@ -153,12 +153,12 @@ fn gateway(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, Socke
 }
 
 #[test]
-fn gateways_find_members_by_the_records_for_clients_or_those_for_members() {
+fn gateways_discover_members_by_client_or_server_srv_records() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
     let forming = Dns::start(zone("_etcd-server._tcp", &[peer]));
     let mut member = start(&scratch, 0, client, peer, forming.address(), &[]);
-    healthy(&mut member, client);
+    wait_healthy(&mut member, client);
     for (service, port, more) in [
         ("_etcd-client._tcp", client, &[][..]),
         ("_etcd-server._tcp", peer, &[]),
@@ -172,19 +172,19 @@ fn gateways_find_members_by_the_records_for_clients_or_those_for_members() {
         let dns = Dns::start(zone(service, &[port]));
         let (mut process, at) = gateway(&scratch, dns.address(), more);
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
-        until(service, LIMIT, || {
-            assert_eq!(process.ended(), None, "{}", process.output());
-            let answer = request(at, "PUT", "/v2/keys/k", &form, b"value=1").ok()?;
-            (answer.status < 300).then_some(())
+        until(service, TIMEOUT, || {
+            assert_eq!(process.exit_status(), None, "{}", process.output());
+            let response = request(at, "PUT", "/v2/keys/k", &form, b"value=1").ok()?;
+            (response.status < 300).then_some(())
         });
         assert!(process.stop().success());
     }
     let nothing = Dns::start(Zone::new());
     let (mut process, _) = gateway(&scratch, nothing.address(), &[]);
-    assert_eq!(process.wait(LIMIT).code(), Some(1));
-    let said = process.output();
+    assert_eq!(process.wait(TIMEOUT).code(), Some(1));
+    let output = process.output();
     assert!(
-        said.contains("--discovery-srv example.test: no records for"),
-        "{said}"
+        output.contains("--discovery-srv example.test: no records for"),
+        "{output}"
     );
 }

@@ -13,19 +13,19 @@ use std::time::Duration;
 use berth_harness::{Cluster, Lan, Response, Scratch, V3, need_root, run, until};
 use serde_json::{Value, json};
 
-use crate::recorder::{check, recorded};
-use crate::{QUICK, berth};
+use crate::recorder::{check, record_history};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Members listen here, and the doors there.
 const PEER_PORT: u16 = 2380;
-const DOOR_PORT: u16 = 12_380;
+const PROXY_PORT: u16 = 12_380;
 /// The frames that tell of versions: of a caller, and of one that only asks.
 const HELLO: u8 = 1;
-const QUESTION: u8 = 13;
+const QUERY: u8 = 13;
 /// Length, checksum, kind.
-const HEADER: usize = 9;
+const HEADER_BYTES: usize = 9;
 /// Longest wait for what a fault leads to.
-const LONGEST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The Castagnoli checksum, bit by bit.
 fn crc32c(bytes: impl Iterator<Item = u8>) -> u32 {
@@ -38,62 +38,62 @@ fn crc32c(bytes: impl Iterator<Item = u8>) -> u32 {
 fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap();
     let sum = crc32c(std::iter::once(kind).chain(payload.iter().copied()));
-    let head = [length.to_be_bytes(), sum.to_be_bytes()].concat();
-    [&head[..], &[kind], payload].concat()
+    let header = [length.to_be_bytes(), sum.to_be_bytes()].concat();
+    [&header[..], &[kind], payload].concat()
 }
 
 /// What callers say of themselves at a door.
-struct Door {
+struct VersionProxy {
     /// The lowest and the highest version that they speak.
-    lowest: u16,
-    highest: AtomicU16,
-    passed: AtomicU64,
+    min_version: u16,
+    max_version: AtomicU16,
+    rewritten: AtomicU64,
 }
 
-impl Door {
+impl VersionProxy {
     /// Opens it at a host: what comes to its member comes here first. The thread stands at that host.
-    fn open(lan: &Lan, host: u8, versions: (u16, u16)) -> Arc<Door> {
-        let door = Arc::new(Door {
-            lowest: versions.0,
-            highest: AtomicU16::new(versions.1),
-            passed: AtomicU64::new(0),
+    fn open(lan: &Lan, host: u8, versions: (u16, u16)) -> Arc<VersionProxy> {
+        let proxy = Arc::new(VersionProxy {
+            min_version: versions.0,
+            max_version: AtomicU16::new(versions.1),
+            rewritten: AtomicU64::new(0),
         });
-        let (own, name) = (Arc::clone(&door), lan.host(host));
+        let (own, name) = (Arc::clone(&proxy), lan.host(host));
         let address = SocketAddr::new(lan.address(host), PEER_PORT);
         let (ready, opened) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let namespace = std::fs::File::open(format!("/run/netns/{name}")).unwrap();
             nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-            let listener = TcpListener::bind(("0.0.0.0", DOOR_PORT)).unwrap();
+            let listener = TcpListener::bind(("0.0.0.0", PROXY_PORT)).unwrap();
             ready.send(()).unwrap();
             for caller in listener.incoming().map_while(Result::ok) {
-                let door = Arc::clone(&own);
-                std::thread::spawn(move || door.pass(caller, address));
+                let proxy = Arc::clone(&own);
+                std::thread::spawn(move || proxy.relay(caller, address));
             }
         });
-        opened.recv_timeout(LONGEST).unwrap();
+        opened.recv_timeout(TIMEOUT).unwrap();
         let rule = format!(
-            "netns exec {} iptables -t nat -A PREROUTING -p tcp --dport {PEER_PORT} -j REDIRECT --to-ports {DOOR_PORT}",
+            "netns exec {} iptables -t nat -A PREROUTING -p tcp --dport {PEER_PORT} -j REDIRECT --to-ports {PROXY_PORT}",
             lan.host(host)
         );
-        let made = run(Command::new("ip").args(rule.split_whitespace()), LONGEST);
-        assert_eq!(made.code, 0, "{}", made.stderr);
-        door
+        let result = run(Command::new("ip").args(rule.split_whitespace()), TIMEOUT);
+        assert_eq!(result.code, 0, "{}", result.stderr);
+        proxy
     }
 
     /// The first frame is changed, the rest goes through as it is. Whoever breaks off ends it.
-    fn pass(&self, mut caller: TcpStream, member: SocketAddr) -> Option<()> {
-        let mut head = [0; HEADER];
-        caller.read_exact(&mut head).ok()?;
-        let length = u32::from_be_bytes(*head.first_chunk()?);
+    fn relay(&self, mut caller: TcpStream, member: SocketAddr) -> Option<()> {
+        let mut header = [0; HEADER_BYTES];
+        caller.read_exact(&mut header).ok()?;
+        let length = u32::from_be_bytes(*header.first_chunk()?);
         let mut payload = vec![0; usize::try_from(length).ok()?];
         caller.read_exact(&mut payload).ok()?;
-        let kind = head[HEADER - 1];
-        if kind == HELLO || kind == QUESTION {
-            payload = self.newer(&payload);
-            self.passed.fetch_add(1, Ordering::Relaxed);
+        let kind = header[HEADER_BYTES - 1];
+        if kind == HELLO || kind == QUERY {
+            payload = self.rewrite_handshake(&payload);
+            self.rewritten.fetch_add(1, Ordering::Relaxed);
         }
-        let mut member = TcpStream::connect_timeout(&member, LONGEST).ok()?;
+        let mut member = TcpStream::connect_timeout(&member, TIMEOUT).ok()?;
         member.write_all(&frame(kind, &payload)).ok()?;
         let (mut back, mut to) = (member.try_clone().ok()?, caller.try_clone().ok()?);
         std::thread::spawn(move || {
@@ -104,41 +104,41 @@ impl Door {
         member.shutdown(std::net::Shutdown::Both).ok()
     }
 
-    fn newer(&self, payload: &[u8]) -> Vec<u8> {
-        let mut said: Value = serde_json::from_slice(payload).unwrap();
-        said["versions"] = json!([self.lowest, self.highest.load(Ordering::Relaxed)]);
-        said["features"] = json!(["what nobody knows yet"]);
-        if said["about"].is_object() {
-            said["about"]["zone"] = json!("a");
+    fn rewrite_handshake(&self, payload: &[u8]) -> Vec<u8> {
+        let mut handshake: Value = serde_json::from_slice(payload).unwrap();
+        handshake["versions"] = json!([self.min_version, self.max_version.load(Ordering::Relaxed)]);
+        handshake["features"] = json!(["what nobody knows yet"]);
+        if handshake["about"].is_object() {
+            handshake["about"]["zone"] = json!("a");
         }
-        said.to_string().into_bytes()
+        handshake.to_string().into_bytes()
     }
 }
 
 #[test]
-fn members_are_upgraded_one_after_the_other_to_a_newer_version_of_the_protocol() {
+fn rolling_upgrade_to_newer_peer_protocol() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let flags = [&QUICK[..], &["--snapshot-count", "300"]].concat();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &flags);
-    lan.within(|| {
-        cluster.wait_all();
-        let history = recorded(&cluster.clients(), 17, |_| {
+    let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "300"]].concat();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
+        let history = record_history(&cluster.clients(), 17, |_| {
             for at in 0..3 {
                 cluster.stop(at);
-                let door = Door::open(&lan, u8::try_from(at).unwrap(), (1, 4));
+                let proxy = VersionProxy::open(&lan, u8::try_from(at).unwrap(), (1, 4));
                 cluster.restart(at);
-                cluster.wait_all();
-                until("calls of newer members", LONGEST, || {
-                    (door.passed.load(Ordering::Relaxed) >= 2).then_some(())
+                cluster.wait_all_healthy();
+                until("calls of newer members", TIMEOUT, || {
+                    (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
                 });
             }
             // An election among them, too.
             let leader = cluster.leader();
             cluster.kill(leader);
             cluster.restart(leader);
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         });
         check(&history, &cluster);
         for at in 0..3 {
@@ -154,38 +154,38 @@ fn members_are_upgraded_one_after_the_other_to_a_newer_version_of_the_protocol()
 /// Asks a member for two writes in one step.
 fn transact(cluster: &Cluster, at: usize) -> Response {
     let body = r#"{"writes":[{"action":"set","key":"/a"},{"action":"set","key":"/b"}]}"#;
-    cluster.ask_json(at, "POST", "/berth/transaction", body)
+    cluster.request_json(at, "POST", "/berth/transaction", body)
 }
 
 #[test]
-fn transactions_are_taken_once_the_last_member_is_upgraded() {
+fn transactions_are_accepted_once_all_members_are_upgraded() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 1))).collect();
-    let flags = [&QUICK[..], &["--snapshot-count", "20"]].concat();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &flags);
-    lan.within(|| {
-        cluster.wait_all();
+    let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 1))).collect();
+    let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "20"]].concat();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         for at in 0..3 {
-            let answer = transact(&cluster, at);
-            assert_eq!(answer.status, 503, "{}", answer.text());
+            let response = transact(&cluster, at);
+            assert_eq!(response.status, 503, "{}", response.text());
             assert!(
-                answer.text().contains("does not know transactions"),
+                response.text().contains("does not know transactions"),
                 "{}",
-                answer.text()
+                response.text()
             );
         }
         assert!(crate::workload::put(cluster.client(0), "/single", "1").is_some());
-        for (at, door) in doors.iter().enumerate() {
+        for (at, proxy) in proxies.iter().enumerate() {
             cluster.stop(at);
-            door.highest.store(2, Ordering::Relaxed);
+            proxy.max_version.store(2, Ordering::Relaxed);
             cluster.restart(at);
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         }
         // At each of them, so that two forward it to the leader.
         for at in 0..3 {
-            until("a transaction", LONGEST, || {
+            until("a transaction", TIMEOUT, || {
                 (transact(&cluster, at).status == 200).then_some(())
             });
         }
@@ -197,7 +197,7 @@ fn transactions_are_taken_once_the_last_member_is_upgraded() {
         cluster.stop(0);
         cluster.restart(0);
         cluster.wait_healthy(0);
-        until("a transaction without a member", LONGEST, || {
+        until("a transaction without a member", TIMEOUT, || {
             (transact(&cluster, 0).status == 200).then_some(())
         });
     });
@@ -208,57 +208,57 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 2))).collect();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
-    lan.within(|| {
-        cluster.wait_all();
+    let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 2))).collect();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         for at in 0..3 {
-            let refusal = V3::new(cluster.client(at)).put("k", "1").unwrap_err();
-            assert_eq!(refusal, "etcdserver: not capable");
+            let error = V3::new(cluster.client(at)).put("k", "1").unwrap_err();
+            assert_eq!(error, "etcdserver: not capable");
         }
-        for (at, door) in doors.iter().enumerate() {
+        for (at, proxy) in proxies.iter().enumerate() {
             cluster.stop(at);
-            door.highest.store(3, Ordering::Relaxed);
+            proxy.max_version.store(3, Ordering::Relaxed);
             cluster.restart(at);
-            cluster.wait_all();
+            cluster.wait_all_healthy();
         }
-        until("a put", LONGEST, || V3::new(cluster.client(0)).put("k", "1").ok());
+        until("a put", TIMEOUT, || V3::new(cluster.client(0)).put("k", "1").ok());
         // Who starts while another is away has not heard of that one, but its log proves that all know v3.
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);
-        until("a put without a member", LONGEST, || {
+        until("a put without a member", TIMEOUT, || {
             V3::new(cluster.client(0)).put("k", "2").ok()
         });
     });
 }
 
 #[test]
-fn a_member_that_speaks_no_known_version_is_refused_with_the_reason_and_harms_nobody() {
+fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
-    lan.within(|| {
-        cluster.wait_all();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
         let old = 2;
         cluster.stop(old);
-        let door = Door::open(&lan, u8::try_from(old).unwrap(), (90, 99));
+        let proxy = VersionProxy::open(&lan, u8::try_from(old).unwrap(), (90, 99));
         cluster.restart(old);
-        until("calls in another version", LONGEST, || {
-            (door.passed.load(Ordering::Relaxed) >= 2).then_some(())
+        until("calls in another version", TIMEOUT, || {
+            (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
         });
-        until("the reason", LONGEST, || {
-            let told = (0..2).any(|at| {
+        until("the reason", TIMEOUT, || {
+            let logged = (0..2).any(|at| {
                 cluster
                     .log(at)
                     .contains("no version of the protocol is spoken by both")
             });
-            told.then_some(())
+            logged.then_some(())
         });
-        until("a write of the others", LONGEST, || {
+        until("a write of the others", TIMEOUT, || {
             crate::workload::put(cluster.client(0), "/newer", "1")
         });
-        assert_ne!(cluster.leader_now(), Some(old));
+        assert_ne!(cluster.current_leader(), Some(old));
     });
 }

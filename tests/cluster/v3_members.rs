@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Process, Scratch, V3, base64, free_port, run, until};
 use serde_json::{Value, json};
 
-use crate::{QUICK, berth};
+use crate::{FAST_ELECTION_FLAGS, berth};
 
-const LONGEST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_token_is_good_on_every_member_and_one_that_is_cut_off_says_so_at_once() {
+fn token_is_valid_on_all_members_and_leaderless_member_fails_fast() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let first = V3::new(cluster.client(0));
     let root = json!({"name": "root", "password": "pw"});
     first.ok("auth/user/add", &root);
@@ -26,7 +26,7 @@ fn a_token_is_good_on_every_member_and_one_that_is_cut_off_says_so_at_once() {
         .to_owned();
     cluster.stop(2);
     cluster.restart(2);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let last = V3 {
         token,
         ..V3::new(cluster.client(2))
@@ -34,28 +34,28 @@ fn a_token_is_good_on_every_member_and_one_that_is_cut_off_says_so_at_once() {
     last.put("k", "1").unwrap();
     cluster.kill(0);
     cluster.kill(1);
-    let hasty = V3 {
-        patience: Duration::from_millis(200),
+    let short_timeout_client = V3 {
+        timeout: Duration::from_millis(200),
         ..last.clone()
     };
-    until("a refusal at once", LONGEST, || {
-        hasty
+    until("a refusal at once", TIMEOUT, || {
+        short_timeout_client
             .put("k", "2")
             .err()
             .filter(|error| error == "etcdserver: no leader")
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     assert_eq!(last.get("k").unwrap_err(), "etcdserver: no leader");
-    assert!(begun.elapsed() < Duration::from_secs(3));
+    assert!(started.elapsed() < Duration::from_secs(3));
     let stale = last.ok("kv/range", &json!({"key": base64("k"), "serializable": true}));
     assert_eq!(stale["count"], "1");
 }
 
 #[test]
-fn a_learner_stays_one_until_it_is_promoted() {
+fn learner_stays_learner_until_promoted() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 2, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 2, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let client = V3::new(cluster.client(0));
     client.put("k", "1").unwrap();
     let new = cluster.prepare(&scratch);
@@ -65,14 +65,14 @@ fn a_learner_stays_one_until_it_is_promoted() {
         &json!({"peerURLs": [url], "isLearner": true}),
     );
     let id = json!({"ID": added["member"]["ID"]});
-    let refusal = client.call("cluster/member/promote", &id).unwrap_err();
-    assert!(refusal.contains("in sync with leader"), "{refusal}");
+    let error = client.call("cluster/member/promote", &id).unwrap_err();
+    assert!(error.contains("in sync with leader"), "{error}");
     cluster.start_joining(new, &cluster.initial_cluster(0, new), &[]);
     let learner = V3::new(cluster.client(new));
-    until("the key on the learner", LONGEST, || {
+    until("the key on the learner", TIMEOUT, || {
         learner.get("k").ok().flatten()
     });
-    crate::nemesis::pass(500);
+    crate::nemesis::sleep_ms(500);
     let learners = |list: Value| {
         list["members"]
             .as_array()
@@ -83,20 +83,20 @@ fn a_learner_stays_one_until_it_is_promoted() {
     };
     assert_eq!(learners(client.ok("cluster/member/list", &json!({}))), 1);
     assert_eq!(
-        learners(until("the promotion", LONGEST, || client
+        learners(until("the promotion", TIMEOUT, || client
             .call("cluster/member/promote", &id)
             .ok())),
         0
     );
-    let refusal = client.call("cluster/member/promote", &id).unwrap_err();
-    assert_eq!(refusal, "etcdserver: can only promote a learner member");
+    let error = client.call("cluster/member/promote", &id).unwrap_err();
+    assert_eq!(error, "etcdserver: can only promote a learner member");
 }
 
 #[test]
-fn a_gateway_passes_grpc_on_to_a_member_that_lives() {
+fn gateway_forwards_grpc_to_a_live_member() {
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
-    cluster.wait_all();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
     let urls: Vec<String> = cluster
         .clients()
         .iter()
@@ -106,12 +106,12 @@ fn a_gateway_passes_grpc_on_to_a_member_that_lives() {
     let mut command = berth().command(&["proxy", "--listen-client", &listen, "--endpoints", &urls]);
     let _gateway = Process::start(&mut command, &scratch.join("gateway.log"));
     for at in 0..2 {
-        until("a put through the gateway", LONGEST, || {
+        until("a put through the gateway", TIMEOUT, || {
             let mut etcdctl = Command::new("/usr/bin/etcdctl");
             etcdctl
                 .env("ETCDCTL_API", "3")
                 .args(["--endpoints", &listen, "put", "k", &at.to_string()]);
-            (run(&mut etcdctl, LONGEST).stdout.trim() == "OK").then_some(())
+            (run(&mut etcdctl, TIMEOUT).stdout.trim() == "OK").then_some(())
         });
         assert_eq!(
             V3::new(listen.parse().unwrap()).get("k"),

@@ -9,7 +9,7 @@ use berth_harness::{Cluster, Response, request_within, until};
 use serde_json::Value;
 
 /// How long a client waits for an answer before it goes on with the next member.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A load continues until more writes than this are acknowledged, however busy the machine is.
 const MIN_WRITES: usize = 50;
@@ -19,7 +19,7 @@ const WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 
 /// A write that was acknowledged.
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedWrite {
     pub(crate) key: String,
     pub(crate) index: u64,
     pub(crate) at: Instant,
@@ -27,33 +27,33 @@ pub(crate) struct Acknowledged {
 
 /// What happened under a load.
 pub(crate) struct Report {
-    pub(crate) acknowledged: Vec<Acknowledged>,
+    pub(crate) acknowledged: Vec<AcknowledgedWrite>,
     /// Quorum reads that were answered.
     pub(crate) reads: usize,
 }
 
 fn send(address: SocketAddr, method: &str, target: &str, body: &str) -> Option<Response> {
-    request_within(address, method, target, &FORM, body.as_bytes(), PATIENCE).ok()
+    request_within(address, method, target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok()
 }
 
 pub(crate) fn put(address: SocketAddr, target: &str, value: &str) -> Option<u64> {
-    let answer = send(
+    let response = send(
         address,
         "PUT",
         &format!("/v2/keys{target}"),
         &format!("value={value}"),
     )?;
-    let done = answer.status == 200 || answer.status == 201;
-    done.then(|| answer.json()["node"]["modifiedIndex"].as_u64().unwrap())
+    let done = response.status == 200 || response.status == 201;
+    done.then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
 
 /// Writes new keys, and a counter, until told to stop.
-fn write_on(
+fn run_writer(
     clients: &[SocketAddr],
     writer: usize,
     stop: &AtomicBool,
     count: &AtomicUsize,
-) -> Vec<Acknowledged> {
+) -> Vec<AcknowledgedWrite> {
     let mut acknowledged = Vec::new();
     let mut member = writer;
     let mut number = 0_u64;
@@ -62,7 +62,7 @@ fn write_on(
         for key in [format!("/w/{writer}/{number}"), format!("/c/{writer}")] {
             match put(clients[member % clients.len()], &key, &number.to_string()) {
                 Some(index) => {
-                    acknowledged.push(Acknowledged {
+                    acknowledged.push(AcknowledgedWrite {
                         key,
                         index,
                         at: Instant::now(),
@@ -77,18 +77,18 @@ fn write_on(
 }
 
 /// Reads a counter with a quorum at one member after the other: it never goes back. Gives the answered reads.
-fn read_on(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
+fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
     let (mut reads, mut newest, mut member) = (0, (0, 0), 0);
     while !stop.load(Ordering::Relaxed) {
         member += 1;
         let address = clients[member % clients.len()];
-        let Some(answer) = send(address, "GET", "/v2/keys/c/0?quorum=true", "") else {
+        let Some(response) = send(address, "GET", "/v2/keys/c/0?quorum=true", "") else {
             continue;
         };
-        if answer.status != 200 {
+        if response.status != 200 {
             continue;
         }
-        let node = &answer.json()["node"];
+        let node = &response.json()["node"];
         let value: u64 = node["value"].as_str().unwrap().parse().unwrap();
         let found = (node["modifiedIndex"].as_u64().unwrap(), value);
         assert!(
@@ -107,9 +107,9 @@ pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Repor
     std::thread::scope(|scope| {
         let (stop, count) = (&stop, &count);
         let writers: Vec<_> = (0..4)
-            .map(|writer| scope.spawn(move || write_on(clients, writer, stop, count)))
+            .map(|writer| scope.spawn(move || run_writer(clients, writer, stop, count)))
             .collect();
-        let reader = scope.spawn(move || read_on(clients, stop));
+        let reader = scope.spawn(move || run_reader(clients, stop));
         // The others end also when the faults panic.
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             faults();
@@ -118,7 +118,7 @@ pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Repor
             });
         }));
         stop.store(true, Ordering::Relaxed);
-        let mut acknowledged: Vec<Acknowledged> = Vec::new();
+        let mut acknowledged: Vec<AcknowledgedWrite> = Vec::new();
         for writer in writers {
             acknowledged.extend(writer.join().unwrap());
         }
@@ -143,11 +143,11 @@ impl Report {
             indices.windows(2).all(|pair| pair[0] < pair[1]),
             "an index was given twice"
         );
-        for at in cluster.present() {
+        for at in cluster.current_members() {
             let stored = until("a listing with a quorum", Duration::from_secs(20), || {
                 let target = "/v2/keys/w?recursive=true&quorum=true";
-                let answer = send(cluster.client(at), "GET", target, "")?;
-                (answer.status == 200).then(|| answer.json())
+                let response = send(cluster.client(at), "GET", target, "")?;
+                (response.status == 200).then(|| response.json())
             });
             let mut found = BTreeMap::new();
             collect(&stored["node"], &mut found);
@@ -163,9 +163,9 @@ impl Report {
     }
 
     /// The longest time without an acknowledged write between each of these moments and the next.
-    pub(crate) fn gaps(&self, moments: &[Instant]) -> Vec<Duration> {
+    pub(crate) fn gaps(&self, timestamps: &[Instant]) -> Vec<Duration> {
         let end = self.acknowledged.last().map(|write| write.at);
-        let ends = moments.iter().skip(1).copied().chain(end);
+        let ends = timestamps.iter().skip(1).copied().chain(end);
         let gap = |(from, to): (&Instant, Instant)| {
             let mut last = *from;
             let mut longest = Duration::ZERO;
@@ -179,7 +179,7 @@ impl Report {
             }
             longest.max(to.saturating_duration_since(last))
         };
-        moments.iter().zip(ends).map(gap).collect()
+        timestamps.iter().zip(ends).map(gap).collect()
     }
 }
 

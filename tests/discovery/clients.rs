@@ -11,48 +11,48 @@ use berth_harness::{Berth, Process};
 use nix::sys::signal::Signal;
 
 /// Between two looks at the clients.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Dropping them ends them.
 #[derive(Debug)]
 pub(crate) struct Clients {
     all: Arc<Mutex<Vec<Process>>>,
     /// Nothing is sent: its end is the signal.
-    going_on: Option<Sender<()>>,
+    stop_sender: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// What is done with the clients at each look, before those that have ended begin anew.
-pub(crate) type Look = Box<dyn FnMut(&mut [Process]) + Send>;
+pub(crate) type PollHook = Box<dyn FnMut(&mut [Process]) + Send>;
 
 impl Clients {
     /// Starts a client by each of these words, which write to these files.
-    pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut look: Look) -> Clients {
+    pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut on_poll: PollHook) -> Clients {
         let count = commands.len();
-        let begin = move |at: usize| {
+        let spawn = move |at: usize| {
             // What the one before has said does not count for this one.
             drop(std::fs::remove_file(&logs[at]));
             let mut client = Command::new("ip");
             Process::start(client.args(&commands[at]), &logs[at])
         };
-        let all: Vec<Process> = (0..count).map(&begin).collect();
+        let all: Vec<Process> = (0..count).map(&spawn).collect();
         let all = Arc::new(Mutex::new(all));
-        let (going_on, end) = channel();
+        let (stop_sender, stop_receiver) = channel();
         let clients = Arc::clone(&all);
         let thread = std::thread::spawn(move || {
-            while end.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
+            while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let mut clients = locked(&clients);
-                look(&mut clients);
+                on_poll(&mut clients);
                 for (at, client) in clients.iter_mut().enumerate() {
-                    if client.ended().is_some() {
-                        *client = begin(at);
+                    if client.exit_status().is_some() {
+                        *client = spawn(at);
                     }
                 }
             }
         });
         Clients {
             all,
-            going_on: Some(going_on),
+            stop_sender: Some(stop_sender),
             thread: Some(thread),
         }
     }
@@ -64,7 +64,7 @@ impl Clients {
 
     /// Ends all of them.
     pub(crate) fn stop(&mut self) {
-        self.going_on = None;
+        self.stop_sender = None;
         if let Some(thread) = self.thread.take() {
             // A test that fails says why by itself.
             drop(thread.join());
@@ -89,8 +89,8 @@ fn locked(clients: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
 }
 
 /// The words after `ip` for a client in a network namespace. `ip netns exec` becomes the client, so that signals reach it.
-pub(crate) fn on_host(berth: &Berth, host: &str, stores: &str, words: &[&str]) -> Vec<String> {
+pub(crate) fn on_host(berth: &Berth, host: &str, stores: &str, args: &[&str]) -> Vec<String> {
     let client = ["netns", "exec", host, berth.program().to_str().unwrap()];
-    let all = [&client[..], &["--endpoints", stores], words].concat();
+    let all = [&client[..], &["--endpoints", stores], args].concat();
     all.into_iter().map(str::to_owned).collect()
 }

@@ -14,23 +14,23 @@ use crate::clients::{Clients, on_host};
 const TTL: &str = "8";
 
 /// A client that stood still finds out in this time what it has missed, and does nothing before.
-const AWAKE: Duration = Duration::from_secs(2);
+const RESUME_GRACE: Duration = Duration::from_secs(2);
 
 /// The clients, one for each host.
 #[derive(Debug)]
 pub(crate) struct Candidates {
     clients: Clients,
-    seen: Arc<Mutex<Seen>>,
+    leader_log: Arc<Mutex<LeaderLog>>,
     _scratch: Scratch,
 }
 
 /// What the clients said so far.
 #[derive(Debug, Default)]
-struct Seen {
+struct LeaderLog {
     /// One after the other.
     leaders: Vec<String>,
     /// Two at a time, with all that they had said.
-    both: Vec<String>,
+    conflicts: Vec<String>,
 }
 
 impl Candidates {
@@ -39,16 +39,16 @@ impl Candidates {
         let scratch = Scratch::new();
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
         let command = |host: &String| on_host(berth, host, stores, &["elect", "--ttl", TTL, "/first", host]);
-        let seen = Arc::<Mutex<Seen>>::default();
-        let (names, notes) = (hosts.to_vec(), Arc::clone(&seen));
-        let mut stood_still = vec![None; hosts.len()];
-        let look = move |clients: &mut [Process]| {
-            let mut seen = notes.lock().unwrap_or_else(PoisonError::into_inner);
-            seen.look(&names, clients, &mut stood_still);
+        let leader_log = Arc::<Mutex<LeaderLog>>::default();
+        let (names, shared_log) = (hosts.to_vec(), Arc::clone(&leader_log));
+        let mut paused_at = vec![None; hosts.len()];
+        let on_poll = move |clients: &mut [Process]| {
+            let mut leader_log = shared_log.lock().unwrap_or_else(PoisonError::into_inner);
+            leader_log.observe(&names, clients, &mut paused_at);
         };
         Candidates {
-            clients: Clients::start(hosts.iter().map(command).collect(), logs, Box::new(look)),
-            seen,
+            clients: Clients::start(hosts.iter().map(command).collect(), logs, Box::new(on_poll)),
+            leader_log,
             _scratch: scratch,
         }
     }
@@ -61,21 +61,25 @@ impl Candidates {
     /// Ends all clients; gives how often another one led.
     pub(crate) fn finish(mut self) -> usize {
         self.clients.stop();
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        assert!(seen.both.is_empty(), "two led at once:\n{}", seen.both.join("\n"));
-        seen.leaders.len()
+        let leader_log = self.leader_log.lock().unwrap_or_else(PoisonError::into_inner);
+        assert!(
+            leader_log.conflicts.is_empty(),
+            "two led at once:\n{}",
+            leader_log.conflicts.join("\n")
+        );
+        leader_log.leaders.len()
     }
 }
 
-impl Seen {
+impl LeaderLog {
     /// Each client is asked twice: what it says both times held in between, when the others were asked.
-    fn look(&mut self, names: &[String], clients: &mut [Process], stood_still: &mut [Option<Instant>]) {
-        let mut ask = || {
-            let all = names.iter().zip(clients.iter_mut()).zip(stood_still.iter_mut());
-            all.map(|((name, client), stood_still)| claim(name, names, client, stood_still))
+    fn observe(&mut self, names: &[String], clients: &mut [Process], paused_at: &mut [Option<Instant>]) {
+        let mut sample = || {
+            let all = names.iter().zip(clients.iter_mut()).zip(paused_at.iter_mut());
+            all.map(|((name, client), paused_at)| leadership_claim(name, names, client, paused_at))
                 .collect::<Vec<_>>()
         };
-        let (before, after) = (ask(), ask());
+        let (before, after) = (sample(), sample());
         let held = names.iter().zip(before.into_iter().zip(after));
         let leading: Vec<(&String, String)> = held
             .filter_map(|(name, (before, after))| Some((name, before?, after?)))
@@ -87,29 +91,30 @@ impl Seen {
             self.leaders.push((*name).clone());
         }
         if leading.len() > 1 {
-            let said = leading.iter().map(|(name, said)| format!("{name}:\n{said}"));
-            self.both.push(said.collect());
+            let output = leading.iter().map(|(name, output)| format!("{name}:\n{output}"));
+            self.conflicts.push(output.collect());
         }
     }
 }
 
 /// All that a client has said, if it is that it leads.
-fn claim(
+fn leadership_claim(
     name: &str,
     names: &[String],
     client: &mut Process,
-    stood_still: &mut Option<Instant>,
+    paused_at: &mut Option<Instant>,
 ) -> Option<String> {
     let status = std::fs::read_to_string(format!("/proc/{}/stat", client.id())).unwrap_or_default();
     let state = status.rsplit_once(") ").map_or("", |(_, rest)| rest);
     if state.starts_with('T') {
-        *stood_still = Some(Instant::now());
+        *paused_at = Some(Instant::now());
     }
-    let is_awake = stood_still.is_none_or(|then| then.elapsed() > AWAKE);
-    if !is_awake || client.ended().is_some() {
+    let is_awake = paused_at.is_none_or(|then| then.elapsed() > RESUME_GRACE);
+    if !is_awake || client.exit_status().is_some() {
         return None;
     }
-    let said = client.output();
-    let tells = |line: &&str| names.iter().any(|name| name == line) || line.contains(" leads no longer");
-    (said.lines().rfind(tells) == Some(name)).then_some(said)
+    let output = client.output();
+    let is_status_line =
+        |line: &&str| names.iter().any(|name| name == line) || line.contains(" leads no longer");
+    (output.lines().rfind(is_status_line) == Some(name)).then_some(output)
 }

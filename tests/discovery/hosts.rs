@@ -14,8 +14,8 @@ use crate::locks::Contenders;
 pub(crate) const HOSTS: u8 = 3;
 
 /// Where DNS answers on each host: its member, and its engine.
-const MEMBER_DNS: u16 = 5300;
-const ENGINE_DNS: u16 = 5301;
+const MEMBER_DNS_PORT: u16 = 5300;
+const ENGINE_DNS_PORT: u16 = 5301;
 const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// Seconds that a key lives without its engine. Few make a short test; with `BERTH_TEST_FULL` it is the default, for an engine whose
@@ -26,16 +26,16 @@ pub(crate) fn ttl() -> u64 {
 
 /// What is wrong with a host. A member that is down, and a host that is cut off, are one at a time: the others are a majority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct HostFaults {
     pub(crate) engine_down: bool,
     pub(crate) member_down: bool,
-    pub(crate) cut_off: bool,
+    pub(crate) isolated: bool,
 }
 
 struct Host {
     scratch: Scratch,
     engine: Option<Engine>,
-    trouble: Trouble,
+    faults: HostFaults,
 }
 
 /// Dropping them removes everything.
@@ -57,13 +57,17 @@ impl Hosts {
     pub(crate) fn start(berth: &Berth) -> Hosts {
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, HOSTS);
-        let dns = format!("0.0.0.0:{MEMBER_DNS}");
-        let cluster = lan.within(|| {
-            let cluster = Cluster::start_at(berth, &scratch, lan.places(), &["--listen-dns", &dns]);
-            cluster.wait_all();
+        let dns = format!("0.0.0.0:{MEMBER_DNS_PORT}");
+        let cluster = lan.on_bridge(|| {
+            let cluster = Cluster::start_at(berth, &scratch, lan.member_endpoints(), &["--listen-dns", &dns]);
+            cluster.wait_all_healthy();
             cluster
         });
-        let (stores, ttl, dns) = (urls(&cluster), ttl().to_string(), format!("0.0.0.0:{ENGINE_DNS}"));
+        let (stores, ttl, dns) = (
+            urls(&cluster),
+            ttl().to_string(),
+            format!("0.0.0.0:{ENGINE_DNS_PORT}"),
+        );
         let flags = ["--store", &stores, "--ttl", &ttl, "--listen-dns", &dns];
         let mut hosts = Hosts {
             hosts: Vec::new(),
@@ -73,17 +77,17 @@ impl Hosts {
         };
         for at in 0..HOSTS {
             let scratch = Scratch::new();
-            let engine = hosts.lan.on(at, || Engine::start(berth, &scratch, &flags));
+            let engine = hosts.lan.on_host(at, || Engine::start(berth, &scratch, &flags));
             let rootfs = std::fs::read(busybox_rootfs(scratch.path())).unwrap();
             hosts.hosts.push(Host {
                 scratch,
                 engine: Some(engine),
-                trouble: Trouble::default(),
+                faults: HostFaults::default(),
             });
             let tar = [("Content-Type", "application/x-tar")];
             let target = "/v1.41/images/create?fromSrc=-&repo=app&tag=latest";
-            let answer = request_unix(&hosts.socket(at), "POST", target, &tar, &rootfs).unwrap();
-            assert_eq!(answer.status, 200, "{}", answer.text());
+            let response = request_unix(&hosts.socket(at), "POST", target, &tar, &rootfs).unwrap();
+            assert_eq!(response.status, 200, "{}", response.text());
         }
         hosts
     }
@@ -92,72 +96,72 @@ impl Hosts {
         self.hosts[usize::from(host)].scratch.join("berth.sock")
     }
 
-    pub(crate) fn trouble(&self, host: u8) -> Trouble {
-        self.hosts[usize::from(host)].trouble
+    pub(crate) fn faults(&self, host: u8) -> HostFaults {
+        self.hosts[usize::from(host)].faults
     }
 
     /// Whether no member is down or cut off, so that one may be.
     pub(crate) fn may_lose_one(&self) -> bool {
         self.hosts
             .iter()
-            .all(|host| !host.trouble.member_down && !host.trouble.cut_off)
+            .all(|host| !host.faults.member_down && !host.faults.isolated)
     }
 
     /// Whether what runs there is to be found.
-    pub(crate) fn is_found(&self, host: u8) -> bool {
-        let trouble = self.trouble(host);
-        !trouble.engine_down && !trouble.cut_off
+    pub(crate) fn is_discoverable(&self, host: u8) -> bool {
+        let faults = self.faults(host);
+        !faults.engine_down && !faults.isolated
     }
 
     /// Who answers for services now, by HTTP and by DNS. A host that is cut off tells what it knew, and is not asked.
     pub(crate) fn servers(&self) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         let (mut http, mut dns) = (Vec::new(), Vec::new());
-        for host in (0..HOSTS).filter(|host| !self.trouble(*host).cut_off) {
+        for host in (0..HOSTS).filter(|host| !self.faults(*host).isolated) {
             let address = self.lan.address(host);
-            if !self.trouble(host).member_down {
+            if !self.faults(host).member_down {
                 http.push(self.cluster.client(usize::from(host)));
-                dns.push(SocketAddr::new(address, MEMBER_DNS));
+                dns.push(SocketAddr::new(address, MEMBER_DNS_PORT));
             }
-            if !self.trouble(host).engine_down {
-                dns.push(SocketAddr::new(address, ENGINE_DNS));
+            if !self.faults(host).engine_down {
+                dns.push(SocketAddr::new(address, ENGINE_DNS_PORT));
             }
         }
         (http, dns)
     }
 
     /// Starts clients on all hosts that take turns at a lock.
-    pub(crate) fn contend(&self, berth: &Berth) -> Contenders {
+    pub(crate) fn start_lock_clients(&self, berth: &Berth) -> Contenders {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
         Contenders::start(berth, &hosts, &urls(&self.cluster))
     }
 
     /// Starts clients on all hosts that stand for an election.
-    pub(crate) fn elect(&self, berth: &Berth) -> Candidates {
+    pub(crate) fn start_candidates(&self, berth: &Berth) -> Candidates {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
         Candidates::start(berth, &hosts, &urls(&self.cluster))
     }
 
     /// Runs `work` where every host is reached.
     pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        self.lan.within(work)
+        self.lan.on_bridge(work)
     }
 
     /// Asks an engine that is up.
-    pub(crate) fn ask(&self, host: u8, method: &str, target: &str, body: &str) -> Value {
+    pub(crate) fn request(&self, host: u8, method: &str, target: &str, body: &str) -> Value {
         let target = format!("/v1.41{target}");
-        let answer = request_unix(&self.socket(host), method, &target, &JSON, body.as_bytes()).unwrap();
+        let response = request_unix(&self.socket(host), method, &target, &JSON, body.as_bytes()).unwrap();
         assert!(
-            answer.status < 300,
+            response.status < 300,
             "host {host}, {method} {target} {body}: {} {}",
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         );
-        serde_json::from_slice(&answer.body).unwrap_or_default()
+        serde_json::from_slice(&response.body).unwrap_or_default()
     }
 
     /// The address of a running container.
     pub(crate) fn address(&self, host: u8, id: &str) -> IpAddr {
-        let found = self.ask(host, "GET", &format!("/containers/{id}/json"), "");
+        let found = self.request(host, "GET", &format!("/containers/{id}/json"), "");
         found["NetworkSettings"]["IPAddress"]
             .as_str()
             .unwrap()
@@ -166,10 +170,10 @@ impl Hosts {
     }
 
     /// An engine ends; its containers run on.
-    pub(crate) fn end_engine(&mut self, host: u8, killed: bool) {
-        let place = &mut self.hosts[usize::from(host)];
-        place.trouble.engine_down = true;
-        let engine = place.engine.as_mut().unwrap();
+    pub(crate) fn stop_engine(&mut self, host: u8, killed: bool) {
+        let entry = &mut self.hosts[usize::from(host)];
+        entry.faults.engine_down = true;
+        let engine = entry.engine.as_mut().unwrap();
         if killed {
             engine.kill();
         } else {
@@ -178,8 +182,8 @@ impl Hosts {
     }
 
     /// A member ends.
-    pub(crate) fn end_member(&mut self, host: u8, killed: bool) {
-        self.hosts[usize::from(host)].trouble.member_down = true;
+    pub(crate) fn stop_member(&mut self, host: u8, killed: bool) {
+        self.hosts[usize::from(host)].faults.member_down = true;
         if killed {
             self.cluster.kill(usize::from(host));
         } else {
@@ -188,28 +192,28 @@ impl Hosts {
     }
 
     /// Nobody hears a host any more.
-    pub(crate) fn cut_off(&mut self, host: u8) {
-        self.hosts[usize::from(host)].trouble.cut_off = true;
+    pub(crate) fn isolate(&mut self, host: u8) {
+        self.hosts[usize::from(host)].faults.isolated = true;
         self.lan.isolate(host);
     }
 
     /// Whatever is wrong with a host is over.
-    pub(crate) fn mend(&mut self, host: u8) {
-        let place = &mut self.hosts[usize::from(host)];
-        let trouble = std::mem::take(&mut place.trouble);
-        if trouble.cut_off {
+    pub(crate) fn heal(&mut self, host: u8) {
+        let entry = &mut self.hosts[usize::from(host)];
+        let faults = std::mem::take(&mut entry.faults);
+        if faults.isolated {
             self.lan.heal();
         }
-        if trouble.member_down {
+        if faults.member_down {
             self.cluster.restart(usize::from(host));
         }
-        if trouble.engine_down {
-            let engine = place.engine.as_mut().unwrap();
-            self.lan.on(host, || engine.restart());
+        if faults.engine_down {
+            let engine = entry.engine.as_mut().unwrap();
+            self.lan.on_host(host, || engine.restart());
         }
-        if trouble.member_down {
+        if faults.member_down {
             let cluster = &self.cluster;
-            self.lan.within(|| cluster.wait_healthy(usize::from(host)));
+            self.lan.on_bridge(|| cluster.wait_healthy(usize::from(host)));
         }
     }
 
@@ -217,7 +221,7 @@ impl Hosts {
     pub(crate) fn finish(mut self) {
         for host in 0..HOSTS {
             let engine = self.hosts[usize::from(host)].engine.as_mut().unwrap();
-            self.lan.on(host, || {
+            self.lan.on_host(host, || {
                 engine.teardown();
                 engine.leftovers().expect_none();
             });
@@ -229,10 +233,10 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         for host in 0..HOSTS {
             // An engine is removed where it runs. After a failed start there are fewer.
-            let place = self.hosts.get_mut(usize::from(host));
-            let engine = place.and_then(|place| place.engine.take());
+            let entry = self.hosts.get_mut(usize::from(host));
+            let engine = entry.and_then(|entry| entry.engine.take());
             // One that cannot be removed must not keep the others.
-            let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on(host, || drop(engine))));
+            let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on_host(host, || drop(engine))));
             if removed.is_err() {
                 println!("the engine of host {host} was not removed");
             }

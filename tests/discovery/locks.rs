@@ -9,7 +9,7 @@ use crate::clients::{Clients, on_host};
 
 /// What a client runs while it holds the lock. The kernel gives up the file's lock when the last process that has it open has ended,
 /// and so tells of any that outlives its turn. Arguments: that file, one for the turns, one for two at once.
-const TURN: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
+const CRITICAL_SECTION: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
 [ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
 
 /// The clients, one for each host.
@@ -25,9 +25,18 @@ impl Contenders {
         let scratch = Scratch::new();
         let files = ["held", "turns", "both"].map(|name| scratch.join(name).display().to_string());
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
-        let [held, turns, both] = &files;
-        let words = ["lock", "/turns", "sh", "-c", TURN, held, turns, both];
-        let commands = hosts.iter().map(|host| on_host(berth, host, stores, &words));
+        let [held, acquisitions, overlaps] = &files;
+        let args = [
+            "lock",
+            "/turns",
+            "sh",
+            "-c",
+            CRITICAL_SECTION,
+            held,
+            acquisitions,
+            overlaps,
+        ];
+        let commands = hosts.iter().map(|host| on_host(berth, host, stores, &args));
         Contenders {
             clients: Clients::start(commands.collect(), logs, Box::new(|_| {})),
             scratch,
@@ -43,13 +52,16 @@ impl Contenders {
     pub(crate) fn finish(mut self) -> usize {
         self.clients.stop();
         let read = |name: &str| std::fs::read_to_string(self.scratch.join(name)).unwrap_or_default();
-        let both = read("both");
+        let overlaps = read("both");
         assert!(
-            both.is_empty(),
-            "these ran beside another holder of the lock:\n{both}"
+            overlaps.is_empty(),
+            "these ran beside another holder of the lock:\n{overlaps}"
         );
-        let turns: Vec<u64> = read("turns").lines().map(|line| line.parse().unwrap()).collect();
-        assert!(turns.is_sorted_by(|one, next| one < next), "{turns:?}");
-        turns.len()
+        let acquisitions: Vec<u64> = read("turns").lines().map(|line| line.parse().unwrap()).collect();
+        assert!(
+            acquisitions.is_sorted_by(|one, next| one < next),
+            "{acquisitions:?}"
+        );
+        acquisitions.len()
     }
 }

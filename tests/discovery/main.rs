@@ -4,53 +4,53 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod clients;
-mod deeds;
 mod elections;
 mod hosts;
 mod locks;
-mod look;
+mod lookup;
 mod owners;
+mod scenario;
 
 use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, need_root, rounds};
 
-use deeds::Story;
 use hosts::{HOSTS, Hosts};
+use scenario::Scenario;
 
 /// How long things go wrong, and with `BERTH_TEST_FULL`.
-const TIME: Duration = Duration::from_secs(6);
-const TIME_IN_FULL: Duration = Duration::from_secs(600);
+const DURATION: Duration = Duration::from_secs(6);
+const FULL_RUN_DURATION: Duration = Duration::from_secs(600);
 /// Containers on each host, and with `BERTH_TEST_FULL`: 200 in all.
 const CONTAINERS: usize = 3;
-const CONTAINERS_IN_FULL: usize = 67;
+const FULL_RUN_CONTAINERS: usize = 67;
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
 #[test]
-fn names_lead_to_what_runs_whatever_fails() {
+fn names_resolve_to_running_containers_under_random_faults() {
     need_root();
     let seed = berth_harness::seed(1);
     let hosts = Hosts::start(&berth());
-    let mut story = Story::new(&berth(), hosts, seed, rounds(CONTAINERS, CONTAINERS_IN_FULL));
-    story.fill();
-    story.settle();
+    let mut scenario = Scenario::new(&berth(), hosts, seed, rounds(CONTAINERS, FULL_RUN_CONTAINERS));
+    scenario.start_containers();
+    scenario.settle();
     // The first member of every engine's list, which all of them follow by now, falls silent.
-    story.cut_off(0);
-    story.settle();
-    story.mend(0);
-    story.settle();
-    let end = Instant::now() + rounds(TIME, TIME_IN_FULL);
+    scenario.isolate(0);
+    scenario.settle();
+    scenario.heal(0);
+    scenario.settle();
+    let end = Instant::now() + rounds(DURATION, FULL_RUN_DURATION);
     while Instant::now() < end {
-        story.go_wrong();
-        story.settle();
+        scenario.inject_faults();
+        scenario.settle();
     }
     for host in 0..HOSTS {
-        story.mend(host);
+        scenario.heal(host);
     }
-    story.settle();
-    println!("{}", story.report());
-    story.finish();
+    scenario.settle();
+    println!("{}", scenario.report());
+    scenario.finish();
 }

@@ -16,15 +16,15 @@ pub(crate) struct Owner {
 pub(crate) struct Owners(Arc<Mutex<BTreeMap<IpAddr, Owner>>>);
 
 impl Owners {
-    pub(crate) fn note(&self, address: IpAddr, owner: Owner) {
+    pub(crate) fn insert(&self, address: IpAddr, owner: Owner) {
         self.change(|all| all.insert(address, owner));
     }
 
-    pub(crate) fn forget(&self, address: IpAddr) {
+    pub(crate) fn remove(&self, address: IpAddr) {
         self.change(|all| all.remove(&address));
     }
 
-    pub(crate) fn now(&self) -> BTreeMap<IpAddr, Owner> {
+    pub(crate) fn snapshot(&self) -> BTreeMap<IpAddr, Owner> {
         self.change(|all| all.clone())
     }
 
@@ -34,9 +34,9 @@ impl Owners {
 }
 
 /// Addresses in the answer about a name that were another service's from before the question until after the answer.
-pub(crate) fn strangers(
+pub(crate) fn foreign_addresses(
     name: &str,
-    answer: &BTreeSet<IpAddr>,
+    response: &BTreeSet<IpAddr>,
     before: &BTreeMap<IpAddr, Owner>,
     after: &BTreeMap<IpAddr, Owner>,
 ) -> Vec<(IpAddr, Owner)> {
@@ -46,23 +46,26 @@ pub(crate) fn strangers(
             .filter(|owner| after.get(address) == Some(*owner))?;
         (!owner.names.contains(name)).then(|| (*address, owner.clone()))
     };
-    answer.iter().filter_map(owner).collect()
+    response.iter().filter_map(owner).collect()
 }
 
 #[test]
-fn an_address_is_a_strangers_only_if_it_was_all_the_time() {
+fn address_is_foreign_only_if_owned_by_another_throughout() {
     let owner = |name: &str| Owner {
         id: name.to_owned(),
         names: BTreeSet::from([name.to_owned()]),
     };
     let address = IpAddr::from([10, 0, 0, 2]);
-    let answer = BTreeSet::from([address]);
+    let response = BTreeSet::from([address]);
     let (mine, other) = (
         BTreeMap::from([(address, owner("a"))]),
         BTreeMap::from([(address, owner("b"))]),
     );
-    assert_eq!(strangers("a", &answer, &mine, &mine), []);
-    assert_eq!(strangers("a", &answer, &mine, &other), []);
-    assert_eq!(strangers("a", &answer, &other, &BTreeMap::new()), []);
-    assert_eq!(strangers("a", &answer, &other, &other), [(address, owner("b"))]);
+    assert_eq!(foreign_addresses("a", &response, &mine, &mine), []);
+    assert_eq!(foreign_addresses("a", &response, &mine, &other), []);
+    assert_eq!(foreign_addresses("a", &response, &other, &BTreeMap::new()), []);
+    assert_eq!(
+        foreign_addresses("a", &response, &other, &other),
+        [(address, owner("b"))]
+    );
 }

@@ -5,19 +5,19 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
-fn refused(bench: &Bench, arguments: &[&str], words: &str) {
+fn assert_fails(bench: &TestBench, arguments: &[&str], expected: &str) {
     let finished = bench.docker.run(arguments);
     assert_ne!(finished.code, 0, "{arguments:?}");
     assert!(
-        finished.stderr.contains(words),
-        "{words} is missing in {}",
+        finished.stderr.contains(expected),
+        "{expected} is missing in {}",
         finished.stderr
     );
 }
 
-fn text(path: &Path) -> String {
+fn read_text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -50,24 +50,24 @@ fn files_are_copied_both_ways() {
             docker.ok(&["cp", &path("tree/."), &format!("{name}:/data")]);
             let out = |from: &str, to: &str| docker.ok(&["cp", &format!("{name}:{from}"), &path(to)]);
             out("/tmp/tree", &format!("out-{name}"));
-            assert_eq!(text(&here.join(format!("out-{name}/sub/deep"))), "two");
+            assert_eq!(read_text(&here.join(format!("out-{name}/sub/deep"))), "two");
             assert_eq!(
                 fs::read_link(here.join(format!("out-{name}/link"))).unwrap(),
                 Path::new("file")
             );
             out("/tmp/renamed", &format!("renamed-{name}"));
-            assert_eq!(text(&here.join(format!("renamed-{name}"))), "one");
+            assert_eq!(read_text(&here.join(format!("renamed-{name}"))), "one");
             out("/data/sub/deep", &format!("deep-{name}"));
-            assert_eq!(text(&here.join(format!("deep-{name}"))), "two");
+            assert_eq!(read_text(&here.join(format!("deep-{name}"))), "two");
             // A link of the image is followed inside of it.
             out("/www/.", &format!("www-{name}"));
             assert!(here.join(format!("www-{name}/index.html")).exists());
-            refused(
+            assert_fails(
                 bench,
                 &["cp", &format!("{name}:/nothing"), &path("x")],
                 "/nothing",
             );
-            refused(
+            assert_fails(
                 bench,
                 &["cp", &path("tree/file"), &format!("{name}:/nowhere/x/")],
                 "",
@@ -81,8 +81,8 @@ fn files_are_copied_both_ways() {
 }
 
 #[test]
-fn read_only_places_take_nothing() {
-    let bench = Bench::new();
+fn copy_to_read_only_mount_fails() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let file = bench.scratch.join("file");
     fs::write(&file, "x").unwrap();
@@ -101,8 +101,8 @@ fn read_only_places_take_nothing() {
         "sleep",
         "1000",
     ]);
-    refused(&bench, &["cp", &file, "ro:/tmp"], "read-only");
-    refused(&bench, &["cp", &file, "ro:/rest"], "read-only");
+    assert_fails(&bench, &["cp", &file, "ro:/tmp"], "read-only");
+    assert_fails(&bench, &["cp", &file, "ro:/rest"], "read-only");
     docker.ok(&["cp", &file, "ro:/rw/x"]);
     assert_eq!(docker.ok(&["exec", "ro", "cat", "/rw/x"]), "x");
     docker.ok(&["rm", "-f", "ro"]);
@@ -163,7 +163,7 @@ fn changes_are_listed_and_everything_is_exported() {
 }
 
 /// Sends an archive to the API and gives the status code and the answer.
-fn put(bench: &Bench, container: &str, path: &str, archive: &[u8]) -> String {
+fn put(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String {
     let file = bench.scratch.join("hostile.tar");
     fs::write(&file, archive).unwrap();
     let output = Command::new("curl")
@@ -182,8 +182,8 @@ fn put(bench: &Bench, container: &str, path: &str, archive: &[u8]) -> String {
 fn archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content) in entries {
-        let mut head = [0_u8; 512];
-        let mut put = |at: usize, text: &[u8]| head[at..at + text.len()].copy_from_slice(text);
+        let mut header = [0_u8; 512];
+        let mut put = |at: usize, text: &[u8]| header[at..at + text.len()].copy_from_slice(text);
         let data = if *kind == FILE { content.as_bytes() } else { b"" };
         put(0, name.as_bytes());
         put(100, b"0000644\x000000000\x000000000\0");
@@ -194,9 +194,9 @@ fn archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
             put(157, content.as_bytes());
         }
         put(257, b"ustar\x0000");
-        let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
-        head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        bytes.extend_from_slice(&head);
+        let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
+        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+        bytes.extend_from_slice(&header);
         bytes.extend_from_slice(data);
         bytes.resize(bytes.len().next_multiple_of(512), 0);
     }
@@ -209,8 +209,8 @@ const HARD_LINK: u8 = b'1';
 const SYMLINK: u8 = b'2';
 
 #[test]
-fn hostile_archives_and_links_stay_inside() {
-    let bench = Bench::new();
+fn malicious_archives_and_symlinks_cannot_escape_container() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let outside = bench.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
@@ -235,18 +235,18 @@ fn hostile_archives_and_links_stay_inside() {
         ),
         ("by a hard link", vec![(HARD_LINK, "h", "/etc/shadow")]),
     ] {
-        let answer = put(&bench, "box", "/tmp", &archive(&entries));
+        let response = put(&bench, "box", "/tmp", &archive(&entries));
         if !bench
             .engine
             .differs("dockerd takes hostile names as names inside")
         {
-            assert!(answer.ends_with(" 400"), "{name}: {answer}");
+            assert!(response.ends_with(" 400"), "{name}: {response}");
         }
     }
     assert!(!Path::new("/tmp/berth-escaped").exists());
     // Links of the container lead to places of the container.
-    let answer = put(&bench, "box", "/out", &archive(&[(FILE, "inside", "x")]));
-    assert!(answer.ends_with(" 200"), "{answer}");
+    let response = put(&bench, "box", "/out", &archive(&[(FILE, "inside", "x")]));
+    assert!(response.ends_with(" 200"), "{response}");
     if !bench
         .engine
         .differs("what dockerd 20.10 takes for a link is not seen behind it")
@@ -275,7 +275,7 @@ fn hostile_archives_and_links_stay_inside() {
 
 #[test]
 fn a_new_container_has_its_working_directory() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let file = bench.scratch.join("program");
     fs::write(&file, "echo works").unwrap();
@@ -291,10 +291,10 @@ fn a_new_container_has_its_working_directory() {
 }
 
 #[test]
-fn names_and_servers_of_a_stopped_container_can_be_copied() {
-    let bench = Bench::new();
+fn hosts_hostname_and_resolv_conf_can_be_copied_from_stopped_container() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let words = [
+    let args = [
         "run",
         "--name",
         "web",
@@ -305,21 +305,21 @@ fn names_and_servers_of_a_stopped_container_can_be_copied() {
         "app",
         "true",
     ];
-    docker.ok(&words);
-    let place = bench.scratch.join("copies");
-    fs::create_dir(&place).unwrap();
-    docker.ok(&["cp", "web:/etc", &place.join("etc").to_string_lossy()]);
+    docker.ok(&args);
+    let dest = bench.scratch.join("copies");
+    fs::create_dir(&dest).unwrap();
+    docker.ok(&["cp", "web:/etc", &dest.join("etc").to_string_lossy()]);
     for (name, line) in [
         ("hosts", "web.example.com web\n"),
         ("hostname", "web.example.com\n"),
         ("resolv.conf", "nameserver 10.1.1.1\n"),
     ] {
-        let copy = place.join(name);
+        let copy = dest.join(name);
         docker.ok(&["cp", &format!("web:/etc/{name}"), &copy.to_string_lossy()]);
-        assert!(text(&copy).contains(line), "{name}: {}", text(&copy));
-        assert_eq!(text(&place.join("etc").join(name)), text(&copy));
+        assert!(read_text(&copy).contains(line), "{name}: {}", read_text(&copy));
+        assert_eq!(read_text(&dest.join("etc").join(name)), read_text(&copy));
     }
-    assert!(text(&place.join("etc/passwd")).contains("root"));
+    assert!(read_text(&dest.join("etc/passwd")).contains("root"));
     docker.ok(&["rm", "web"]);
     bench.finish();
 }

@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use berth_harness::{Process, request_unix, run, until};
 
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
 /// Longest a program may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A folder with these files; names with a slash are in folders of their own.
-fn folder(bench: &Bench, name: &str, files: &[(&str, &str)]) -> PathBuf {
-    let folder = bench.scratch.join(name);
+fn context_dir(bench: &TestBench, name: &str, files: &[(&str, &str)]) -> PathBuf {
+    let dir = bench.scratch.join(name);
     for (path, text) in files {
-        let path = folder.join(path);
+        let path = dir.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    folder
+    dir
 }
 
-fn text(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-const USUAL: &str = r#"# what many have
+const TYPICAL_DOCKERFILE: &str = r#"# what many have
 ARG BASE=app
 FROM $BASE
 ARG WHO=world
@@ -49,9 +49,9 @@ CMD ["cat greeting; stat -c '%u %n' a; cat /opt/one.txt /opt/more/inside"]
 "#;
 
 /// The usual Dockerfile with its files.
-fn usual(bench: &Bench) -> PathBuf {
+fn typical_context(bench: &TestBench) -> PathBuf {
     let files = [
-        ("Dockerfile", USUAL),
+        ("Dockerfile", TYPICAL_DOCKERFILE),
         (".dockerignore", "*.log\r\nsecret\r\n"),
         ("files/a", "a\n"),
         ("files/b/c", "c\n"),
@@ -60,27 +60,27 @@ fn usual(bench: &Bench) -> PathBuf {
         ("secret", "not to be sent"),
         ("inside", "unpacked\n"),
     ];
-    let folder = folder(bench, "usual", &files);
+    let dir = context_dir(bench, "usual", &files);
     let mut tar = Command::new("tar");
     tar.arg("-C")
-        .arg(&folder)
-        .args(["-czf", &text(&folder.join("more.tar.gz")), "inside"]);
-    run(&mut tar, PATIENCE).ok();
-    folder
+        .arg(&dir)
+        .args(["-czf", &path_string(&dir.join("more.tar.gz")), "inside"]);
+    run(&mut tar, TIMEOUT).ok();
+    dir
 }
 
 #[test]
-fn a_dockerfile_becomes_an_image() {
-    let bench = Bench::new();
+fn builds_a_typical_dockerfile() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let folder = text(&usual(&bench));
-    let said = docker.ok(&["build", "-t", "shop:1", &folder]);
-    for words in [
+    let dir = path_string(&typical_context(&bench));
+    let output = docker.ok(&["build", "-t", "shop:1", &dir]);
+    for message in [
         "Step 1/16 : ARG BASE=app",
         "Successfully built ",
         "Successfully tagged shop:1",
     ] {
-        assert!(said.contains(words), "{words}: {said}");
+        assert!(output.contains(message), "{message}: {output}");
     }
     let printed = docker.ok(&["run", "--rm", "shop:1"]);
     assert_eq!(printed, "hello world\n1000 a\n1\nunpacked");
@@ -89,40 +89,40 @@ fn a_dockerfile_becomes_an_image() {
         docker.ok(&["image", "inspect", "--format", config, "shop:1"]),
         r#"{"53/udp":{},"80/tcp":{}} {"/data":{}} {"empty":"","maker":"a test"} SIGUSR1 /srv/shop"#
     );
-    let look = "ls -a /srv/shop; ls /opt; test ! -e /etc/group && stat -c %a /srv/shop/greeting";
-    let found = docker.ok(&["run", "--rm", "shop:1", look]);
+    let script = "ls -a /srv/shop; ls /opt; test ! -e /etc/group && stat -c %a /srv/shop/greeting";
+    let found = docker.ok(&["run", "--rm", "shop:1", script]);
     assert_eq!(found, ".\n..\na\nb\ngreeting\nlink\nmore\none.txt\ntwo.txt\n600");
     // Nothing is done twice, and what depends on an argument is done again with another one.
-    let again = docker.ok(&["build", "-t", "shop:2", &folder]);
+    let again = docker.ok(&["build", "-t", "shop:2", &dir]);
     assert!(!again.contains("Running in"), "{again}");
     let id = |name| docker.ok(&["image", "inspect", "--format", "{{.Id}}", name]);
     assert_eq!(id("shop:1"), id("shop:2"));
-    docker.ok(&["build", "-q", "-t", "shop:3", "--build-arg", "WHO=you", &folder]);
+    docker.ok(&["build", "-q", "-t", "shop:3", "--build-arg", "WHO=you", &dir]);
     assert!(docker.ok(&["run", "--rm", "shop:3"]).starts_with("hello you\n"));
     // A changed file counts, another time of it does not.
-    fs::write(Path::new(&folder).join("one.txt"), "uno\n").unwrap();
-    docker.ok(&["build", "-q", "-t", "shop:4", &folder]);
+    fs::write(Path::new(&dir).join("one.txt"), "uno\n").unwrap();
+    docker.ok(&["build", "-q", "-t", "shop:4", &dir]);
     assert!(docker.ok(&["run", "--rm", "shop:4"]).contains("\nuno\n"));
     assert_eq!(docker.ok(&["ps", "-aq"]), "", "no container is left");
     bench.finish();
 }
 
 #[test]
-fn stages_take_from_each_other() {
-    let bench = Bench::new();
+fn multi_stage_build_copies_between_stages() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let dockerfile = "FROM app AS tools\nRUN echo tool > /tool\nFROM app AS unused\nRUN exit 9\nFROM app AS maker\n\
                       COPY --from=tools /tool /t\nRUN cat /t /t > /made\nFROM scratch\nCOPY --from=maker /bin /bin\n\
                       COPY --from=2 /made /\nCOPY --from=app /etc/passwd /etc/\nONBUILD RUN cp /made /later\nCMD [\"cat\", \"/made\"]\n";
-    let folder = folder(&bench, "stages", &[("build/Dockerfile", dockerfile)]);
-    let file = text(&folder.join("build/Dockerfile"));
-    if !skipped("only stages that are needed are made") {
-        docker.ok(&["build", "-t", "made", "-f", &file, &text(&folder)]);
+    let dir = context_dir(&bench, "stages", &[("build/Dockerfile", dockerfile)]);
+    let file = path_string(&dir.join("build/Dockerfile"));
+    if !skip_on_reference("only stages that are needed are made") {
+        docker.ok(&["build", "-t", "made", "-f", &file, &path_string(&dir)]);
         assert_eq!(docker.ok(&["run", "--rm", "made"]), "tool\ntool");
-        let child = folder.join("child");
+        let child = dir.join("child");
         fs::create_dir_all(&child).unwrap();
         fs::write(child.join("Dockerfile"), "FROM made\nCMD [\"cat\", \"/later\"]").unwrap();
-        docker.ok(&["build", "-t", "child", &text(&child)]);
+        docker.ok(&["build", "-t", "child", &path_string(&child)]);
         assert_eq!(docker.ok(&["run", "--rm", "child"]), "tool\ntool");
     }
     docker.ok(&[
@@ -135,7 +135,7 @@ fn stages_take_from_each_other() {
         "a=b $c",
         "-f",
         &file,
-        &text(&folder),
+        &path_string(&dir),
     ]);
     assert_eq!(docker.ok(&["run", "--rm", "tools", "cat", "/tool"]), "tool");
     assert_eq!(
@@ -146,10 +146,10 @@ fn stages_take_from_each_other() {
 }
 
 #[test]
-fn what_fails_is_said_and_leaves_nothing() {
-    let bench = Bench::new();
+fn failed_build_reports_error_and_cleans_up() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    for (dockerfile, code, words) in [
+    for (dockerfile, code, message) in [
         ("FROM app\nRUN exit 3", 3, "returned a non-zero code: 3"),
         (
             "FROM app\nCOPY none /",
@@ -161,16 +161,16 @@ fn what_fails_is_said_and_leaves_nothing() {
         ("FROM app\nRUN [\"/no/such/program\"]", 1, "/no/such/program"),
         ("FROM app\nCOPY ../../../etc/shadow /x", 1, "etc/shadow"),
     ] {
-        let folder = folder(&bench, "fails", &[("Dockerfile", dockerfile)]);
-        let failed = docker.run(&["build", "-t", "failed", &text(&folder)]);
-        let said = format!("{}{}", failed.stdout, failed.stderr);
-        assert!(said.contains(words), "{dockerfile}: {said}");
-        if !skipped("docker's exit codes differ") {
-            assert_eq!(failed.code, code, "{dockerfile}: {said}");
+        let dir = context_dir(&bench, "fails", &[("Dockerfile", dockerfile)]);
+        let failed = docker.run(&["build", "-t", "failed", &path_string(&dir)]);
+        let output = format!("{}{}", failed.stdout, failed.stderr);
+        assert!(output.contains(message), "{dockerfile}: {output}");
+        if !skip_on_reference("docker's exit codes differ") {
+            assert_eq!(failed.code, code, "{dockerfile}: {output}");
         }
         assert_ne!(docker.run(&["image", "inspect", "failed"]).code, 0);
     }
-    if !skipped("dockerd keeps the containers of failed steps") {
+    if !skip_on_reference("dockerd keeps the containers of failed steps") {
         assert_eq!(docker.ok(&["ps", "-aq"]), "");
     }
     bench.finish();
@@ -178,73 +178,75 @@ fn what_fails_is_said_and_leaves_nothing() {
 
 /// What it was to keep out is not known, and may be a secret.
 #[test]
-fn an_ignore_file_that_cannot_be_read_is_refused_by_all_builders() {
-    let bench = Bench::new();
+fn invalid_dockerignore_is_rejected_by_all_builders() {
+    let bench = TestBench::new();
     let files = [
         ("Dockerfile", "FROM app\nCOPY . /all"),
         (".dockerignore", "# keys\n[secret.txt\n"),
         ("secret.txt", "not to be sent"),
     ];
-    let folder = text(&folder(&bench, "secret", &files));
-    assert_ne!(bench.docker.run(&["build", "-t", "leaky", &folder]).code, 0);
-    if !skipped("the command `berth`, and words of its engine") {
-        let words = r#".dockerignore: line 2: "[secret.txt" is no pattern: its [ has no ] behind it"#;
+    let dir = path_string(&context_dir(&bench, "secret", &files));
+    assert_ne!(bench.docker.run(&["build", "-t", "leaky", &dir]).code, 0);
+    if !skip_on_reference("the command `berth`, and words of its engine") {
+        let message = r#".dockerignore: line 2: "[secret.txt" is no pattern: its [ has no ] behind it"#;
         let host = bench.engine.host();
-        let mut own = berth().command(&["--host", &host, "build", "-t", "leaky", &folder]);
-        run(&mut own, PATIENCE).refused(words);
+        let mut own = berth().command(&["--host", &host, "build", "-t", "leaky", &dir]);
+        run(&mut own, TIMEOUT).assert_fails(message);
         // A client that sends all there is leaves the reading to the engine.
         let mut archive = Command::new("tar");
-        archive.args(["-C", &folder, "-c", "."]);
+        archive.args(["-C", &dir, "-c", "."]);
         let archive = archive.output().unwrap().stdout;
         let tar = [("content-type", "application/x-tar")];
         let socket = bench.engine.socket();
-        let answer = request_unix(&socket, "POST", "/build?t=leaky", &tar, &archive).unwrap();
-        let said = answer.text().replace('\\', "");
-        assert!(said.contains(words), "{said}");
+        let response = request_unix(&socket, "POST", "/build?t=leaky", &tar, &archive).unwrap();
+        let output = response.text().replace('\\', "");
+        assert!(output.contains(message), "{output}");
     }
     assert_ne!(bench.docker.run(&["image", "inspect", "leaky"]).code, 0);
     bench.finish();
 }
 
 #[test]
-fn a_killed_engine_leaves_nothing_of_a_build() {
-    if skipped("a killed engine") {
+fn build_is_cleaned_up_after_engine_is_killed() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let dockerfile = "FROM app\nRUN echo one > /one\nRUN echo begun && sleep 1000";
-    let folder = folder(&bench, "killed", &[("Dockerfile", dockerfile)]);
-    let mut build = bench.docker.command(&["build", "-t", "killed", &text(&folder)]);
+    let dir = context_dir(&bench, "killed", &[("Dockerfile", dockerfile)]);
+    let mut build = bench
+        .docker
+        .command(&["build", "-t", "killed", &path_string(&dir)]);
     let mut build = Process::start(&mut build, &bench.scratch.join("build.log"));
-    until("the last command to run", PATIENCE, || {
+    until("the last command to run", TIMEOUT, || {
         build.output().contains("\nbegun").then_some(())
     });
     bench.engine.kill();
-    build.wait(PATIENCE);
+    build.wait(TIMEOUT);
     bench.engine.restart();
-    until("its container to be gone", PATIENCE, || {
+    until("its container to be gone", TIMEOUT, || {
         bench.docker.ok(&["ps", "-aq"]).is_empty().then_some(())
     });
-    fs::write(folder.join("Dockerfile"), "FROM app\nRUN echo one > /one").unwrap();
-    bench.docker.ok(&["build", "-t", "killed", &text(&folder)]);
+    fs::write(dir.join("Dockerfile"), "FROM app\nRUN echo one > /one").unwrap();
+    bench.docker.ok(&["build", "-t", "killed", &path_string(&dir)]);
     assert_eq!(bench.docker.ok(&["run", "--rm", "killed", "cat", "/one"]), "one");
     bench.finish();
 }
 
 #[test]
-fn what_a_command_sees_counts() {
-    if skipped("docker's old builder has no mounts") {
+fn bind_mount_contents_are_part_of_cache_key() {
+    if skip_on_reference("docker's old builder has no mounts") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let dockerfile = "FROM app AS tools\nCOPY tool /tool\nFROM app\nRUN --mount=type=bind,source=list,target=/list cat /list > /one\n\
                       RUN --mount=type=bind,from=tools,target=/tools cat /tools/tool > /two\n";
     let build = |list: &str, tool: &str| {
         let files = [("Dockerfile", dockerfile), ("list", list), ("tool", tool)];
-        let folder = folder(&bench, "seen", &files);
-        let said = bench.docker.ok(&["build", "-t", "seen", &text(&folder)]);
+        let dir = context_dir(&bench, "seen", &files);
+        let output = bench.docker.ok(&["build", "-t", "seen", &path_string(&dir)]);
         let seen = bench.docker.ok(&["run", "--rm", "seen", "cat", "/one", "/two"]);
-        (said.matches("Running in").count(), seen)
+        (output.matches("Running in").count(), seen)
     };
     assert_eq!(build("a\n", "b\n"), (2, "a\nb".to_owned()));
     assert_eq!(build("a\n", "b\n"), (0, "a\nb".to_owned()));
@@ -253,7 +255,7 @@ fn what_a_command_sees_counts() {
     bench.finish();
 }
 
-const NEWER: &str = r#"# syntax=docker/dockerfile:1
+const BUILDKIT_DOCKERFILE: &str = r#"# syntax=docker/dockerfile:1
 FROM app
 RUN <<EOF
 echo one > /a
@@ -278,18 +280,22 @@ RUN --network=none ip link > /links
 "#;
 
 #[test]
-fn what_newer_dockerfiles_have() {
-    if skipped("docker's old builder does not know it") {
+fn supports_heredocs_and_run_mounts() {
+    if skip_on_reference("docker's old builder does not know it") {
         return;
     }
-    let bench = Bench::new();
-    let folder = folder(&bench, "newer", &[("Dockerfile", NEWER), ("tool", "#!/bin/sh\n")]);
+    let bench = TestBench::new();
+    let dir = context_dir(
+        &bench,
+        "newer",
+        &[("Dockerfile", BUILDKIT_DOCKERFILE), ("tool", "#!/bin/sh\n")],
+    );
     let host = format!("unix://{}", bench.engine.socket().display());
     let key = bench.scratch.join("key");
     fs::write(&key, "12345").unwrap();
     let secret = format!("id=key,src={}", key.display());
     let build = |tag: &str| {
-        let words = [
+        let args = [
             "-H",
             &host,
             "build",
@@ -299,16 +305,16 @@ fn what_newer_dockerfiles_have() {
             tag,
             "--secret",
             &secret,
-            &text(&folder),
+            &path_string(&dir),
         ];
-        berth().run(&words).ok().to_owned()
+        berth().run(&args).ok().to_owned()
     };
     assert!(build("newer:1").starts_with("sha256:"));
     build("newer:2");
-    let look = "cat /a /b /etc/shop/*; stat -c %a /bin/tool; cat /count /length /copied; ls /mnt /scratch /run /cache 2>&1; grep -c : /links";
-    let printed = bench.docker.ok(&["run", "--rm", "newer:2", "sh", "-c", look]);
-    let wanted = "one\ntwo\n$HOME\nlast\n[a]\npath=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\nand more\n4750\n2\n5\n#!/bin/sh";
-    assert!(printed.starts_with(wanted), "{printed}");
+    let script = "cat /a /b /etc/shop/*; stat -c %a /bin/tool; cat /count /length /copied; ls /mnt /scratch /run /cache 2>&1; grep -c : /links";
+    let printed = bench.docker.ok(&["run", "--rm", "newer:2", "sh", "-c", script]);
+    let expected = "one\ntwo\n$HOME\nlast\n[a]\npath=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\nand more\n4750\n2\n5\n#!/bin/sh";
+    assert!(printed.starts_with(expected), "{printed}");
     // Nothing is left of what was mounted, nor where.
     for path in ["/mnt", "/scratch", "/run", "/cache"] {
         let missing = format!("ls: {path}: No such file");

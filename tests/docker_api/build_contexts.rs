@@ -5,21 +5,21 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{own_network, run};
+use berth_harness::{enter_new_netns, run};
 
 use crate::corpus::server::Server;
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
 /// Longest a program may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-const ALONE: &str = "FROM app\nRUN echo alone > /seen\n";
-const WITH_FILES: &str = "FROM app\nCOPY seen /\n";
+const STANDALONE_DOCKERFILE: &str = "FROM app\nRUN echo alone > /seen\n";
+const COPY_DOCKERFILE: &str = "FROM app\nCOPY seen /\n";
 
 /// A command that builds with one of the two clients.
-fn build(bench: &Bench, is_own: bool, arguments: &[&str]) -> Command {
+fn build(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
     let host = bench.engine.host();
-    let mut command = if is_own {
+    let mut command = if use_berth {
         berth().command(&["-H", &host, "build", "-t", "built"])
     } else {
         bench.docker.command(&["build", "-t", "built"])
@@ -32,18 +32,18 @@ fn build(bench: &Bench, is_own: bool, arguments: &[&str]) -> Command {
 }
 
 /// Writes a folder, and archives of it in each compression; gives them as a server has them.
-fn files(bench: &Bench) -> Vec<(String, Vec<u8>)> {
-    let folder = bench.scratch.join("files");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("Dockerfile"), WITH_FILES).unwrap();
+fn write_contexts(bench: &TestBench) -> Vec<(String, Vec<u8>)> {
+    let dir = bench.scratch.join("files");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("Dockerfile"), COPY_DOCKERFILE).unwrap();
     fs::write(
-        folder.join("other"),
+        dir.join("other"),
         "FROM app\nCOPY seen /\nRUN echo other >> /seen\n",
     )
     .unwrap();
-    fs::write(folder.join("seen"), "from a file\n").unwrap();
-    fs::write(bench.scratch.join("alone"), ALONE).unwrap();
-    let mut served = vec![("/alone".to_owned(), ALONE.as_bytes().to_vec())];
+    fs::write(dir.join("seen"), "from a file\n").unwrap();
+    fs::write(bench.scratch.join("alone"), STANDALONE_DOCKERFILE).unwrap();
+    let mut served = vec![("/alone".to_owned(), STANDALONE_DOCKERFILE.as_bytes().to_vec())];
     for (name, flag) in [
         ("tar", "-cf"),
         ("tar.gz", "-czf"),
@@ -52,24 +52,24 @@ fn files(bench: &Bench) -> Vec<(String, Vec<u8>)> {
     ] {
         let archive = bench.scratch.join(name);
         let mut tar = Command::new("tar");
-        tar.arg(flag).arg(&archive).arg("-C").arg(&folder).arg(".");
-        assert_eq!(run(&mut tar, PATIENCE).code, 0);
+        tar.arg(flag).arg(&archive).arg("-C").arg(&dir).arg(".");
+        assert_eq!(run(&mut tar, TIMEOUT).code, 0);
         served.push((format!("/{name}"), fs::read(&archive).unwrap()));
     }
     served
 }
 
 #[test]
-fn archives_and_texts_from_anywhere() {
-    own_network();
-    let bench = Bench::new();
-    let served = files(&bench);
+fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
+    enter_new_netns();
+    let bench = TestBench::new();
+    let served = write_contexts(&bench);
     let url = format!("http://{}", Server::start(served).address());
-    for is_own in [false, true] {
-        if is_own && skipped("our own client") {
+    for use_berth in [false, true] {
+        if use_berth && skip_on_reference("our own client") {
             continue;
         }
-        let check = |mut command: Command, input: Option<&str>, wanted: &str| {
+        let check = |mut command: Command, input: Option<&str>, expected: &str| {
             bench.docker.run(&["rmi", "-f", "built"]);
             let input = input.map(|name| File::open(bench.scratch.join(name)).unwrap());
             // The harness gives none.
@@ -80,40 +80,41 @@ fn archives_and_texts_from_anywhere() {
             let said = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{command:?}: {said}");
             let seen = bench.docker.ok(&["run", "--rm", "built", "cat", "/seen"]);
-            assert_eq!(seen, wanted, "{command:?}");
+            assert_eq!(seen, expected, "{command:?}");
         };
-        check(build(&bench, is_own, &["-"]), Some("alone"), "alone");
+        check(build(&bench, use_berth, &["-"]), Some("alone"), "alone");
         for name in ["tar", "tar.gz", "tar.bz2", "tar.xz"] {
-            check(build(&bench, is_own, &["-"]), Some(name), "from a file");
+            check(build(&bench, use_berth, &["-"]), Some(name), "from a file");
             check(
-                build(&bench, is_own, &[&format!("{url}/{name}")]),
+                build(&bench, use_berth, &[&format!("{url}/{name}")]),
                 None,
                 "from a file",
             );
         }
         check(
-            build(&bench, is_own, &["-f", "other", "-"]),
+            build(&bench, use_berth, &["-f", "other", "-"]),
             Some("tar.gz"),
             "from a file\nother",
         );
         check(
-            build(&bench, is_own, &["-f", "-", "files"]),
+            build(&bench, use_berth, &["-f", "-", "files"]),
             Some("files/other"),
             "from a file\nother",
         );
-        check(build(&bench, is_own, &[&format!("{url}/alone")]), None, "alone");
-        let missing = run(&mut build(&bench, is_own, &[&format!("{url}/none")]), PATIENCE);
+        check(
+            build(&bench, use_berth, &[&format!("{url}/alone")]),
+            None,
+            "alone",
+        );
+        let missing = run(&mut build(&bench, use_berth, &[&format!("{url}/none")]), TIMEOUT);
         assert!(
             missing.code != 0 && missing.stderr.contains("404"),
             "{}",
             missing.stderr
         );
     }
-    if !skipped("our own client") {
-        let repository = run(
-            &mut build(&bench, true, &[&format!("{url}/a.git#main")]),
-            PATIENCE,
-        );
+    if !skip_on_reference("our own client") {
+        let repository = run(&mut build(&bench, true, &[&format!("{url}/a.git#main")]), TIMEOUT);
         assert!(repository.stderr.contains("clone it"), "{}", repository.stderr);
     }
     bench.finish();

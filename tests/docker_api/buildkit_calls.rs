@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use berth_harness::run;
 
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
 /// Longest a client may take; those of refused builds need a moment.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client of HTTP/2 that nobody here wrote asks as buildx does.
-const HISTORY: &str = r#"
+const BUILD_HISTORY_SCRIPT: &str = r#"
 const http = require('http'), http2 = require('http2');
 const headers = { Connection: 'Upgrade', Upgrade: 'h2c' };
 const asked = http.request({ socketPath: process.argv[1], method: 'POST', path: '/grpc', headers });
@@ -25,22 +25,25 @@ asked.end();
 "#;
 
 #[test]
-fn calls_of_buildkit_that_are_not_served_are_named() {
-    if skipped("dockerd builds") {
+fn unsupported_buildkit_rpc_is_named_in_error() {
+    if skip_on_reference("dockerd builds") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut node = Command::new("node");
-    let said = run(node.args(["-e", HISTORY]).arg(bench.engine.socket()), PATIENCE);
+    let output = run(
+        node.args(["-e", BUILD_HISTORY_SCRIPT]).arg(bench.engine.socket()),
+        TIMEOUT,
+    );
     assert_eq!(
-        said.ok(),
+        output.ok(),
         "12 /moby.buildkit.v1.Control/ListenBuildHistory is not supported by this engine"
     );
     bench.finish();
 }
 
 /// Programs that steer their build by LLB send a graph of operations, and may not say that they give up.
-const GRAPH: &str = r#"
+const LLB_SOLVE_SCRIPT: &str = r#"
 const http = require('http'), http2 = require('http2');
 const field = (number, bytes) => Buffer.concat([Buffer.from([number << 3 | 2, bytes.length]), Buffer.from(bytes)]);
 const asked = http.request({ socketPath: process.argv[1], method: 'POST', path: '/grpc', headers: { Connection: 'Upgrade', Upgrade: 'h2c' } });
@@ -66,14 +69,17 @@ asked.end();
 "#;
 
 #[test]
-fn builds_by_llb_are_refused_at_once() {
-    if skipped("dockerd builds") {
+fn llb_builds_are_rejected_immediately() {
+    if skip_on_reference("dockerd builds") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut node = Command::new("node");
-    let said = run(node.args(["-e", GRAPH]).arg(bench.engine.socket()), PATIENCE);
-    let refusal = "12 a build by LLB is not supported by this engine: it builds Dockerfiles only";
-    assert_eq!(said.ok(), [refusal; 3].join("\n"));
+    let output = run(
+        node.args(["-e", LLB_SOLVE_SCRIPT]).arg(bench.engine.socket()),
+        TIMEOUT,
+    );
+    let error = "12 a build by LLB is not supported by this engine: it builds Dockerfiles only";
+    assert_eq!(output.ok(), [error; 3].join("\n"));
     bench.finish();
 }

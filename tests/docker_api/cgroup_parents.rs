@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use berth_harness::until;
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest wait for something that a container does.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A parent of this test's own, which goes with it. It is made before the engine, so that it goes after the containers.
-struct Parent {
+struct ParentCgroup {
     name: String,
 }
 
-impl Parent {
+impl ParentCgroup {
     fn new(test: &str) -> Self {
         Self {
             name: format!("berth-test-parent-{}-{test}", std::process::id()),
@@ -41,28 +41,28 @@ impl Parent {
 
     /// The groups in it.
     fn children(&self) -> Vec<PathBuf> {
-        let places = self.directories().into_iter().map(|place| place.join("inner"));
-        let entries = places.flat_map(|place| fs::read_dir(place).unwrap());
+        let dirs = self.directories().into_iter().map(|dir| dir.join("inner"));
+        let entries = dirs.flat_map(|dir| fs::read_dir(dir).unwrap());
         let entries = entries.map(|entry| entry.unwrap().path());
         entries.filter(|entry| entry.is_dir()).collect()
     }
 
     /// Fails when it is not there any more, or not empty.
     fn remove(&self) {
-        let places = self.directories();
-        assert!(!places.is_empty(), "Docker leaves it, and so do we");
-        for place in places {
-            fs::remove_dir(place.join("inner")).unwrap();
-            fs::remove_dir(place).unwrap();
+        let dirs = self.directories();
+        assert!(!dirs.is_empty(), "Docker leaves it, and so do we");
+        for dir in dirs {
+            fs::remove_dir(dir.join("inner")).unwrap();
+            fs::remove_dir(dir).unwrap();
         }
     }
 }
 
-impl Drop for Parent {
+impl Drop for ParentCgroup {
     fn drop(&mut self) {
-        for place in self.directories() {
-            drop(fs::remove_dir(place.join("inner")));
-            drop(fs::remove_dir(place));
+        for dir in self.directories() {
+            drop(fs::remove_dir(dir.join("inner")));
+            drop(fs::remove_dir(dir));
         }
     }
 }
@@ -71,30 +71,30 @@ impl Drop for Parent {
 fn directories(name: &str) -> Vec<PathBuf> {
     let root = Path::new("/sys/fs/cgroup");
     let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
-    let places = entries.chain([root.to_owned()]).map(|tree| tree.join(name));
-    places.filter(|place| place.is_dir()).collect()
+    let dirs = entries.chain([root.to_owned()]).map(|tree| tree.join(name));
+    dirs.filter(|dir| dir.is_dir()).collect()
 }
 
 /// The groups of a process in the hierarchies that are used: with one of version 1 all of those, else the one of version 2.
-fn groups(list: &str) -> Vec<String> {
-    let of = |second: bool| {
-        let lines = list.lines().filter(move |line| line.starts_with("0::") == second);
+fn cgroup_paths(list: &str) -> Vec<String> {
+    let paths = |is_v2: bool| {
+        let lines = list.lines().filter(move |line| line.starts_with("0::") == is_v2);
         lines.map(|line| line.splitn(3, ':').nth(2).unwrap().to_owned())
     };
-    let first: Vec<String> = of(false).collect();
-    if first.is_empty() {
-        of(true).collect()
+    let v1_paths: Vec<String> = paths(false).collect();
+    if v1_paths.is_empty() {
+        paths(true).collect()
     } else {
-        first
+        v1_paths
     }
 }
 
-fn inspect(bench: &Bench, format: &str) -> String {
+fn inspect(bench: &TestBench, format: &str) -> String {
     bench.docker.ok(&["inspect", "--format", format, "box"])
 }
 
 /// A container that sleeps, where it ought to be.
-fn start(bench: &Bench, parent: &Parent) {
+fn start(bench: &TestBench, parent: &ParentCgroup) {
     bench.docker.ok(&[
         "run",
         "-d",
@@ -108,19 +108,19 @@ fn start(bench: &Bench, parent: &Parent) {
     assert_eq!(inspect(bench, "{{.HostConfig.CgroupParent}}"), parent.path());
     let pid = inspect(bench, "{{.State.Pid}}");
     let list = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let wanted = format!("{}/{}", parent.path(), inspect(bench, "{{.Id}}"));
-    let found = groups(&list);
+    let expected = format!("{}/{}", parent.path(), inspect(bench, "{{.Id}}"));
+    let found = cgroup_paths(&list);
     assert!(
-        !found.is_empty() && found.iter().all(|group| *group == wanted),
+        !found.is_empty() && found.iter().all(|group| *group == expected),
         "{list}"
     );
 }
 
 /// All that looks for the groups of a running container finds them.
-fn works(bench: &Bench, parent: &Parent, memory: &str) {
+fn assert_cgroup_operations_work(bench: &TestBench, parent: &ParentCgroup, memory: &str) {
     let docker = &bench.docker;
     docker.ok(&["exec", "-d", "box", "sleep", "2000"]);
-    until("two processes", PATIENCE, || {
+    until("two processes", TIMEOUT, || {
         let shown = docker.ok(&["top", "box"]);
         (shown.lines().count() == 3 && shown.contains("sleep 2000")).then_some(())
     });
@@ -140,64 +140,64 @@ fn works(bench: &Bench, parent: &Parent, memory: &str) {
     assert!(refused.stderr.contains("is paused"), "{refused:?}");
     docker.ok(&["unpause", "box"]);
     docker.ok(&["exec", "box", "sh", "-c", "kill -9 -1"]);
-    until("one process", PATIENCE, || {
+    until("one process", TIMEOUT, || {
         (docker.ok(&["top", "box"]).lines().count() == 2).then_some(())
     });
 }
 
-fn is_gone(bench: &Bench, parent: &Parent) {
+fn assert_container_removed(bench: &TestBench, parent: &ParentCgroup) {
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
-    until("the container's groups to be gone", PATIENCE, || {
+    until("the container's groups to be gone", TIMEOUT, || {
         parent.children().is_empty().then_some(())
     });
 }
 
 #[test]
-fn a_container_is_below_the_group_that_was_asked_for() {
-    let parent = Parent::new("asked");
+fn container_runs_under_requested_cgroup_parent() {
+    let parent = ParentCgroup::new("asked");
     with_each_client(&[], |bench| {
         start(bench, &parent);
-        works(bench, &parent, "33554432");
+        assert_cgroup_operations_work(bench, &parent, "33554432");
         bench.docker.ok(&["restart", "-t", "0", "box"]);
         bench.docker.ok(&["pause", "box"]);
         bench.docker.ok(&["rm", "-f", "box"]);
-        is_gone(bench, &parent);
+        assert_container_removed(bench, &parent);
         let path = parent.path();
-        let mut ways = vec![path.as_str()];
+        let mut spellings = vec![path.as_str()];
         if !bench
             .engine
             .differs("without the slash dockerd begins at its own group")
         {
-            ways.push(&path[1..]);
+            spellings.push(&path[1..]);
         }
-        for way in ways {
+        for spelling in spellings {
             let command = ["app", "cat", "/proc/self/cgroup"];
-            let flags = ["run", "--rm", "--cgroupns", "host", "--cgroup-parent", way];
-            let seen = groups(&bench.docker.ok(&[&flags[..], &command].concat()));
+            let flags = ["run", "--rm", "--cgroupns", "host", "--cgroup-parent", spelling];
+            let seen = cgroup_paths(&bench.docker.ok(&[&flags[..], &command].concat()));
             let below = |group: &String| group.starts_with(&format!("{path}/"));
-            assert!(!seen.is_empty() && seen.iter().all(below), "{way}: {seen:?}");
+            assert!(!seen.is_empty() && seen.iter().all(below), "{spelling}: {seen:?}");
         }
-        is_gone(bench, &parent);
+        assert_container_removed(bench, &parent);
         parent.remove();
     });
 }
 
 #[test]
-fn another_engine_finds_a_container_below_its_group() {
-    if skipped("a killed engine") {
+fn restarted_engine_finds_container_under_cgroup_parent() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let parent = Parent::new("found");
-    let mut bench = Bench::new();
+    let parent = ParentCgroup::new("found");
+    let mut bench = TestBench::new();
     start(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.kill();
     bench.engine.restart();
     assert_eq!(inspect(&bench, "{{.State.Status}}"), "paused");
     bench.docker.ok(&["unpause", "box"]);
-    works(&bench, &parent, "67108864");
+    assert_cgroup_operations_work(&bench, &parent, "67108864");
     bench.docker.ok(&["rm", "-f", "box"]);
-    is_gone(&bench, &parent);
+    assert_container_removed(&bench, &parent);
     // The end of an engine ends also what is paused there.
     start(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
@@ -208,19 +208,19 @@ fn another_engine_finds_a_container_below_its_group() {
 }
 
 #[test]
-fn a_parent_may_be_below_the_group_of_the_engine() {
-    if skipped("the engine's own group") {
+fn cgroup_parent_may_be_inside_engine_cgroup() {
+    if skip_on_reference("the engine's own group") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let name = bench.scratch.name();
     let flag = format!("--cgroup-parent=/{name}/batch");
     bench.docker.ok(&["run", "--rm", &flag, "app", "true"]);
     // It ends without an error, although its own group is not empty.
     bench.engine.stop();
-    for place in directories(&name) {
-        fs::remove_dir(place.join("batch")).unwrap();
-        fs::remove_dir(place).unwrap();
+    for dir in directories(&name) {
+        fs::remove_dir(dir.join("batch")).unwrap();
+        fs::remove_dir(dir).unwrap();
     }
     bench.finish();
 }

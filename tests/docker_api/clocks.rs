@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, Engine, Process, Scratch, Store, need_root, request, run, until};
 
-use crate::kills::PATIENCE;
+use crate::kills::TIMEOUT;
 use crate::reference::Daemon;
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
@@ -21,10 +21,10 @@ const DAY: i64 = 24 * HOUR;
 const JUMPS: [i64; 6] = [10 * HOUR, -3 * DAY, 0, 400 * DAY, -400 * DAY, HOUR];
 
 /// How long the clock stays between two jumps.
-const STAY: Duration = Duration::from_millis(100);
+const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// More than a busy machine takes, and less than any jump of a clock.
-const SLACK: Duration = Duration::from_secs(180);
+const TOLERANCE: Duration = Duration::from_secs(180);
 
 /// The clocks of an engine and of the keeper that it starts.
 struct Clocks {
@@ -33,9 +33,9 @@ struct Clocks {
 }
 
 /// Ends what goes on meanwhile, also when an assertion fails.
-struct Until<'a>(&'a AtomicBool);
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for Until<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -54,7 +54,7 @@ impl Clocks {
             .unwrap();
         let clocks = Self { wall, scratch };
         clocks.jump(0);
-        clocks.set_others(0);
+        clocks.set_monotonic_offset(0);
         clocks
     }
 
@@ -64,29 +64,29 @@ impl Clocks {
     }
 
     /// What the clock since the start of the machine is ahead of it at the next start of the engine, in seconds.
-    fn set_others(&self, seconds: u64) {
+    fn set_monotonic_offset(&self, seconds: u64) {
         std::fs::write(self.scratch.join("others"), seconds.to_string()).unwrap();
     }
 
     /// The binary, started where `/etc` says that the library with the shifted clock comes first: the keeper, which
     /// gets no environment, has it too. The place is seen by nobody else.
     fn berth(&self) -> Berth {
-        let place = self.scratch.path().display();
+        let dir = self.scratch.path().display();
         let library = self.scratch.join("shifted_clock.so");
         let mut compiler = Command::new("cc");
         compiler
             .args(["-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror"])
-            .arg(format!("-DOFFSET=\"{place}/offset\""))
+            .arg(format!("-DOFFSET=\"{dir}/offset\""))
             .arg("-o")
             .arg(&library)
             .arg(concat!(
                 env!("CARGO_MANIFEST_DIR"),
                 "/tests/docker_api/shifted_clock.c"
             ));
-        let compiled = run(&mut compiler, PATIENCE);
+        let compiled = run(&mut compiler, TIMEOUT);
         assert_eq!(compiled.code, 0, "{}", compiled.stderr);
-        for folder in ["upper", "work"] {
-            std::fs::create_dir(self.scratch.join(folder)).unwrap();
+        for subdir in ["upper", "work"] {
+            std::fs::create_dir(self.scratch.join(subdir)).unwrap();
         }
         std::fs::write(
             self.scratch.join("upper/ld.so.preload"),
@@ -94,12 +94,12 @@ impl Clocks {
         )
         .unwrap();
         let inner = format!(
-            "mount -t overlay -o lowerdir=/etc,upperdir={place}/upper,workdir={place}/work overlay /etc && \
+            "mount -t overlay -o lowerdir=/etc,upperdir={dir}/upper,workdir={dir}/work overlay /etc && \
              exec {} \"$@\"",
             berth().program().display()
         );
         let script = format!(
-            "#!/bin/sh\nN=$(cat {place}/others)\n\
+            "#!/bin/sh\nN=$(cat {dir}/others)\n\
              exec unshare -m -T --monotonic $N --boottime $N sh -c '{inner}' engine \"$@\"\n"
         );
         let path = self.scratch.join("clocked");
@@ -108,22 +108,22 @@ impl Clocks {
         Berth::new(path)
     }
 
-    fn bench(&self, extra: &[&str]) -> Bench {
+    fn bench(&self, extra: &[&str]) -> TestBench {
         need_root();
         let scratch = Scratch::new();
         let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, extra));
-        Bench::of(scratch, engine, |clients| clients.into_iter().next().unwrap())
+        TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
     /// Lets the clock jump back and forth until `done`.
-    fn storm(&self, done: &AtomicBool) {
+    fn jump_repeatedly(&self, done: &AtomicBool) {
         let mut next = Instant::now();
-        let mut turn = 0;
-        until("the end of the storm", 4 * PATIENCE, || {
+        let mut iteration = 0;
+        until("the end of the storm", 4 * TIMEOUT, || {
             if Instant::now() >= next {
-                self.jump(JUMPS[turn % JUMPS.len()]);
-                turn += 1;
-                next = Instant::now() + STAY;
+                self.jump(JUMPS[iteration % JUMPS.len()]);
+                iteration += 1;
+                next = Instant::now() + JUMP_INTERVAL;
             }
             done.load(Ordering::Acquire).then_some(())
         });
@@ -131,14 +131,14 @@ impl Clocks {
     }
 }
 
-fn inspect(bench: &Bench, name: &str, format: &str) -> String {
+fn inspect(bench: &TestBench, name: &str, format: &str) -> String {
     bench
         .docker
         .ok(&["inspect", "--format", &format!("{{{{{format}}}}}"), name])
 }
 
 /// Runs a container that stays, with more flags.
-fn begin(bench: &Bench, name: &str, flags: &[&str], script: &str) {
+fn run_detached(bench: &TestBench, name: &str, flags: &[&str], script: &str) {
     let line = [
         &["run", "-d", "--name", name],
         flags,
@@ -150,11 +150,11 @@ fn begin(bench: &Bench, name: &str, flags: &[&str], script: &str) {
 /// The key of the only registered container is there.
 fn registered(store: &Store) -> bool {
     let target = "/v2/keys/services/web?recursive=true";
-    request(store.address(), "GET", target, &[], b"").is_ok_and(|answer| answer.status == 200)
+    request(store.address(), "GET", target, &[], b"").is_ok_and(|response| response.status == 200)
 }
 
 /// CPU time that these processes have used, in hundredths of a second.
-fn used(processes: &[u32]) -> u64 {
+fn cpu_ticks(processes: &[u32]) -> u64 {
     let of = |process: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
         let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -164,26 +164,26 @@ fn used(processes: &[u32]) -> u64 {
 }
 
 /// Waits so long, in a test that has nothing to look at meanwhile.
-fn pass(time: Duration) {
+fn sleep_for(time: Duration) {
     let end = Instant::now() + time;
-    until("time to pass", time + SLACK, || {
+    until("time to pass", time + TOLERANCE, || {
         (Instant::now() >= end).then_some(())
     });
 }
 
 /// A client command that goes on, and what it has printed.
-fn follow(bench: &Bench, output: &Path, arguments: &[&str]) -> Process {
+fn follow(bench: &TestBench, output: &Path, arguments: &[&str]) -> Process {
     Process::start(&mut bench.docker.command(arguments), output)
 }
 
 /// A command that takes no wish to stop.
-const DEAF: &str = "trap '' TERM; while true; do sleep 0.1; done";
+const IGNORE_SIGTERM_SCRIPT: &str = "trap '' TERM; while true; do sleep 0.1; done";
 
 const STARTED: &str = ".State.StartedAt";
 const FINISHED: &str = ".State.FinishedAt";
 const HEALTH: &str = ".State.Health.Status";
 
-const FAILING: [&str; 6] = [
+const FAILING_HEALTHCHECK_FLAGS: [&str; 6] = [
     "--health-cmd",
     "false",
     "--health-interval",
@@ -193,81 +193,81 @@ const FAILING: [&str; 6] = [
 ];
 
 /// That something took at least so long, and not much longer.
-fn took(time: Duration, seconds: u64, what: &str) {
-    let least = Duration::from_secs(seconds);
-    assert!(time >= least && time < least + SLACK, "{what} took {time:?}");
+fn assert_duration(time: Duration, seconds: u64, what: &str) {
+    let min = Duration::from_secs(seconds);
+    assert!(time >= min && time < min + TOLERANCE, "{what} took {time:?}");
 }
 
 /// Containers whose probes fail, one with a start period of so many seconds and one with a long one.
-fn begin_failing(bench: &Bench, seconds: u32) -> Instant {
+fn start_failing_containers(bench: &TestBench, seconds: u32) -> Instant {
     let period = format!("{seconds}s");
     for (name, period) in [("young", period.as_str()), ("grown", "600s")] {
-        let flags = [&FAILING[..], &["--health-start-period", period]].concat();
-        begin(bench, name, &flags, "sleep 1000");
+        let flags = [&FAILING_HEALTHCHECK_FLAGS[..], &["--health-start-period", period]].concat();
+        run_detached(bench, name, &flags, "sleep 1000");
     }
     Instant::now()
 }
 
 /// When the containers of a storm began.
-struct Began {
+struct StartTimes {
     failing: Instant,
-    again: Instant,
+    restarting: Instant,
     short: Instant,
 }
 
-fn begin_all(bench: &Bench) -> Began {
+fn start_containers(bench: &TestBench) -> StartTimes {
     let probes = ["--health-cmd", "echo >> /probes", "--health-interval", "500ms"];
-    begin(bench, "probed", &probes, "sleep 1000");
-    let failing = begin_failing(bench, 4);
-    begin(bench, "again", &["--restart", "always"], "sleep 0.3; exit 3");
-    let again = Instant::now();
-    begin(bench, "deaf", &[], DEAF);
-    begin(bench, "short", &[], "sleep 6; exit 7");
-    Began {
+    run_detached(bench, "probed", &probes, "sleep 1000");
+    let failing = start_failing_containers(bench, 4);
+    run_detached(bench, "again", &["--restart", "always"], "sleep 0.3; exit 3");
+    let restarting = Instant::now();
+    run_detached(bench, "deaf", &[], IGNORE_SIGTERM_SCRIPT);
+    run_detached(bench, "short", &[], "sleep 6; exit 7");
+    StartTimes {
         failing,
-        again,
+        restarting,
         short: Instant::now(),
     }
 }
 
 /// All that ends by time ends at its own.
-fn in_a_storm(clocks: &Clocks, store: &Store, bench: &Bench, began: &Began) {
+fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, start_times: &StartTimes) {
     let docker = &bench.docker;
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let storming = Until(&done);
-        scope.spawn(|| clocks.storm(&done));
+        let stop_guard = StopGuard(&done);
+        scope.spawn(|| clocks.jump_repeatedly(&done));
         scope.spawn(|| {
-            until("the end of the storm", 4 * PATIENCE, || {
+            until("the end of the storm", 4 * TIMEOUT, || {
                 assert!(registered(store), "the key is gone");
                 done.load(Ordering::Acquire).then_some(())
             });
         });
         let stopping = scope.spawn(|| {
-            let asked = Instant::now();
+            let stop_requested = Instant::now();
             docker.ok(&["stop", "-t", "3", "deaf"]);
-            asked.elapsed()
+            stop_requested.elapsed()
         });
-        let waiting = scope.spawn(|| (docker.ok(&["wait", "short"]), began.short.elapsed()));
-        until("the end of the start period", PATIENCE, || {
+        let waiting = scope.spawn(|| (docker.ok(&["wait", "short"]), start_times.short.elapsed()));
+        until("the end of the start period", TIMEOUT, || {
             (inspect(bench, "young", HEALTH) == "unhealthy").then_some(())
         });
-        took(began.failing.elapsed(), 3, "the start period of 4 s");
-        took(stopping.join().unwrap(), 3, "the stop");
+        assert_duration(start_times.failing.elapsed(), 3, "the start period of 4 s");
+        assert_duration(stopping.join().unwrap(), 3, "the stop");
         let (code, waited) = waiting.join().unwrap();
         assert_eq!(code, "7");
-        took(waited, 5, "the run of 6 s");
-        seldom(bench, began);
+        assert_duration(waited, 5, "the run of 6 s");
+        check_periodic_timers(bench, start_times);
         assert!(docker.ok(&["ps", "-a"]).lines().count() >= 8);
-        drop(storming);
+        drop(stop_guard);
     });
 }
 
 /// What comes again and again has not come more often for the jumps, nor less.
-fn seldom(bench: &Bench, began: &Began) {
+fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
     // Each run takes 0.3 s, and the waits double from 0.1 s on; the last may not be over.
     let restarts: u32 = inspect(bench, "again", ".RestartCount").parse().unwrap();
-    let elapsed = began.again.elapsed();
+    let elapsed = start_times.restarting.elapsed();
     let waits = 0.1 * (f64::from(restarts - 1).exp2() - 1.0);
     assert!(
         restarts >= 2 && 0.3 * f64::from(restarts) + waits < elapsed.as_secs_f64(),
@@ -278,60 +278,63 @@ fn seldom(bench: &Bench, began: &Began) {
         .docker
         .ok(&["exec", "probed", "sh", "-c", "wc -l < /probes"]);
     let probes: u128 = probes.trim().parse().unwrap();
-    let most = began.failing.elapsed().as_millis() / 500 + 4;
-    assert!(probes >= 3 && probes <= most, "{probes} probes, {most} at most");
+    let max_probes = start_times.failing.elapsed().as_millis() / 500 + 4;
+    assert!(
+        probes >= 3 && probes <= max_probes,
+        "{probes} probes, {max_probes} at most"
+    );
 }
 
 #[test]
-fn a_wall_clock_that_jumps_ends_nothing_early_late_or_never() {
-    if skipped("a clock of the engine's own") {
+fn wall_clock_jumps_do_not_affect_timers() {
+    if skip_on_reference("a clock of the engine's own") {
         return;
     }
     let clocks = Clocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
     let bench = clocks.bench(&["--store", &store.url(), "--ttl", "3"]);
     let docker = &bench.docker;
-    begin(&bench, "web", &["-p", "127.0.0.1::80"], "sleep 1000");
-    until("the key", PATIENCE, || registered(&store).then_some(()));
+    run_detached(&bench, "web", &["-p", "127.0.0.1::80"], "sleep 1000");
+    until("the key", TIMEOUT, || registered(&store).then_some(()));
     let format = ["events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"];
     let events = follow(&bench, &bench.scratch.join("events"), &format);
     let counting = "trap 'exit 5' TERM; i=0; while true; do i=$((i+1)); echo $i; sleep 0.05; done";
-    begin(&bench, "ticker", &[], counting);
+    run_detached(&bench, "ticker", &[], counting);
     let mut log = follow(&bench, &bench.scratch.join("ticks"), &["logs", "-f", "ticker"]);
-    let began = begin_all(&bench);
-    in_a_storm(&clocks, &store, &bench, &began);
+    let start_times = start_containers(&bench);
+    check_timers_during_jumps(&clocks, &store, &bench, &start_times);
     docker.ok(&["stop", "ticker"]);
-    assert!(log.wait(PATIENCE).success());
+    assert!(log.wait(TIMEOUT).success());
     for (at, line) in log.output().lines().enumerate() {
         assert_eq!(line, (at + 1).to_string(), "a line is lost or there twice");
     }
     assert!(log.output().lines().count() > 50);
-    for wanted in ["die deaf", "die short", "die ticker", "stop ticker"] {
-        until(wanted, PATIENCE, || {
-            events.output().lines().any(|line| line == wanted).then_some(())
+    for expected in ["die deaf", "die short", "die ticker", "stop ticker"] {
+        until(expected, TIMEOUT, || {
+            events.output().lines().any(|line| line == expected).then_some(())
         });
     }
     drop(events);
-    times_are_the_clocks(&clocks, &bench);
+    check_timestamps_follow_wall_clock(&clocks, &bench);
     docker.ok(&["rm", "-f", "again", "probed", "young", "grown", "ticker"]);
-    nobody_is_busy(&clocks, &bench);
+    assert_no_busy_loop(&clocks, &bench);
     assert!(registered(&store));
     docker.ok(&["rm", "-f", "web"]);
     bench.finish();
 }
 
 /// What is shown is the clock's word of that moment; what is looked for by time is found by it.
-fn times_are_the_clocks(clocks: &Clocks, bench: &Bench) {
+fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     let docker = &bench.docker;
     let clock = || docker.ok(&["info", "--format", "{{.SystemTime}}"]);
     let right = clock();
-    begin(
+    run_detached(
         bench,
         "both",
         &[],
         "echo before; while ! test -e /go; do sleep 0.1; done; echo after; sleep 1000",
     );
-    until("the first line", PATIENCE, || {
+    until("the first line", TIMEOUT, || {
         (docker.ok(&["logs", "both"]) == "before").then_some(())
     });
     clocks.jump(400 * DAY);
@@ -341,7 +344,7 @@ fn times_are_the_clocks(clocks: &Clocks, bench: &Bench) {
         "the engine's clock does not jump: {right}, {ahead}"
     );
     docker.ok(&["exec", "both", "touch", "/go"]);
-    until("the second line", PATIENCE, || {
+    until("the second line", TIMEOUT, || {
         (docker.ok(&["logs", "both"]) == "before\nafter").then_some(())
     });
     assert_eq!(docker.ok(&["logs", "--since", &ahead, "both"]), "after");
@@ -381,14 +384,14 @@ fn times_are_the_clocks(clocks: &Clocks, bench: &Bench) {
 }
 
 /// After a jump in either direction, engine and keeper have as little to do as before.
-fn nobody_is_busy(clocks: &Clocks, bench: &Bench) {
-    let keeper = crate::kills::keeper_of(bench, "web");
+fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
+    let keeper = crate::kills::keeper_pid(bench, "web");
     let processes = [bench.engine.id(), keeper.as_raw().unsigned_abs()];
     for jump in [10 * HOUR, -3 * DAY] {
         clocks.jump(jump);
-        let before = used(&processes);
-        pass(Duration::from_secs(1));
-        let used = used(&processes) - before;
+        let before = cpu_ticks(&processes);
+        sleep_for(Duration::from_secs(1));
+        let used = cpu_ticks(&processes) - before;
         assert!(
             used < 30,
             "{used} hundredths of a second after a jump of {jump} s"
@@ -398,54 +401,54 @@ fn nobody_is_busy(clocks: &Clocks, bench: &Bench) {
 }
 
 #[test]
-fn an_engine_that_comes_back_with_other_clocks_goes_on() {
-    if skipped("a clock of the engine's own") {
+fn engine_restarts_correctly_with_different_clocks() {
+    if skip_on_reference("a clock of the engine's own") {
         return;
     }
     let clocks = Clocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
-    clocks.set_others(5_000_000);
+    clocks.set_monotonic_offset(5_000_000);
     let mut bench = clocks.bench(&["--store", &store.url(), "--ttl", "3"]);
     let offsets = std::fs::read_to_string(format!("/proc/{}/timens_offsets", bench.engine.id())).unwrap();
     assert!(
         offsets.contains("5000000"),
         "the engine has no clock of its own: {offsets}"
     );
-    begin(&bench, "web", &["-p", "127.0.0.1::80"], "sleep 1000");
-    let born = begin_failing(&bench, 6);
-    begin(&bench, "again", &["--restart", "always"], "sleep 0.2; exit 3");
-    begin(&bench, "deaf", &[], DEAF);
-    begin(
+    run_detached(&bench, "web", &["-p", "127.0.0.1::80"], "sleep 1000");
+    let started = start_failing_containers(&bench, 6);
+    run_detached(&bench, "again", &["--restart", "always"], "sleep 0.2; exit 3");
+    run_detached(&bench, "deaf", &[], IGNORE_SIGTERM_SCRIPT);
+    run_detached(
         &bench,
         "ends",
         &[],
         "while ! test -e /go; do sleep 0.05; done; exit 6",
     );
     let pid = inspect(&bench, "web", ".State.Pid");
-    for (others, wall) in [(0, 400 * DAY), (90_000_000, -400 * DAY), (1_000, 0)] {
-        clocks.set_others(others);
+    for (monotonic, wall) in [(0, 400 * DAY), (90_000_000, -400 * DAY), (1_000, 0)] {
+        clocks.set_monotonic_offset(monotonic);
         bench.engine.kill();
         clocks.jump(wall);
         bench.engine.restart();
         assert_eq!(inspect(&bench, "web", ".State.Pid"), pid);
-        until("the key", PATIENCE, || registered(&store).then_some(()));
-        assert_eq!(inspect(&bench, "grown", HEALTH), "starting", "{others} {wall}");
-        if born.elapsed() < Duration::from_secs(5) {
-            assert_eq!(inspect(&bench, "young", HEALTH), "starting", "{others} {wall}");
+        until("the key", TIMEOUT, || registered(&store).then_some(()));
+        assert_eq!(inspect(&bench, "grown", HEALTH), "starting", "{monotonic} {wall}");
+        if started.elapsed() < Duration::from_secs(5) {
+            assert_eq!(inspect(&bench, "young", HEALTH), "starting", "{monotonic} {wall}");
         }
     }
-    until("the end of the start period", PATIENCE, || {
+    until("the end of the start period", TIMEOUT, || {
         (inspect(&bench, "young", HEALTH) == "unhealthy").then_some(())
     });
-    took(born.elapsed(), 5, "the start period of 6 s");
-    let asked = Instant::now();
+    assert_duration(started.elapsed(), 5, "the start period of 6 s");
+    let stop_requested = Instant::now();
     bench.docker.ok(&["stop", "-t", "2", "deaf"]);
-    took(asked.elapsed(), 2, "the stop");
+    assert_duration(stop_requested.elapsed(), 2, "the stop");
     bench.docker.ok(&["exec", "-d", "ends", "touch", "/go"]);
     assert_eq!(bench.docker.ok(&["wait", "ends"]), "6");
     let restarts: u32 = inspect(&bench, "again", ".RestartCount").parse().unwrap();
     assert!(restarts < 40, "{restarts}");
-    until("another restart", PATIENCE, || {
+    until("another restart", TIMEOUT, || {
         let now: u32 = inspect(&bench, "again", ".RestartCount").parse().unwrap();
         (now > restarts || inspect(&bench, "again", ".State.Status") == "running").then_some(())
     });

@@ -1,9 +1,9 @@
 //! commit: a container becomes an image.
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
 #[test]
-fn a_container_becomes_an_image() {
+fn commit_creates_image_from_container() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&[
@@ -48,10 +48,11 @@ fn a_container_becomes_an_image() {
             docker.ok(&["image", "inspect", "--format", format, "made:1"]),
             "Somebody a note 2"
         );
-        let told = |image: &str, what: &str| docker.ok(&["image", "inspect", "--format", what, image]);
-        assert_eq!(told("made:1", "{{.Parent}}"), told("app", "{{.Id}}"));
-        assert_eq!(told("app", "{{.Parent}}"), "");
-        a_running_one_goes_on(bench);
+        let inspect =
+            |image: &str, template: &str| docker.ok(&["image", "inspect", "--format", template, image]);
+        assert_eq!(inspect("made:1", "{{.Parent}}"), inspect("app", "{{.Id}}"));
+        assert_eq!(inspect("app", "{{.Parent}}"), "");
+        check_commit_of_running_container(bench);
         let refused = docker.run(&["commit", "-c", "RUN x", "base", "bad:1"]);
         assert_ne!(refused.code, 0);
         let refused = docker.run(&["commit", "nobody"]);
@@ -66,7 +67,7 @@ fn a_container_becomes_an_image() {
     });
 }
 
-fn a_running_one_goes_on(bench: &Bench) {
+fn check_commit_of_running_container(bench: &TestBench) {
     let docker = &bench.docker;
     // Of a running one, which goes on afterwards; and of the new image again.
     docker.ok(&[

@@ -13,24 +13,24 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_harness::{SavedImage, SavedImages, full, own_network, run, tools_rootfs};
+use berth_harness::{SavedImage, SavedImages, enter_new_netns, is_full_run, run, tools_rootfs};
 use serde_json::{Value, json};
 
-use crate::Bench;
-use cases::{Builder, Case, UNEXPLAINED, file, folder, parse, render};
+use crate::TestBench;
+use cases::{Builder, Case, UNEXPLAINED, case_file_path, parse, render, write_context};
 use server::Server;
 
 /// Longest that one build may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Builds at the same time.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// Without `BERTH_TEST_FULL` one of so many cases is built.
-const USUAL_STEP: usize = 3;
+const SAMPLE_STEP: usize = 3;
 
 /// Files with cases.
-const FILES: [&str; 16] = [
+const CASE_FILES: [&str; 16] = [
     "languages",
     "servers",
     "stages",
@@ -50,8 +50,8 @@ const FILES: [&str; 16] = [
 ];
 
 /// What stands for the tools of languages and distributions, and under which names.
-const TOOLS: &str = include_str!("corpus/tools.sh");
-const NAMES: [&str; 40] = [
+const TOOL_STUB_SCRIPT: &str = include_str!("corpus/tools.sh");
+const TOOL_NAMES: [&str; 40] = [
     "addgroup",
     "adduser",
     "apk",
@@ -98,7 +98,7 @@ const NAMES: [&str; 40] = [
 const BASES: &str = include_str!("cases/builds/bases.txt");
 
 /// Where BuildKit mounts something for commands, which it leaves in the image.
-const PLACES: [&str; 3] = [
+const BUILDKIT_MOUNT_POINTS: [&str; 3] = [
     "/dev directory 0755 0:0",
     "/proc directory 0755 0:0",
     "/sys directory 0755 0:0",
@@ -121,15 +121,18 @@ const FIELDS: [&str; 12] = [
 ];
 
 /// Writes an archive with the images that cases begin with.
-fn bases(bench: &Bench) -> PathBuf {
-    let place = bench.scratch.join("bases");
-    std::fs::create_dir(&place).unwrap();
+fn write_base_images(bench: &TestBench) -> PathBuf {
+    let dir = bench.scratch.join("bases");
+    std::fs::create_dir(&dir).unwrap();
     std::fs::rename(
-        tools_rootfs(bench.scratch.path(), TOOLS, &NAMES),
-        place.join("layer.tar"),
+        tools_rootfs(bench.scratch.path(), TOOL_STUB_SCRIPT, &TOOL_NAMES),
+        dir.join("layer.tar"),
     )
     .unwrap();
-    let sum = run(Command::new("sha256sum").arg(place.join("layer.tar")), PATIENCE);
+    let sum = run(
+        Command::new("sha256sum").arg(dir.join("layer.tar")),
+        BUILD_TIMEOUT,
+    );
     let layer = format!("sha256:{}", sum.stdout.split(' ').next().unwrap());
     let mut manifest = Vec::new();
     for (number, line) in BASES.lines().filter(|line| !line.starts_with('#')).enumerate() {
@@ -145,15 +148,15 @@ fn bases(bench: &Bench) -> PathBuf {
             "history": [{ "created": "2024-01-01T00:00:00Z", "created_by": names[0] }],
         });
         let file = format!("{number}.json");
-        std::fs::write(place.join(&file), document.to_string()).unwrap();
+        std::fs::write(dir.join(&file), document.to_string()).unwrap();
         manifest.push(json!({ "Config": file, "RepoTags": names, "Layers": ["layer.tar"] }));
     }
-    std::fs::write(place.join("manifest.json"), Value::from(manifest).to_string()).unwrap();
+    std::fs::write(dir.join("manifest.json"), Value::from(manifest).to_string()).unwrap();
     let archive = bench.scratch.join("bases.tar");
     let mut tar = Command::new("tar");
     let packed = run(
-        tar.arg("-cf").arg(&archive).arg("-C").arg(&place).arg("."),
-        PATIENCE,
+        tar.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."),
+        BUILD_TIMEOUT,
     );
     assert_eq!(packed.code, 0, "{}", packed.stderr);
     archive
@@ -169,7 +172,7 @@ fn architecture() -> &'static str {
 }
 
 /// Whether the client asks for BuildKit.
-fn by_buildkit() -> bool {
+fn use_buildkit() -> bool {
     std::env::var_os("BUILDKIT").is_some()
 }
 
@@ -184,17 +187,17 @@ fn drop_syntax(dockerfile: &Path) {
 }
 
 /// Builds all cases, and gives what each one has become or how it has failed.
-fn build_all(bench: &Bench, server: &Server, cases: &[Case]) -> Vec<String> {
+fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> {
     let next = AtomicUsize::new(0);
-    let is_buildkit = bench.engine.is_reference() && by_buildkit();
-    let buildkit = if by_buildkit() { "1" } else { "0" };
+    let is_buildkit = bench.engine.is_reference() && use_buildkit();
+    let buildkit = if use_buildkit() { "1" } else { "0" };
     let work = || {
         let mut failures = BTreeMap::new();
         while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let place = bench.scratch.join(&case.name());
-            folder(case, &place, &server.address());
+            let dir = bench.scratch.join(&case.name());
+            write_context(case, &dir, &server.address());
             if is_buildkit {
-                drop_syntax(&place.join("Dockerfile"));
+                drop_syntax(&dir.join("Dockerfile"));
             }
             let tag = format!("case/{}:1", case.name());
             let mut command = bench.docker.command(&["build", "-t", &tag]);
@@ -202,18 +205,18 @@ fn build_all(bench: &Bench, server: &Server, cases: &[Case]) -> Vec<String> {
                 .env("DOCKER_BUILDKIT", buildkit)
                 .args(case.flags(&server.address()))
                 .arg(".")
-                .current_dir(&place);
-            let built = run(&mut command, PATIENCE);
+                .current_dir(&dir);
+            let built = run(&mut command, BUILD_TIMEOUT);
             if built.code != 0 {
-                let said = built.stderr.replace(&server.address(), "SERVER");
-                let said = without_paths(&said, &bench.scratch.path().to_string_lossy());
-                failures.insert(case.name(), format!("= {}\n{}", built.code, last_line(&said)));
+                let output = built.stderr.replace(&server.address(), "SERVER");
+                let output = without_paths(&output, &bench.scratch.path().to_string_lossy());
+                failures.insert(case.name(), format!("= {}\n{}", built.code, last_line(&output)));
             }
         }
         failures
     };
     let failures: BTreeMap<String, String> = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..AT_ONCE).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(work)).collect();
         workers
             .into_iter()
             .flat_map(|worker| worker.join().unwrap())
@@ -227,24 +230,24 @@ fn build_all(bench: &Bench, server: &Server, cases: &[Case]) -> Vec<String> {
         .collect();
     let archive = bench.scratch.join("built.tar");
     let mut save = bench.docker.command(&["save", "-o", &archive.to_string_lossy()]);
-    let saved = run(save.args(&tags).args(["scratch-base:1"]), PATIENCE);
+    let saved = run(save.args(&tags).args(["scratch-base:1"]), BUILD_TIMEOUT);
     assert_eq!(saved.code, 0, "{}", saved.stderr);
     let images = SavedImages::read(&archive, &bench.scratch.join("built"));
     let base = images.get("scratch-base:1");
-    let places: &[&str] = if is_buildkit { &PLACES } else { &[] };
-    let answer = |case: &Case| match failures.get(&case.name()) {
+    let mount_points: &[&str] = if is_buildkit { &BUILDKIT_MOUNT_POINTS } else { &[] };
+    let result = |case: &Case| match failures.get(&case.name()) {
         Some(failure) => failure.clone(),
         None => {
             let image = images.get(&format!("case/{}:1", case.name()));
-            without(&described(image, base), places)
+            without_lines(&describe_image(image, base), mount_points)
         }
     };
-    cases.iter().map(answer).collect()
+    cases.iter().map(result).collect()
 }
 
 /// A message in which `SCRATCH` stands for every path below a folder that has another name each time.
-fn without_paths(said: &str, folder: &str) -> String {
-    let mut parts = said.split(folder);
+fn without_paths(output: &str, dir: &str) -> String {
+    let mut parts = output.split(dir);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |done, part| {
         let end = part.find([' ', ':', '\n']).unwrap_or(part.len());
@@ -253,8 +256,8 @@ fn without_paths(said: &str, folder: &str) -> String {
 }
 
 /// The end of what a client says tells why; notes in front of it differ from version to version.
-fn last_line(said: &str) -> String {
-    let line = said
+fn last_line(output: &str) -> String {
+    let line = output
         .lines()
         .rfind(|line| !line.trim().is_empty())
         .unwrap_or_default();
@@ -262,7 +265,7 @@ fn last_line(said: &str) -> String {
 }
 
 /// An image as text: its configuration, and what it has besides the image that all begin with.
-fn described(image: &SavedImage, base: &SavedImage) -> String {
+fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     let mut text = String::new();
     for name in FIELDS {
         let value = &image.config["config"][name];
@@ -301,80 +304,84 @@ fn described(image: &SavedImage, base: &SavedImage) -> String {
 }
 
 /// The same without some lines.
-fn without(described: &str, lines: &[&str]) -> String {
+fn without_lines(described: &str, lines: &[&str]) -> String {
     let all = described.split_inclusive('\n');
     all.filter(|line| !lines.contains(&line.trim_end())).collect()
 }
 
 /// Compares answers with what is written, and writes them anew if that is asked for.
-fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, answers: Vec<String>) {
+fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec<String>) {
     let record = std::env::var_os("RECORD").is_some();
-    let mut wrong = String::new();
+    let mut mismatches = String::new();
     let cases = files.values_mut().flatten();
-    for (case, seen) in cases.zip(answers) {
-        let wanted = case.wanted(builder);
+    for (case, actual) in cases.zip(results) {
+        let expected = case.expected(builder);
         // Each has its own words for a failure.
-        let has_own_words = builder == Builder::Buildkit;
-        let both_fail = has_own_words && seen.starts_with("= ") && wanted.starts_with("= ");
-        if seen == wanted || both_fail {
+        let messages_differ = builder == Builder::Buildkit;
+        let both_fail = messages_differ && actual.starts_with("= ") && expected.starts_with("= ");
+        if actual == expected || both_fail {
             continue;
         }
         let title = &case.title;
-        writeln!(wrong, "=== {title}\n--- wanted\n{wanted}--- {builder:?}\n{seen}").unwrap();
+        writeln!(
+            mismatches,
+            "=== {title}\n--- wanted\n{expected}--- {builder:?}\n{actual}"
+        )
+        .unwrap();
         if record {
-            case.note(builder, seen);
+            case.record(builder, actual);
         }
     }
     if record {
         for (name, cases) in files.iter_mut() {
             cases.iter_mut().for_each(Case::drop_equal);
-            std::fs::write(file(name), render(cases)).unwrap();
+            std::fs::write(case_file_path(name), render(cases)).unwrap();
         }
     }
     for case in files.values().flatten() {
         assert!(!case.is_unexplained(), "{}: {UNEXPLAINED}", case.title);
     }
-    assert!(wrong.is_empty() || record, "{wrong}");
+    assert!(mismatches.is_empty() || record, "{mismatches}");
 }
 
 #[test]
-fn dockerfiles_of_all_kinds() {
+fn dockerfile_corpus_matches_recorded_images() {
     // What cases fetch is served in a network of their own.
-    own_network();
-    let bench = Bench::new();
-    let archive = bases(&bench);
+    enter_new_netns();
+    let bench = TestBench::new();
+    let archive = write_base_images(&bench);
     bench.docker.ok(&["load", "-q", "-i", &archive.to_string_lossy()]);
     let server = Server::start(Vec::new());
-    let read = |name| std::fs::read_to_string(file(name)).unwrap();
-    let mut files: BTreeMap<&str, Vec<Case>> = FILES.map(|name| (name, parse(&read(name)))).into();
+    let read = |name| std::fs::read_to_string(case_file_path(name)).unwrap();
+    let mut files: BTreeMap<&str, Vec<Case>> = CASE_FILES.map(|name| (name, parse(&read(name)))).into();
     let mut cases: Vec<Case> = files.values().flatten().cloned().collect();
     if let Ok(only) = std::env::var("CASE") {
         cases.retain(|case| case.title.contains(&only));
         files = BTreeMap::from([("one", cases.clone())]);
-    } else if !full() && std::env::var_os("RECORD").is_none() {
-        cases = cases.into_iter().step_by(USUAL_STEP).collect();
+    } else if !is_full_run() && std::env::var_os("RECORD").is_none() {
+        cases = cases.into_iter().step_by(SAMPLE_STEP).collect();
         files = BTreeMap::from([("some", cases.clone())]);
     }
-    let answers = build_all(&bench, &server, &cases);
-    let builder = match (bench.engine.is_reference(), by_buildkit()) {
+    let results = build_all(&bench, &server, &cases);
+    let builder = match (bench.engine.is_reference(), use_buildkit()) {
         (true, true) => Builder::Buildkit,
         (true, false) => Builder::Dockerd,
         (false, _) => Builder::Berth,
     };
-    compare(&mut files, builder, answers);
+    compare(&mut files, builder, results);
     bench.finish();
 }
 
 #[test]
-fn builds_are_written_as_they_are_read() {
+fn build_case_files_round_trip() {
     let mut names = Vec::new();
-    for name in FILES {
-        let text = std::fs::read_to_string(file(name)).unwrap();
+    for name in CASE_FILES {
+        let text = std::fs::read_to_string(case_file_path(name)).unwrap();
         let cases = parse(&text);
         assert_eq!(render(&cases), text, "{name}");
         for case in &cases {
             assert!(
-                case.says_where_it_fails(),
+                case.error_has_line_number(),
                 "{}: the message needs a line",
                 case.title
             );
@@ -387,8 +394,8 @@ fn builds_are_written_as_they_are_read() {
     assert_eq!(names.len(), count, "two cases have the same name");
 }
 
-fn scratch_file(place: &Path, name: &str) -> PathBuf {
-    let path = place.join(name);
+fn scratch_file(dir: &Path, name: &str) -> PathBuf {
+    let path = dir.join(name);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     path
 }

@@ -2,42 +2,42 @@
 
 use std::fs;
 
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
+fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
 }
 
-fn refused(bench: &Bench, flags: &[&str], words: &str) {
+fn assert_run_fails(bench: &TestBench, flags: &[&str], message: &str) {
     let finished = bench
         .docker
         .run(&[&["run", "--rm"], flags, &["app", "true"]].concat());
     assert_ne!(finished.code, 0, "{flags:?}");
     assert!(
-        finished.stderr.contains(words),
-        "{words} is missing in {}",
+        finished.stderr.contains(message),
+        "{message} is missing in {}",
         finished.stderr
     );
 }
 
 /// The kernel's word for what a process may do.
-fn status(bench: &Bench, flags: &[&str], field: &str) -> String {
+fn status(bench: &TestBench, flags: &[&str], field: &str) -> String {
     let line = sh(bench, flags, &format!("grep {field}: /proc/self/status"));
     line.split_whitespace().nth(1).unwrap_or_default().to_owned()
 }
 
 /// The daemon's own bounding set.
-fn own_bounding() -> String {
+fn own_bounding_set() -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("CapBnd:")).unwrap();
     line.split_whitespace().nth(1).unwrap().to_owned()
 }
 
 #[test]
-fn devices_are_given_by_name() {
-    let bench = Bench::new();
+fn device_flags_grant_access_to_host_devices() {
+    let bench = TestBench::new();
     // Made anew as another device: `/dev/zero`.
     let read = "head -c 3 /dev/nought > /dev/null && echo read";
     assert_eq!(sh(&bench, &["--device", "/dev/zero:/dev/nought"], read), "read");
@@ -64,33 +64,33 @@ fn devices_are_given_by_name() {
         ),
         "opened"
     );
-    let only_made = sh(
+    let mknod_only = sh(
         &bench,
         &["--device", &format!("{path}:{path}:m")],
         &format!("(head -c 0 < {path} && echo opened) 2>/dev/null; true"),
     );
-    assert_eq!(only_made, "");
+    assert_eq!(mknod_only, "");
     assert_eq!(
         sh(&bench, &["--device-cgroup-rule", "c 10:237 rwm"], node),
         "opened"
     );
-    refused(
+    assert_run_fails(
         &bench,
         &["--device", "/dev/there-is-none"],
         "error gathering device information",
     );
-    refused(&bench, &["--device", "/etc/passwd"], "not a device node");
+    assert_run_fails(&bench, &["--device", "/etc/passwd"], "not a device node");
     bench.finish();
 }
 
 #[test]
-fn privileged_mode_gives_what_the_daemon_has() {
-    if skipped("runc does not give what the machine itself lacks") {
+fn privileged_mode_grants_all_daemon_privileges() {
+    if skip_on_reference("runc does not give what the machine itself lacks") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let privileged = ["--privileged"];
-    assert_eq!(status(&bench, &privileged, "CapEff"), own_bounding());
+    assert_eq!(status(&bench, &privileged, "CapEff"), own_bounding_set());
     assert_eq!(status(&bench, &privileged, "Seccomp"), "0");
     let mounts = sh(&bench, &privileged, "cat /proc/self/mountinfo");
     let of = |target: &str| {
@@ -139,7 +139,7 @@ fn privileged_mode_gives_what_the_daemon_has() {
         "CapEff:",
         "/proc/self/status",
     ]);
-    assert!(line.ends_with(&own_bounding()), "{line}");
+    assert!(line.ends_with(&own_bounding_set()), "{line}");
     let line = bench
         .docker
         .ok(&["exec", "plain", "grep", "CapEff:", "/proc/self/status"]);
@@ -150,8 +150,8 @@ fn privileged_mode_gives_what_the_daemon_has() {
 
 #[test]
 fn capabilities_are_added_and_dropped_in_every_spelling() {
-    let bench = Bench::new();
-    for (flags, wanted) in [
+    let bench = TestBench::new();
+    for (flags, expected) in [
         (vec!["--cap-add", "NET_ADMIN"], "00000000a80435fb"),
         (vec!["--cap-add", "cap_net_admin"], "00000000a80435fb"),
         (
@@ -164,21 +164,24 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
             "0000000000002000",
         ),
     ] {
-        assert_eq!(status(&bench, &flags, "CapEff"), wanted, "{flags:?}");
+        assert_eq!(status(&bench, &flags, "CapEff"), expected, "{flags:?}");
     }
     if !bench
         .engine
         .differs("runc does not give what the machine itself lacks")
     {
-        assert_eq!(status(&bench, &["--cap-add", "ALL"], "CapEff"), own_bounding());
+        assert_eq!(
+            status(&bench, &["--cap-add", "ALL"], "CapEff"),
+            own_bounding_set()
+        );
     }
-    refused(&bench, &["--cap-add", "NONSENSE"], "unknown capability");
+    assert_run_fails(&bench, &["--cap-add", "NONSENSE"], "unknown capability");
     bench.finish();
 }
 
 #[test]
-fn security_options_of_every_form() {
-    let bench = Bench::new();
+fn all_security_opt_forms_are_handled() {
+    let bench = TestBench::new();
     for option in [
         "no-new-privileges",
         "no-new-privileges=true",
@@ -206,9 +209,9 @@ fn security_options_of_every_form() {
             .engine
             .differs("dockerd ignores a profile that the host cannot apply")
     {
-        refused(&bench, &["--security-opt", "apparmor=docker-default"], "AppArmor");
+        assert_run_fails(&bench, &["--security-opt", "apparmor=docker-default"], "AppArmor");
     }
-    refused(&bench, &["--security-opt", "foo=bar"], "invalid --security-opt");
+    assert_run_fails(&bench, &["--security-opt", "foo=bar"], "invalid --security-opt");
     let open = sh(
         &bench,
         &["--security-opt", "systempaths=unconfined"],
@@ -233,19 +236,19 @@ fn security_options_of_every_form() {
         .differs("dockerd says nothing of calls that nobody knows")
     {
         fs::write(&profile, text.replace("mkdirat", "mkdri")).unwrap();
-        let made = bench
+        let created = bench
             .docker
             .run(&["create", "--security-opt", &option, "app", "true"]);
-        assert!(made.stderr.contains("no effect on them: mkdri"), "{made:?}");
+        assert!(created.stderr.contains("no effect on them: mkdri"), "{created:?}");
     }
     fs::write(&profile, r#"{"defaultAction":"SCMP_ACT_NONSENSE"}"#).unwrap();
-    refused(&bench, &["--security-opt", &option], "seccomp");
+    assert_run_fails(&bench, &["--security-opt", &option], "seccomp");
     bench.finish();
 }
 
 #[test]
-fn limits_groups_and_settings() {
-    let bench = Bench::new();
+fn ulimits_groups_and_sysctls_are_applied() {
+    let bench = TestBench::new();
     let flags = [
         "--group-add",
         "extra",
@@ -275,8 +278,8 @@ fn limits_groups_and_settings() {
 }
 
 #[test]
-fn an_init_process_reaps_and_passes_signals_on() {
-    let bench = Bench::new();
+fn init_reaps_orphans_and_forwards_signals() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     // An orphan is reaped: one that is not keeps its directory for ever.
     let script = "orphan=$(sh -c 'sleep 0 > /dev/null & echo $!'); while test -d /proc/$orphan; do true; done; \

@@ -11,33 +11,33 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{own_network, run};
+use berth_harness::{enter_new_netns, run};
 
-use crate::Bench;
+use crate::TestBench;
 
 /// Longest a line may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Case {
     /// Remarks before it.
-    remarks: String,
+    comments: String,
     line: String,
     /// What dockerd answers.
-    answer: String,
+    transcript: String,
     /// Why Berth answers otherwise, and what.
-    other: Option<(String, String)>,
+    deviation: Option<(String, String)>,
 }
 
 /// Ends of lines that docker's client prints or does not, as its own threads happen to run.
-const CLIENTS_RACES: [&str; 2] = [
+const RACY_CLIENT_MESSAGES: [&str; 2] = [
     "msg=\"error waiting for container: context canceled\"",
     // It gives up a copy that it has begun to pack.
     "io: read/write on closed pipe\"",
 ];
 
 /// What Berth says of what it does not do yet.
-const PENDING: &str = "is not supported yet";
+const NOT_SUPPORTED_MESSAGE: &str = "is not supported yet";
 
 /// Stands for a reason that somebody has to write.
 const UNEXPLAINED: &str = "not explained";
@@ -45,38 +45,45 @@ const UNEXPLAINED: &str = "not explained";
 impl Case {
     /// Whether Berth may refuse it; what it does instead must be what dockerd does.
     fn is_pending(&self) -> bool {
-        self.other
+        self.deviation
             .as_ref()
             .is_some_and(|(why, _)| why == "not supported yet")
     }
 }
 
-fn complain(wrong: &mut String, line: &str, wanted: &str, seen: &str) {
-    write!(wrong, "$ {line}\n--- wanted\n{wanted}--- answered\n{seen}\n").unwrap();
+fn report_mismatch(mismatches: &mut String, line: &str, expected: &str, actual: &str) {
+    write!(
+        mismatches,
+        "$ {line}\n--- wanted\n{expected}--- answered\n{actual}\n"
+    )
+    .unwrap();
 }
 
 fn parse(text: &str) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
-    let mut remarks = String::new();
+    let mut comments = String::new();
     for line in text.lines() {
         if line.starts_with('#') || line.is_empty() {
-            remarks.push_str(line);
-            remarks.push('\n');
+            comments.push_str(line);
+            comments.push('\n');
         } else if let Some(line) = line.strip_prefix("$ ") {
             cases.push(Case {
-                remarks: std::mem::take(&mut remarks),
+                comments: std::mem::take(&mut comments),
                 line: line.to_owned(),
                 ..Case::default()
             });
         } else {
             let case = cases.last_mut().expect("a case begins with its command line");
             if let Some(why) = line.strip_prefix("~ ") {
-                case.other = Some((why.to_owned(), String::new()));
+                case.deviation = Some((why.to_owned(), String::new()));
                 continue;
             }
-            let answer = case.other.as_mut().map_or(&mut case.answer, |(_, answer)| answer);
-            answer.push_str(line);
-            answer.push('\n');
+            let transcript = case
+                .deviation
+                .as_mut()
+                .map_or(&mut case.transcript, |(_, transcript)| transcript);
+            transcript.push_str(line);
+            transcript.push('\n');
         }
     }
     cases
@@ -85,16 +92,16 @@ fn parse(text: &str) -> Vec<Case> {
 fn render(cases: &[Case]) -> String {
     let mut text = String::new();
     for case in cases {
-        write!(text, "{}$ {}\n{}", case.remarks, case.line, case.answer).unwrap();
-        if let Some((why, answer)) = &case.other {
-            write!(text, "~ {why}\n{answer}").unwrap();
+        write!(text, "{}$ {}\n{}", case.comments, case.line, case.transcript).unwrap();
+        if let Some((why, transcript)) = &case.deviation {
+            write!(text, "~ {why}\n{transcript}").unwrap();
         }
     }
     text
 }
 
 /// Runs one line in the bench's directory, where `docker` is the client on the daemon under test.
-fn answer(bench: &Bench, line: &str) -> String {
+fn run_case(bench: &TestBench, line: &str) -> String {
     let scratch = bench.scratch.path().to_string_lossy().into_owned();
     let mut command = Command::new("sh");
     command
@@ -104,13 +111,13 @@ fn answer(bench: &Bench, line: &str) -> String {
         .env("LC_ALL", "C")
         .current_dir(bench.scratch.path())
         .stdin(Stdio::null());
-    let finished = run(&mut command, PATIENCE);
+    let finished = run(&mut command, TIMEOUT);
     let mut text = String::new();
     if finished.code != 0 {
         writeln!(text, "= {}", finished.code).unwrap();
     }
     for (mark, output) in [('>', &finished.stdout), ('!', &finished.stderr)] {
-        for line in normal(&output.replace(&scratch, "SCRATCH")).lines() {
+        for line in normalize(&output.replace(&scratch, "SCRATCH")).lines() {
             writeln!(text, "{mark} {line}").unwrap();
         }
     }
@@ -118,30 +125,33 @@ fn answer(bench: &Bench, line: &str) -> String {
 }
 
 /// The text without what differs from run to run: ids, times, ages, addresses, ports, runs of blanks.
-fn normal(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
         let mut rest = line;
         let mut before = ' ';
         let mut plain = String::new();
         while let Some(first) = rest.chars().next() {
-            let word = before.is_ascii_alphanumeric();
-            let found = if word { None } else { variable(rest) };
+            let in_word = before.is_ascii_alphanumeric();
+            let found = if in_word { None } else { match_variable(rest) };
             let (taken, shown) = found.unwrap_or((first.len_utf8(), ""));
             before = rest[..taken].chars().last().unwrap_or(' ');
             plain.push_str(if found.is_some() { shown } else { &rest[..taken] });
             rest = &rest[taken..];
         }
-        if CLIENTS_RACES.iter().any(|words| plain.ends_with(words)) {
+        if RACY_CLIENT_MESSAGES
+            .iter()
+            .any(|fragments| plain.ends_with(fragments))
+        {
             continue;
         }
         let plain = without_runc(&plain);
-        let words: Vec<&str> = plain
+        let fragments: Vec<&str> = plain
             .split("  ")
             .map(str::trim)
             .filter(|part| !part.is_empty())
             .collect();
-        writeln!(out, "{}", words.join("  ")).unwrap();
+        writeln!(out, "{}", fragments.join("  ")).unwrap();
     }
     out
 }
@@ -149,7 +159,7 @@ fn normal(text: &str) -> String {
 /// The message without what says only that runc was called.
 fn without_runc(line: &str) -> String {
     let mut line = line.to_owned();
-    for words in [
+    for message in [
         "failed to create shim task: ",
         "OCI runtime create failed: ",
         "runc create failed: ",
@@ -158,16 +168,16 @@ fn without_runc(line: &str) -> String {
         "unable to start container process: ",
         ": unknown",
     ] {
-        line = line.replace(words, "");
+        line = line.replace(message, "");
     }
     line
 }
 
 /// Something at the beginning of the text that is another in each run: its length, and what stands for it.
-fn variable(text: &str) -> Option<(usize, &'static str)> {
-    for (words, shown) in [("Less than a second", "AGE"), ("About a minute", "AGE")] {
-        if text.starts_with(words) {
-            return Some((words.len(), shown));
+fn match_variable(text: &str) -> Option<(usize, &'static str)> {
+    for (phrase, placeholder) in [("Less than a second", "AGE"), ("About a minute", "AGE")] {
+        if text.starts_with(phrase) {
+            return Some((phrase.len(), placeholder));
         }
     }
     let hex = text
@@ -187,7 +197,7 @@ fn variable(text: &str) -> Option<(usize, &'static str)> {
             return Some((digits + unit.len(), "AGE"));
         }
     }
-    time(text).or_else(|| address(text)).or_else(|| {
+    match_timestamp(text).or_else(|| match_address(text)).or_else(|| {
         let number: u32 = text[..digits].parse().ok()?;
         // Those that the daemon chooses.
         (digits == 5 && (32_768..=65_535).contains(&number) && !text[digits..].starts_with('.'))
@@ -196,7 +206,7 @@ fn variable(text: &str) -> Option<(usize, &'static str)> {
 }
 
 /// A date and time, with whatever belongs to it.
-fn time(text: &str) -> Option<(usize, &'static str)> {
+fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
     const SHAPE: &[u8; 19] = b"dddd-dd-dd dd:dd:dd";
     let bytes = text.as_bytes();
     let fits = bytes.len() >= SHAPE.len()
@@ -224,7 +234,7 @@ fn time(text: &str) -> Option<(usize, &'static str)> {
 }
 
 /// An address of the daemon's own bridge, or of a network card.
-fn address(text: &str) -> Option<(usize, &'static str)> {
+fn match_address(text: &str) -> Option<(usize, &'static str)> {
     if text.starts_with("02:42:") && text.len() >= 17 {
         return Some((17, "MAC"));
     }
@@ -238,96 +248,107 @@ fn address(text: &str) -> Option<(usize, &'static str)> {
     (own && parts == 4).then_some((length, "ADDRESS"))
 }
 
-fn file(name: &str) -> PathBuf {
+fn case_file_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/docker_api/cases")
         .join(format!("{name}.txt"))
 }
 
 /// Puts a `docker` into the bench's directory that is the client with its daemon.
-fn wrapper(bench: &Bench) {
-    let folder = bench.scratch.join("bin");
-    std::fs::create_dir(&folder).unwrap();
+fn write_docker_wrapper(bench: &TestBench) {
+    let dir = bench.scratch.join("bin");
+    std::fs::create_dir(&dir).unwrap();
     let client = bench.docker.command(&[]);
-    let words: Vec<String> = std::iter::once(client.get_program())
+    let args: Vec<String> = std::iter::once(client.get_program())
         .chain(client.get_args())
-        .map(|word| word.to_string_lossy().into_owned())
+        .map(|arg| arg.to_string_lossy().into_owned())
         .collect();
     let config = bench.scratch.join("docker-config");
     let script = format!(
         "#!/bin/sh\nDOCKER_CONFIG={} exec {} \"$@\"\n",
         config.display(),
-        words.join(" ")
+        args.join(" ")
     );
-    let path = folder.join("docker");
+    let path = dir.join("docker");
     std::fs::write(&path, script).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 fn check(name: &str) {
     // The ports and subnets of the cases are nobody else's in a network of their own.
-    own_network();
+    enter_new_netns();
     // The transcripts have the messages of Debian's client.
-    let bench = Bench::start(&[], |clients| clients.into_iter().next_back().unwrap());
-    wrapper(&bench);
+    let bench = TestBench::start(&[], |clients| clients.into_iter().next_back().unwrap());
+    write_docker_wrapper(&bench);
     // Berth's own, which is there from the start.
     bench.docker.run(&["rmi", "berth/hello"]);
-    let path = file(name);
+    let path = case_file_path(name);
     let mut cases = parse(&std::fs::read_to_string(&path).unwrap());
     let (reference, record) = (bench.engine.is_reference(), std::env::var_os("RECORD").is_some());
-    let mut wrong = String::new();
+    let mut mismatches = String::new();
     for case in &mut cases {
-        let seen = answer(&bench, &case.line);
+        let actual = run_case(&bench, &case.line);
         if reference {
             if record {
-                case.answer = seen;
-            } else if seen != case.answer {
-                complain(&mut wrong, &case.line, &case.answer, &seen);
+                case.transcript = actual;
+            } else if actual != case.transcript {
+                report_mismatch(&mut mismatches, &case.line, &case.transcript, &actual);
             }
             continue;
         }
-        let wanted = case.other.as_ref().map_or(&case.answer, |(_, answer)| answer);
-        if seen == *wanted || case.is_pending() && (seen == case.answer || seen.contains(PENDING)) {
+        let expected = case
+            .deviation
+            .as_ref()
+            .map_or(&case.transcript, |(_, transcript)| transcript);
+        if actual == *expected
+            || case.is_pending() && (actual == case.transcript || actual.contains(NOT_SUPPORTED_MESSAGE))
+        {
             continue;
         }
-        complain(&mut wrong, &case.line, wanted, &seen);
+        report_mismatch(&mut mismatches, &case.line, expected, &actual);
         if record {
-            let why = case.other.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
-            case.other = Some((why, seen)).filter(|(_, seen)| *seen != case.answer);
+            let why = case
+                .deviation
+                .take()
+                .map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
+            case.deviation = Some((why, actual)).filter(|(_, actual)| *actual != case.transcript);
         }
     }
     if record {
         for case in cases.iter_mut().filter(|case| !case.is_pending()) {
-            case.other = case.other.take().filter(|(_, answer)| *answer != case.answer);
+            case.deviation = case
+                .deviation
+                .take()
+                .filter(|(_, transcript)| *transcript != case.transcript);
         }
         std::fs::write(&path, render(&cases)).unwrap();
     }
     for case in cases.iter().filter(|case| !case.is_pending()) {
-        if let Some((why, answer)) = &case.other {
+        if let Some((why, transcript)) = &case.deviation {
             assert_ne!(why, UNEXPLAINED, "{}", case.line);
             assert_ne!(
-                *answer, case.answer,
+                *transcript, case.transcript,
                 "{}: no difference any more: {why}",
                 case.line
             );
         }
     }
-    assert!(wrong.is_empty() || record, "{name}:\n{wrong}");
+    assert!(mismatches.is_empty() || record, "{name}:\n{mismatches}");
     bench.finish();
 }
 
 #[test]
-fn what_create_and_run_refuse() {
+fn create_and_run_errors() {
     check("create");
 }
 
 #[test]
-fn the_life_of_containers_and_their_lists() {
+fn container_lifecycle_and_listing() {
     check("state");
 }
 
 #[test]
-fn the_documents_of_containers() {
+fn container_inspect_output() {
     check("inspect");
 }
 
@@ -367,17 +388,17 @@ fn changes_prunes_and_events() {
 }
 
 #[test]
-fn flags_that_cannot_be() {
+fn invalid_flags() {
     check("flags");
 }
 
 #[test]
-fn cases_are_written_as_they_are_read() {
+fn case_files_round_trip() {
     for name in [
         "create", "state", "inspect", "images", "volumes", "exec", "lists", "fields", "streams", "changes",
         "flags",
     ] {
-        let text = std::fs::read_to_string(file(name)).unwrap();
+        let text = std::fs::read_to_string(case_file_path(name)).unwrap();
         assert_eq!(render(&parse(&text)), text, "{name}");
     }
     let id = "0123456789ab".repeat(6)[..64].to_owned();
@@ -386,7 +407,7 @@ fn cases_are_written_as_they_are_read() {
         &id[..12]
     );
     assert_eq!(
-        normal(&line),
+        normalize(&line),
         "sha256:ID64  ID12 TIME  up AGE ADDRESS/16 a12 1.2.3.4\n"
     );
 }

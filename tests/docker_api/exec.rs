@@ -6,24 +6,24 @@ use std::process::Stdio;
 use berth_harness::{request_unix, until};
 use serde_json::{Value, json};
 
-use crate::typed::{PATIENCE, Typed};
-use crate::{Bench, with_each_client};
+use crate::terminal::{PtyClient, TIMEOUT};
+use crate::{TestBench, with_each_client};
 
-fn typed(bench: &Bench, arguments: &[&str]) -> Typed {
-    Typed::start(&bench.docker.command(arguments))
+fn spawn_in_pty(bench: &TestBench, arguments: &[&str]) -> PtyClient {
+    PtyClient::start(&bench.docker.command(arguments))
 }
 
-fn running(bench: &Bench, name: &str, flags: &[&str]) {
-    let line = [&["run", "-d", "--name", name], flags, &["app", "sleep", "1000"]].concat();
-    bench.docker.ok(&line);
+fn start_container(bench: &TestBench, name: &str, flags: &[&str]) {
+    let args = [&["run", "-d", "--name", name], flags, &["app", "sleep", "1000"]].concat();
+    bench.docker.ok(&args);
 }
 
-fn kill(bench: &Bench, name: &str) {
+fn force_remove(bench: &TestBench, name: &str) {
     bench.docker.ok(&["rm", "-f", name]);
 }
 
 #[test]
-fn a_container_may_have_a_terminal() {
+fn container_can_have_a_tty() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         // Without a terminal of the client's own it is a stream like any other.
@@ -39,20 +39,20 @@ fn a_container_may_have_a_terminal() {
         ]);
         assert_eq!(output, "xterm\r\n/dev/console\r\ntty\r");
         assert_eq!(docker.ok(&["logs", "plain"]), output);
-        let mut shell = typed(bench, &["run", "--rm", "-it", "--name", "shell", "app", "sh"]);
-        shell.shows("#");
+        let mut shell = spawn_in_pty(bench, &["run", "--rm", "-it", "--name", "shell", "app", "sh"]);
+        shell.expect_output("#");
         // The client tells the size when the container runs already.
-        shell.types("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
-        shell.types("echo size: $(busybox stty size) on $(busybox tty)\r");
-        shell.shows("size: 31 97 on /dev/pts/0\r");
+        shell.send_keys("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
+        shell.send_keys("echo size: $(busybox stty size) on $(busybox tty)\r");
+        shell.expect_output("size: 31 97 on /dev/pts/0\r");
         // Said by the process that is to be interrupted: before it has the terminal, Ctrl-C would reach nobody.
-        shell.types("sh -c 'echo go; exec sleep 100'\r");
-        shell.shows("\r\ngo\r");
-        shell.types("\u{3}");
-        shell.types("echo $((40+2))\r");
-        shell.shows("\r\n42\r");
-        shell.types("exit 7\r");
-        assert_eq!(shell.code(), 7);
+        shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
+        shell.expect_output("\r\ngo\r");
+        shell.send_keys("\u{3}");
+        shell.send_keys("echo $((40+2))\r");
+        shell.expect_output("\r\n42\r");
+        shell.send_keys("exit 7\r");
+        assert_eq!(shell.exit_code(), 7);
         docker.ok(&[
             "run",
             "-dt",
@@ -63,22 +63,22 @@ fn a_container_may_have_a_terminal() {
             "-c",
             "test -t 0 && echo still; sleep 1000",
         ]);
-        until("the log", PATIENCE, || {
+        until("the log", TIMEOUT, || {
             (docker.ok(&["logs", "quiet"]) == "still\r").then_some(())
         });
-        kill(bench, "quiet");
-        kill(bench, "plain");
+        force_remove(bench, "quiet");
+        force_remove(bench, "plain");
     });
 }
 
 #[test]
-fn a_terminal_can_be_left_and_changes_its_size() {
+fn tty_supports_detach_reattach_and_resize() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        let mut shell = typed(bench, &["run", "-it", "--name", "shell", "app", "sh"]);
-        shell.shows("#");
-        shell.types("\u{10}\u{11}");
-        assert_eq!(shell.code(), 0);
+        let mut shell = spawn_in_pty(bench, &["run", "-it", "--name", "shell", "app", "sh"]);
+        shell.expect_output("#");
+        shell.send_keys("\u{10}\u{11}");
+        assert_eq!(shell.exit_code(), 0);
         let state = ["inspect", "--format", "{{.State.Running}}", "shell"];
         assert_eq!(docker.ok(&state), "true");
         let resized = request_unix(
@@ -91,31 +91,31 @@ fn a_terminal_can_be_left_and_changes_its_size() {
         assert_eq!(resized.unwrap().status, 200);
         let size = docker.ok(&["exec", "shell", "sh", "-c", "busybox stty size < /proc/1/fd/0"]);
         assert_eq!(size, "12 34");
-        let mut again = typed(bench, &["attach", "--detach-keys", "ctrl-a", "shell"]);
-        again.types("echo $((40+2))\r");
-        again.shows("\r\n42\r");
-        again.types("exit 3\r");
-        assert_eq!(again.code(), 3);
-        kill(bench, "shell");
-        running(bench, "none", &[]);
+        let mut again = spawn_in_pty(bench, &["attach", "--detach-keys", "ctrl-a", "shell"]);
+        again.send_keys("echo $((40+2))\r");
+        again.expect_output("\r\n42\r");
+        again.send_keys("exit 3\r");
+        assert_eq!(again.exit_code(), 3);
+        force_remove(bench, "shell");
+        start_container(bench, "none", &[]);
         for (target, status) in [
             ("/containers/none/resize?h=1&w=1", 200),
             ("/containers/none/resize?h=x&w=1", 400),
             ("/containers/nobody/resize?h=1&w=1", 404),
             ("/exec/nothing/resize?h=1&w=1", 404),
         ] {
-            let answer = request_unix(&bench.engine.socket(), "POST", target, &[], b"").unwrap();
-            assert_eq!(answer.status, status, "{target}: {}", answer.text());
+            let response = request_unix(&bench.engine.socket(), "POST", target, &[], b"").unwrap();
+            assert_eq!(response.status, status, "{target}: {}", response.text());
         }
-        kill(bench, "none");
+        force_remove(bench, "none");
     });
 }
 
 #[test]
-fn another_process_runs_with_the_rights_of_its_container() {
+fn exec_inherits_container_environment_and_privileges() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        running(
+        start_container(
             bench,
             "box",
             &["-e", "A=1", "-e", "B=2", "-w", "/www", "--ulimit", "nofile=77:88"],
@@ -132,8 +132,8 @@ fn another_process_runs_with_the_rights_of_its_container() {
             sh(&["-u", "app"], "id; echo $HOME"),
             "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\n/tmp"
         );
-        let first = docker.ok(&["exec", "box", "cat", "/proc/1/status"]);
-        let mine = docker.ok(&["exec", "box", "cat", "/proc/self/status"]);
+        let init_status = docker.ok(&["exec", "box", "cat", "/proc/1/status"]);
+        let exec_status = docker.ok(&["exec", "box", "cat", "/proc/self/status"]);
         for key in [
             "CapInh",
             "CapPrm",
@@ -148,7 +148,7 @@ fn another_process_runs_with_the_rights_of_its_container() {
                 let found = status.lines().find(|line| line.starts_with(&format!("{key}:")));
                 found.unwrap_or_default().to_owned()
             };
-            assert_eq!(line(&first), line(&mine), "{key}");
+            assert_eq!(line(&init_status), line(&exec_status), "{key}");
         }
         for kind in ["pid", "mnt", "net", "uts", "ipc", "cgroup"] {
             let script = format!(
@@ -170,7 +170,7 @@ fn another_process_runs_with_the_rights_of_its_container() {
         assert_eq!(parent, "PPid:\t0");
         let dropped = sh(&["-u", "1000"], "grep CapEff /proc/self/status");
         assert_eq!(dropped, "CapEff:\t0000000000000000");
-        kill(bench, "box");
+        force_remove(bench, "box");
     });
 }
 
@@ -178,88 +178,88 @@ fn another_process_runs_with_the_rights_of_its_container() {
 fn exit_codes_and_messages_of_exec() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        running(bench, "box", &[]);
-        let said = |arguments: &[&str]| {
+        start_container(bench, "box", &[]);
+        let exec = |arguments: &[&str]| {
             let finished = docker.run(&[&["exec"], arguments].concat());
             (finished.code, finished.stdout + &finished.stderr)
         };
         assert_eq!(
-            said(&["box", "sh", "-c", "echo out; echo err >&2; exit 5"]),
+            exec(&["box", "sh", "-c", "echo out; echo err >&2; exit 5"]),
             (5, "out\nerr\n".to_owned())
         );
-        let (code, text) = said(&["box", "nosuch"]);
+        let (code, text) = exec(&["box", "nosuch"]);
         assert!(
             (code == 127 || code == 126 && bench.engine.differs("dockerd 20.10 says 126"))
                 && text.contains("executable file not found in $PATH"),
             "{code} {text}"
         );
-        let (code, text) = said(&["box", "/etc/passwd"]);
+        let (code, text) = exec(&["box", "/etc/passwd"]);
         assert!(code == 126 && text.contains("permission denied"), "{code} {text}");
-        let (code, text) = said(&["-w", "/not/there", "box", "true"]);
+        let (code, text) = exec(&["-w", "/not/there", "box", "true"]);
         assert!(code == 126 && text.contains("/not/there"), "{code} {text}");
-        let (code, text) = said(&["-u", "nobody", "box", "true"]);
+        let (code, text) = exec(&["-u", "nobody", "box", "true"]);
         assert!(
             code == 126 && text.contains("unable to find user nobody"),
             "{code} {text}"
         );
-        let (code, text) = said(&["nobody", "true"]);
+        let (code, text) = exec(&["nobody", "true"]);
         assert!(
             code == 1 && text.contains("No such container: nobody"),
             "{code} {text}"
         );
         docker.ok(&["kill", "box"]);
-        until("the end", PATIENCE, || {
+        until("the end", TIMEOUT, || {
             (docker.ok(&["ps", "-q"]).is_empty()).then_some(())
         });
-        let (code, text) = said(&["box", "true"]);
+        let (code, text) = exec(&["box", "true"]);
         assert!(code == 1 && text.contains("is not running"), "{code} {text}");
-        kill(bench, "box");
+        force_remove(bench, "box");
     });
 }
 
 #[test]
-fn input_terminals_and_detached_processes_of_exec() {
+fn exec_supports_stdin_tty_and_detach() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        running(bench, "box", &[]);
+        start_container(bench, "box", &[]);
         let mut cat = docker.command(&["exec", "-i", "box", "cat"]);
         let mut child = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(&[b'x'; 300_000]).unwrap();
         assert_eq!(child.wait_with_output().unwrap().stdout.len(), 300_000);
-        let mut shell = typed(bench, &["exec", "-it", "box", "sh"]);
-        shell.shows("#");
-        shell.types("echo size: $(busybox stty size) on $(busybox tty) $TERM\r");
-        shell.shows("size: 31 97 on /dev/pts/0 xterm\r");
-        shell.types("exit 9\r");
-        assert_eq!(shell.code(), 9);
+        let mut shell = spawn_in_pty(bench, &["exec", "-it", "box", "sh"]);
+        shell.expect_output("#");
+        shell.send_keys("echo size: $(busybox stty size) on $(busybox tty) $TERM\r");
+        shell.expect_output("size: 31 97 on /dev/pts/0 xterm\r");
+        shell.send_keys("exit 9\r");
+        assert_eq!(shell.exit_code(), 9);
         assert_eq!(
             docker.ok(&["exec", "-d", "box", "sh", "-c", "echo $$ > /tmp/pid; sleep 1000"]),
             ""
         );
-        let listed = until("the process", PATIENCE, || {
+        let listed = until("the process", TIMEOUT, || {
             let ids = docker.ok(&["inspect", "--format", "{{len .ExecIDs}}", "box"]);
             let pid = docker.run(&["exec", "box", "cat", "/tmp/pid"]);
             (pid.code == 0 && !pid.stdout.is_empty()).then_some(ids)
         });
         assert_eq!(listed, "1");
         // It ends with its container, and nothing stays.
-        kill(bench, "box");
+        force_remove(bench, "box");
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap();
         let until = (now.as_secs() + 1).to_string();
         let filter = ["--filter", "container=box"];
         let events = docker.ok(&[&["events", "--since", "1", "--until", &until], filter.as_slice()].concat());
-        for word in ["exec_create: sh -c", "exec_start: sh -c", "exec_die"] {
-            assert!(events.contains(word), "{word} in {events}");
+        for action in ["exec_create: sh -c", "exec_start: sh -c", "exec_die"] {
+            assert!(events.contains(action), "{action} in {events}");
         }
     });
 }
 
 #[test]
-fn ways_out_through_exec_are_closed() {
-    let bench = Bench::new();
-    running(&bench, "box", &[]);
+fn exec_cannot_be_used_to_escape() {
+    let bench = TestBench::new();
+    start_container(&bench, "box", &[]);
     for number in 3..12 {
         let directory = format!("/proc/self/fd/{number}");
         let finished = bench
@@ -274,29 +274,29 @@ fn ways_out_through_exec_are_closed() {
     for _ in 0..20 {
         bench.docker.ok(&["exec", "box", "true"]);
     }
-    let seen = bench
+    let output = bench
         .docker
         .ok(&["exec", "box", "sh", "-c", "busybox sort -u /tmp/seen"]);
     assert!(
-        !seen.contains("memfd") && !seen.contains("keeper") && !seen.contains("berth"),
-        "{seen}"
+        !output.contains("memfd") && !output.contains("keeper") && !output.contains("berth"),
+        "{output}"
     );
-    kill(&bench, "box");
+    force_remove(&bench, "box");
     bench.finish();
 }
 
 /// Small clients ask for no upgrade, read to the end of the answer, and look at the exit code next. What they say of a terminal
 /// when they start is how they read.
 #[test]
-fn a_client_without_an_upgrade_finds_the_end_and_its_own_framing() {
-    let bench = Bench::start(&[], |clients| clients.into_iter().next().unwrap());
-    running(&bench, "box", &[]);
+fn exec_without_upgrade_gets_eof_and_requested_framing() {
+    let bench = TestBench::start(&[], |clients| clients.into_iter().next().unwrap());
+    start_container(&bench, "box", &[]);
     let socket = bench.engine.socket();
     let json = [("Content-Type", "application/json")];
     let post = |target: &str, body: &Value| {
         request_unix(&socket, "POST", target, &json, body.to_string().as_bytes()).unwrap()
     };
-    for (made, started, wanted) in [
+    for (create_tty, start_tty, expected) in [
         (false, false, "\x01\0\0\0\0\0\0\x03hi\n"),
         (false, true, "hi\n"),
         (true, true, "hi\r\n"),
@@ -304,12 +304,16 @@ fn a_client_without_an_upgrade_finds_the_end_and_its_own_framing() {
     ] {
         for code in 0..10 {
             let script = format!("echo hi; exit {code}");
-            let config = json!({"Cmd": ["sh", "-c", script], "AttachStdout": true, "Tty": made});
+            let config = json!({"Cmd": ["sh", "-c", script], "AttachStdout": true, "Tty": create_tty});
             let exec = post("/containers/box/exec", &config).json();
             let exec = exec["Id"].as_str().unwrap();
-            let start = json!({"Detach": false, "Tty": started});
-            let answer = post(&format!("/exec/{exec}/start"), &start);
-            assert_eq!(answer.text(), wanted, "made with {made}, started with {started}");
+            let start = json!({"Detach": false, "Tty": start_tty});
+            let response = post(&format!("/exec/{exec}/start"), &start);
+            assert_eq!(
+                response.text(),
+                expected,
+                "made with {create_tty}, started with {start_tty}"
+            );
             let state = request_unix(&socket, "GET", &format!("/exec/{exec}/json"), &[], b"").unwrap();
             let state = state.json();
             assert_eq!(
@@ -318,6 +322,6 @@ fn a_client_without_an_upgrade_finds_the_end_and_its_own_framing() {
             );
         }
     }
-    kill(&bench, "box");
+    force_remove(&bench, "box");
     bench.finish();
 }

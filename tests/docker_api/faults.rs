@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use berth_harness::{Engine, Scratch, request_unix};
 
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
-fn refused(bench: &Bench, arguments: &[&str], code: i32, words: &str) {
+fn assert_fails(bench: &TestBench, arguments: &[&str], code: i32, expected: &str) {
     let finished = bench.docker.run(arguments);
     assert_eq!(
         finished.code, code,
@@ -18,31 +18,31 @@ fn refused(bench: &Bench, arguments: &[&str], code: i32, words: &str) {
         finished.stdout, finished.stderr
     );
     assert!(
-        finished.stderr.contains(words),
-        "{arguments:?}: {words:?} is missing in {}",
+        finished.stderr.contains(expected),
+        "{arguments:?}: {expected:?} is missing in {}",
         finished.stderr
     );
 }
 
 #[test]
-fn what_is_not_there_is_named() {
-    let bench = Bench::new();
-    refused(
+fn not_found_errors_name_the_object() {
+    let bench = TestBench::new();
+    assert_fails(
         &bench,
         &["run", "--pull", "never", "nosuch:1", "true"],
         125,
         "nosuch:1",
     );
     for command in ["start", "stop", "restart", "logs", "wait", "inspect", "rm"] {
-        refused(&bench, &[command, "ghost"], 1, "ghost");
+        assert_fails(&bench, &[command, "ghost"], 1, "ghost");
     }
-    refused(&bench, &["rmi", "nosuch"], 1, "nosuch");
+    assert_fails(&bench, &["rmi", "nosuch"], 1, "nosuch");
     bench.finish();
 }
 
 #[test]
-fn what_is_taken_is_named() {
-    let bench = Bench::new();
+fn name_and_port_conflicts_are_reported() {
+    let bench = TestBench::new();
     bench.docker.ok(&[
         "run",
         "-d",
@@ -55,14 +55,14 @@ fn what_is_taken_is_named() {
         "1000",
     ]);
     let port = bench.docker.ok(&["port", "old-web", "80"]);
-    refused(
+    assert_fails(
         &bench,
         &["run", "--name", "old-web", "app", "true"],
         125,
         "/old-web",
     );
     let taken = format!("{port}:80");
-    refused(
+    assert_fails(
         &bench,
         &["run", "--name", "second", "-p", &taken, "app", "true"],
         125,
@@ -71,13 +71,13 @@ fn what_is_taken_is_named() {
     let other = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let held = format!("{}:80", other.local_addr().unwrap());
     // Held by another program and not by a container, dockerd says: address already in use.
-    refused(
+    assert_fails(
         &bench,
         &["run", "--name", "third", "-p", &held, "app", "true"],
         125,
         "already",
     );
-    refused(&bench, &["rm", "old-web"], 1, "running container");
+    assert_fails(&bench, &["rm", "old-web"], 1, "running container");
     assert_eq!(
         bench.docker.ok(&["ps", "--format", "{{.Names}}"]),
         "old-web",
@@ -87,9 +87,9 @@ fn what_is_taken_is_named() {
 }
 
 #[test]
-fn what_is_not_supported_is_refused_and_named() {
-    let bench = Bench::new();
-    for (flags, words) in [
+fn unsupported_options_are_rejected_by_name() {
+    let bench = TestBench::new();
+    for (flags, expected) in [
         (&["--volumes-from", "nobody"][..], "nobody"),
         (&["--device", "/dev/not-there"][..], "/dev/not-there"),
         (&["--runtime", "other"][..], "runtime"),
@@ -107,7 +107,7 @@ fn what_is_not_supported_is_refused_and_named() {
         let code = if flags[0] == "--device" { 127 } else { 125 };
         assert_eq!(finished.code, code, "{flags:?}: {}", finished.stderr);
         assert!(
-            finished.stderr.to_lowercase().contains(&words.to_lowercase()),
+            finished.stderr.to_lowercase().contains(&expected.to_lowercase()),
             "{flags:?}: {}",
             finished.stderr
         );
@@ -117,7 +117,7 @@ fn what_is_not_supported_is_refused_and_named() {
         .engine
         .differs("dockerd takes any words for a parent of control groups")
     {
-        refused(
+        assert_fails(
             &bench,
             &["create", "--cgroup-parent", "/x/../y", "app", "true"],
             1,
@@ -128,8 +128,8 @@ fn what_is_not_supported_is_refused_and_named() {
 }
 
 #[test]
-fn malformed_requests_are_answered_not_dropped() {
-    let bench = Bench::new();
+fn malformed_requests_get_json_error_responses() {
+    let bench = TestBench::new();
     let socket = bench.engine.socket();
     let json = [("Content-Type", "application/json")];
     for (method, target, body, status) in [
@@ -158,22 +158,22 @@ fn malformed_requests_are_answered_not_dropped() {
             400,
         ),
     ] {
-        let answer = request_unix(&socket, method, target, &json, body).unwrap();
+        let response = request_unix(&socket, method, target, &json, body).unwrap();
         let unclassified =
-            answer.status == 500 && bench.engine.differs("dockerd says 500 of malformed requests");
+            response.status == 500 && bench.engine.differs("dockerd says 500 of malformed requests");
         assert!(
-            answer.status == status || unclassified,
+            response.status == status || unclassified,
             "{method} {target}: {} {}",
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         );
         assert_eq!(
-            answer.header("content-type"),
+            response.header("content-type"),
             Some("application/json"),
             "{method} {target}"
         );
         assert!(
-            !answer.json()["message"].as_str().unwrap().is_empty(),
+            !response.json()["message"].as_str().unwrap().is_empty(),
             "{method} {target}"
         );
     }
@@ -181,11 +181,11 @@ fn malformed_requests_are_answered_not_dropped() {
 }
 
 #[test]
-fn a_killed_engine_loses_no_container_no_log_line_and_no_exit_code() {
-    if skipped("a killed engine") {
+fn containers_logs_and_exit_codes_survive_engine_kill() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     bench.docker.ok(&[
         "run",
         "-d",
@@ -211,11 +211,11 @@ fn a_killed_engine_loses_no_container_no_log_line_and_no_exit_code() {
 }
 
 #[test]
-fn the_socket_is_for_root_and_its_group() {
-    if skipped("the command `berth`") {
+fn socket_is_restricted_to_root_and_its_group() {
+    if skip_on_reference("the command `berth`") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mode = std::fs::metadata(bench.engine.socket())
         .unwrap()
         .permissions()
@@ -238,10 +238,10 @@ fn the_socket_is_for_root_and_its_group() {
 }
 
 /// An engine that does not start, on these parts of the scratch directory and on the bridge that is there; what it says.
-fn refused_engine(bench: &Bench, data: &str, run: &str) -> String {
+fn engine_start_error(bench: &TestBench, data: &str, run: &str) -> String {
     let (path, name) = (bench.scratch.path(), bench.scratch.name());
     let at = |part: &str| path.join(part).to_string_lossy().into_owned();
-    let mut words = vec!["engine".to_owned()];
+    let mut args = vec!["engine".to_owned()];
     for (flag, value) in [
         ("--data-dir", at(data)),
         ("--run-dir", at(run)),
@@ -251,34 +251,34 @@ fn refused_engine(bench: &Bench, data: &str, run: &str) -> String {
         ("--cgroup-parent", name),
         ("--subnet", bench.scratch.subnet()),
     ] {
-        words.extend([flag.to_owned(), value]);
+        args.extend([flag.to_owned(), value]);
     }
-    let finished = berth().run(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    let finished = berth().run(&args.iter().map(String::as_str).collect::<Vec<_>>());
     assert_ne!(finished.code, 0, "{}", finished.stderr);
     finished.stderr
 }
 
 #[test]
-fn a_second_engine_takes_nothing_from_the_first() {
-    if skipped("Berth's directories") {
+fn second_engine_cannot_take_over_directories_in_use() {
+    if skip_on_reference("Berth's directories") {
         return;
     }
-    let mut bench = Bench::new();
-    let pid = |bench: &Bench| bench.docker.inspect("stays", "/State/Pid");
+    let mut bench = TestBench::new();
+    let pid = |bench: &TestBench| bench.docker.inspect("stays", "/State/Pid");
     bench
         .docker
         .ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);
     let before = pid(&bench);
     for (data, run) in [("engine", "run2"), ("engine2", "run")] {
-        let said = refused_engine(&bench, data, run);
-        assert!(said.contains("in use by another berth"), "{said}");
+        let output = engine_start_error(&bench, data, run);
+        assert!(output.contains("in use by another berth"), "{output}");
     }
     // Whoever mistypes the directory when the engine is started again loses no container by it.
     bench.engine.kill();
-    let said = refused_engine(&bench, "engine2", "run");
+    let output = engine_start_error(&bench, "engine2", "run");
     assert!(
-        said.contains("still runs, and belongs to the data directory"),
-        "{said}"
+        output.contains("still runs, and belongs to the data directory"),
+        "{output}"
     );
     bench.engine.restart();
     assert_eq!(pid(&bench), before);
@@ -287,8 +287,8 @@ fn a_second_engine_takes_nothing_from_the_first() {
 }
 
 #[test]
-fn without_root_the_engine_says_so() {
-    if skipped("the command `berth`") {
+fn engine_reports_that_it_needs_root() {
+    if skip_on_reference("the command `berth`") {
         return;
     }
     let scratch = Scratch::new();
@@ -304,8 +304,8 @@ fn without_root_the_engine_says_so() {
 }
 
 #[test]
-fn an_unknown_record_version_is_refused() {
-    if skipped("Berth's data directory") {
+fn unknown_data_directory_version_is_rejected() {
+    if skip_on_reference("Berth's data directory") {
         return;
     }
     let scratch = Scratch::new();
@@ -330,29 +330,32 @@ fn an_unknown_record_version_is_refused() {
 /// The answer comes before the request is whole: it is read all the same, also by a client that takes nothing before it
 /// has sent everything.
 #[test]
-fn an_early_answer_reaches_a_client_that_still_sends() {
+fn early_response_reaches_client_that_is_still_sending() {
     const LENGTH: usize = 4 * 1024 * 1024;
     const PATHS: [(&str, &str); 3] = [
         ("POST", "/images/load"),
         ("POST", "/no/such/page"),
         ("PUT", "/containers/ghost/archive?path=/"),
     ];
-    if skipped("what is loaded is loaded by dockerd") {
+    if skip_on_reference("what is loaded is loaded by dockerd") {
         return;
     }
     for options in [&[][..], &["--privilege-split"]] {
-        let bench = Bench::start(options, |clients| clients.into_iter().next().unwrap());
+        let bench = TestBench::start(options, |clients| clients.into_iter().next().unwrap());
         for (method, path) in PATHS {
             let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
-            let head = format!("{method} {path} HTTP/1.1\r\nHost: d\r\nContent-Length: {LENGTH}\r\n");
-            stream.write_all(head.as_bytes()).unwrap();
+            let headers = format!("{method} {path} HTTP/1.1\r\nHost: d\r\nContent-Length: {LENGTH}\r\n");
+            stream.write_all(headers.as_bytes()).unwrap();
             stream.write_all(b"Connection: close\r\n\r\n").unwrap();
             for _ in 0..LENGTH / 4096 {
                 stream.write_all(&[0; 4096]).unwrap();
             }
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            assert!(answer.contains("{\"message\":"), "{options:?} {path}: {answer}");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            assert!(
+                response.contains("{\"message\":"),
+                "{options:?} {path}: {response}"
+            );
         }
         bench.finish();
     }

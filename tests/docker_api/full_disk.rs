@@ -10,19 +10,20 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Disk, DockerCli, Engine, Gate, Registry, Rules, Scratch, busybox_rootfs, clients, need_root, run, until,
+    Disk, DockerCli, Engine, ProxyRules, Registry, RegistryProxy, Scratch, busybox_rootfs, clients,
+    need_root, run, until,
 };
 
 use crate::berth;
 
 /// Longest wait for a state.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Room for a debug build of the engine's own image too; the file behind it is sparse.
-const MEBIBYTES: u64 = 1024;
+const DISK_SIZE_MIB: u64 = 1024;
 
 /// An engine whose data is on a small disk.
-struct Small {
+struct SmallDiskEngine {
     engine: Engine,
     docker: DockerCli,
     /// None after it was taken away.
@@ -30,7 +31,7 @@ struct Small {
     scratch: Scratch,
 }
 
-impl Drop for Small {
+impl Drop for SmallDiskEngine {
     fn drop(&mut self) {
         // The engine that ends everything after a failure needs room.
         drop(std::fs::remove_file(self.scratch.join("engine").join("fill")));
@@ -40,7 +41,7 @@ impl Drop for Small {
     }
 }
 
-impl Small {
+impl SmallDiskEngine {
     fn new(mebibytes: u64) -> Self {
         need_root();
         let scratch = Scratch::new();
@@ -74,16 +75,16 @@ impl Small {
 }
 
 #[test]
-fn a_full_disk_stops_nothing_that_runs_and_is_no_end() {
-    let mut small = Small::new(MEBIBYTES);
+fn full_disk_keeps_containers_running_and_is_recoverable() {
+    let mut small = SmallDiskEngine::new(DISK_SIZE_MIB);
     let docker = small.docker.clone();
     docker.ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);
-    let talk = "trap 'exit 5' TERM; while true; do echo word; sleep 0.02; done";
-    docker.ok(&["run", "-d", "--name", "talks", "app", "sh", "-c", talk]);
-    let talk = "while true; do seq 200; sleep 0.02; done";
-    docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", talk]);
+    let script = "trap 'exit 5' TERM; while true; do echo word; sleep 0.02; done";
+    docker.ok(&["run", "-d", "--name", "talks", "app", "sh", "-c", script]);
+    let script = "while true; do seq 200; sleep 0.02; done";
+    docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", script]);
     docker.ok(&["create", "--name", "waits", "app", "sleep", "1000"]);
-    let full = small.disk.as_ref().unwrap().fill();
+    let fill_file = small.disk.as_ref().unwrap().fill();
     // The records have room of their own, the files of a container need some.
     docker.ok(&["create", "--name", "new", "app", "true"]);
     docker.ok(&["rename", "new", "renamed"]);
@@ -112,14 +113,14 @@ fn a_full_disk_stops_nothing_that_runs_and_is_no_end() {
     assert_eq!(small.state("talks"), "exited 5");
     assert_eq!(small.state("waits"), "created 128");
     docker.ok(&["rm", "talks"]);
-    std::fs::remove_file(full).unwrap();
+    std::fs::remove_file(fill_file).unwrap();
     // There is room again: everything works without another start of the engine, and the log says what it lacks.
     let missing = "lines are missing here: No space left on device";
-    until("a log to tell of lost lines", PATIENCE, || {
-        let told = docker.run(&["logs", "tells"]).stderr;
-        told.contains(missing).then_some(())
+    until("a log to tell of lost lines", TIMEOUT, || {
+        let stderr = docker.run(&["logs", "tells"]).stderr;
+        stderr.contains(missing).then_some(())
     });
-    until("a container to run", PATIENCE, || {
+    until("a container to run", TIMEOUT, || {
         let ran = docker.run(&["run", "--rm", "app", "echo", "again"]);
         (ran.code == 0).then_some(())
     });
@@ -137,38 +138,33 @@ fn a_full_disk_stops_nothing_that_runs_and_is_no_end() {
 }
 
 /// Leaves so many MiB free.
-fn leave(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
+fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
     let mut command = Command::new("df");
-    let free = run(command.args(["--output=avail", "-B1M"]).arg(disk), PATIENCE);
+    let free = run(command.args(["--output=avail", "-B1M"]).arg(disk), TIMEOUT);
     let free: u64 = free.ok().lines().last().unwrap().trim().parse().unwrap();
     let path = disk.join("fill");
     let mut command = Command::new("fallocate");
     command.arg("-l").arg(format!("{}M", free - mebibytes)).arg(&path);
-    run(&mut command, PATIENCE).ok();
+    run(&mut command, TIMEOUT).ok();
     path
 }
 
 #[test]
-fn what_was_fetched_stays_when_there_is_no_room_to_unpack_it() {
+fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
     /// What containers keep for themselves.
-    const KEPT: u64 = 1024;
-    let small = Small::new(KEPT + 600);
+    const RESERVED_MIB: u64 = 1024;
+    let small = SmallDiskEngine::new(RESERVED_MIB + 600);
     let registry = Registry::start(&small.scratch);
-    let gate = Gate::open(registry.address(), Rules::default());
+    let gate = RegistryProxy::open(registry.address(), ProxyRules::default());
     // Short on its way, long on the disk.
-    let folder = small.scratch.join("long");
-    std::fs::create_dir(&folder).unwrap();
-    let zeros = File::create(folder.join("zeros")).unwrap();
+    let dir = small.scratch.join("long");
+    std::fs::create_dir(&dir).unwrap();
+    let zeros = File::create(dir.join("zeros")).unwrap();
     zeros.set_len(200 << 20).unwrap();
     let archive = small.scratch.join("long.tar");
     let mut command = Command::new("tar");
-    command
-        .arg("-cf")
-        .arg(&archive)
-        .arg("-C")
-        .arg(&folder)
-        .arg("zeros");
-    run(&mut command, PATIENCE).ok();
+    command.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("zeros");
+    run(&mut command, TIMEOUT).ok();
     let name = format!("{}/long:1", gate.address());
     let docker = &small.docker;
     docker.ok(&["import", &archive.to_string_lossy(), &name]);
@@ -176,17 +172,19 @@ fn what_was_fetched_stays_when_there_is_no_room_to_unpack_it() {
     docker.ok(&["rmi", &name]);
     drop(gate.requests());
     // Blobs that are asked for from their beginning: the configuration each time, the layer once.
-    let whole = || {
-        let asked = gate.requests().into_iter();
-        let blobs = asked.filter(|line| line.starts_with("GET ") && line.contains("/blobs/"));
+    let full_downloads = || {
+        let requests = gate.requests().into_iter();
+        let blobs = requests.filter(|line| line.starts_with("GET ") && line.contains("/blobs/"));
         blobs.filter(|line| !line.contains(" bytes=")).count()
     };
-    let full = leave(&small.scratch.join("engine"), KEPT + 40);
-    docker.run(&["pull", &name]).refused("less than 1 GiB is free");
-    assert_eq!(whole(), 2);
-    std::fs::remove_file(full).unwrap();
+    let fill_file = fill_disk_leaving(&small.scratch.join("engine"), RESERVED_MIB + 40);
+    docker
+        .run(&["pull", &name])
+        .assert_fails("less than 1 GiB is free");
+    assert_eq!(full_downloads(), 2);
+    std::fs::remove_file(fill_file).unwrap();
     docker.ok(&["pull", &name]);
-    assert_eq!(whole(), 1);
+    assert_eq!(full_downloads(), 1);
     docker.ok(&["rmi", &name]);
     drop(registry);
     small.finish();

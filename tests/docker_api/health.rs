@@ -5,25 +5,25 @@ use std::time::Duration;
 use berth_harness::until;
 use serde_json::Value;
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest wait for a status.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn health(bench: &Bench, name: &str) -> Value {
+fn health(bench: &TestBench, name: &str) -> Value {
     let text = bench
         .docker
         .ok(&["inspect", "--format", "{{json .State.Health}}", name]);
     serde_json::from_str(&text).unwrap()
 }
 
-fn becomes(bench: &Bench, name: &str, wanted: &str) {
-    until(&format!("{name} to be {wanted}"), PATIENCE, || {
-        (health(bench, name)["Status"] == wanted).then_some(())
+fn wait_for_health(bench: &TestBench, name: &str, expected: &str) {
+    until(&format!("{name} to be {expected}"), TIMEOUT, || {
+        (health(bench, name)["Status"] == expected).then_some(())
     });
 }
 
-fn run(bench: &Bench, name: &str, check: &str, flags: &[&str]) {
+fn run_with_health_check(bench: &TestBench, name: &str, check: &str, flags: &[&str]) {
     let line = [
         "run",
         "-d",
@@ -40,10 +40,10 @@ fn run(bench: &Bench, name: &str, check: &str, flags: &[&str]) {
 }
 
 #[test]
-fn probes_decide() {
+fn probe_results_determine_health_status() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        run(
+        run_with_health_check(
             bench,
             "box",
             "echo looked; test -e /well",
@@ -54,7 +54,7 @@ fn probes_decide() {
             row.contains("(health: starting)") || row.contains("(unhealthy)"),
             "{row}"
         );
-        becomes(bench, "box", "unhealthy");
+        wait_for_health(bench, "box", "unhealthy");
         let failed = health(bench, "box");
         assert!(failed["FailingStreak"].as_u64().unwrap() >= 2, "{failed}");
         let last = failed["Log"].as_array().unwrap().last().unwrap().clone();
@@ -68,7 +68,7 @@ fn probes_decide() {
                 .ends_with("(unhealthy)")
         );
         docker.ok(&["exec", "box", "touch", "/well"]);
-        becomes(bench, "box", "healthy");
+        wait_for_health(bench, "box", "healthy");
         assert!(
             docker
                 .ok(&["ps", "--format", "{{.Status}}"])
@@ -79,14 +79,14 @@ fn probes_decide() {
             "box"
         );
         assert_eq!(docker.ok(&["ps", "-q", "--filter", "health=unhealthy"]), "");
-        until("the five results that are kept", PATIENCE, || {
+        until("the five results that are kept", TIMEOUT, || {
             let log = health(bench, "box")["Log"].as_array().unwrap().clone();
             let good = |entry: &Value| entry["ExitCode"] == 0;
             (log.len() == 5 && log.iter().all(good)).then_some(())
         });
-        let seen = events(bench, "box");
-        let place = |words: &str| seen.find(words).unwrap_or_else(|| panic!("{words} in {seen}"));
-        assert!(place("health_status: unhealthy") < place("health_status: healthy"));
+        let output = events(bench, "box");
+        let position = |text: &str| output.find(text).unwrap_or_else(|| panic!("{text} in {output}"));
+        assert!(position("health_status: unhealthy") < position("health_status: healthy"));
         assert!(docker.ok(&["inspect", "--format", "{{.ExecIDs}}", "box"]).len() < 200);
         docker.ok(&["rm", "-f", "box"]);
         docker.ok(&["run", "-d", "--name", "none", "app", "sleep", "1000"]);
@@ -100,7 +100,7 @@ fn probes_decide() {
     });
 }
 
-fn events(bench: &Bench, name: &str) -> String {
+fn events(bench: &TestBench, name: &str) -> String {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap();
@@ -124,13 +124,13 @@ fn events(bench: &Bench, name: &str) -> String {
 fn a_probe_that_hangs_is_killed() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        run(
+        run_with_health_check(
             bench,
             "box",
             "echo begun; sleep 777",
             &["--health-timeout", "1s", "--health-retries", "1"],
         );
-        becomes(bench, "box", "unhealthy");
+        wait_for_health(bench, "box", "unhealthy");
         let last = health(bench, "box")["Log"]
             .as_array()
             .unwrap()
@@ -146,7 +146,7 @@ fn a_probe_that_hangs_is_killed() {
             "{output}"
         );
         // The shell of each probe is killed; no more than the present one is there.
-        until("no probes of before", PATIENCE, || {
+        until("no probes of before", TIMEOUT, || {
             let shown = docker.ok(&["top", "box", "-o", "pid,args"]);
             (shown.matches("echo begun").count() <= 1).then_some(())
         });
@@ -155,11 +155,11 @@ fn a_probe_that_hangs_is_killed() {
 }
 
 #[test]
-fn images_bring_their_check_and_engines_take_it_over() {
-    if skipped("a killed engine") {
+fn image_health_check_is_inherited_and_survives_engine_restart() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let rootfs = bench.scratch.join("rootfs.tar").to_string_lossy().into_owned();
     bench.docker.ok(&[
         "import",
@@ -174,22 +174,22 @@ fn images_bring_their_check_and_engines_take_it_over() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "unchecked", "--no-healthcheck", "checked"]);
-    becomes(&bench, "box", "unhealthy");
+    wait_for_health(&bench, "box", "unhealthy");
     assert_eq!(health(&bench, "unchecked"), Value::Null);
     bench.engine.kill();
     bench.engine.restart();
     assert_eq!(health(&bench, "box")["Status"], "unhealthy");
     bench.docker.ok(&["exec", "box", "touch", "/well"]);
-    becomes(&bench, "box", "healthy");
+    wait_for_health(&bench, "box", "healthy");
     // Nothing is looked at while it is paused, and again after that.
     bench.docker.ok(&["pause", "box"]);
     bench.docker.ok(&["unpause", "box"]);
     bench.docker.ok(&["exec", "box", "busybox", "rm", "/well"]);
-    becomes(&bench, "box", "unhealthy");
+    wait_for_health(&bench, "box", "unhealthy");
     bench.docker.ok(&["stop", "-t", "0", "box"]);
     assert_eq!(health(&bench, "box")["Status"], "unhealthy");
     bench.docker.ok(&["start", "box"]);
-    becomes(&bench, "box", "unhealthy");
+    wait_for_health(&bench, "box", "unhealthy");
     let refused = bench.docker.run(&[
         "create",
         "--health-cmd",
@@ -206,15 +206,15 @@ fn images_bring_their_check_and_engines_take_it_over() {
 
 /// What a probe has started ends with it.
 #[test]
-fn a_probe_that_takes_too_long_leaves_nobody() {
-    let bench = Bench::new();
+fn timed_out_probe_leaves_no_child_processes() {
+    let bench = TestBench::new();
     let check = "sleep 7777 & echo begun; sleep 7777";
     let flags = ["--health-timeout", "1s", "--health-retries", "1"];
-    run(&bench, "box", check, &flags);
-    becomes(&bench, "box", "unhealthy");
-    until("the end of all that probes began", PATIENCE, || {
-        let seen = bench.docker.ok(&["top", "box", "-o", "pid,args"]);
-        (!seen.contains("7777")).then_some(())
+    run_with_health_check(&bench, "box", check, &flags);
+    wait_for_health(&bench, "box", "unhealthy");
+    until("the end of all that probes began", TIMEOUT, || {
+        let output = bench.docker.ok(&["top", "box", "-o", "pid,args"]);
+        (!output.contains("7777")).then_some(())
     });
     bench.docker.ok(&["rm", "-f", "box"]);
     bench.finish();

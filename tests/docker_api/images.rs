@@ -11,37 +11,37 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use berth_harness::{Registry, request, request_unix, run};
 use serde_json::Value;
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest a program may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_platform_has_many_names() {
+fn platform_aliases_are_accepted() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         // `x86_64` where images say `amd64`.
-        let own = format!("linux/{}", std::env::consts::ARCH);
-        let ran = docker.ok(&["run", "--rm", "--platform", &own, "app", "echo", "ran"]);
+        let platform = format!("linux/{}", std::env::consts::ARCH);
+        let ran = docker.ok(&["run", "--rm", "--platform", &platform, "app", "echo", "ran"]);
         assert_eq!(ran, "ran");
         let registry = Registry::start(&bench.scratch);
         let name = format!("{}/app:1", registry.address());
         docker.ok(&["tag", "app", &name]);
         docker.ok(&["push", &name]);
-        docker.ok(&["pull", "--platform", &own, &name]);
-        let folder = bench.scratch.join("platform");
-        fs::create_dir_all(&folder).unwrap();
-        let text = format!("FROM --platform={own} app\nENV A=1\n");
-        fs::write(folder.join("Dockerfile"), text).unwrap();
-        let folder = folder.to_string_lossy().into_owned();
-        docker.ok(&["build", "--platform", &own, &folder]);
+        docker.ok(&["pull", "--platform", &platform, &name]);
+        let dir = bench.scratch.join("platform");
+        fs::create_dir_all(&dir).unwrap();
+        let text = format!("FROM --platform={platform} app\nENV A=1\n");
+        fs::write(dir.join("Dockerfile"), text).unwrap();
+        let dir = dir.to_string_lossy().into_owned();
+        docker.ok(&["build", "--platform", &platform, &dir]);
         let wrong = docker.run(&["pull", "--platform", "linux/*", &name]);
         assert_ne!(wrong.code, 0, "{}", wrong.stdout);
     });
 }
 
 #[test]
-fn a_list_of_one_name_has_no_others() {
+fn image_list_by_name_omits_other_tags() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let registry = Registry::start(&bench.scratch);
@@ -49,9 +49,9 @@ fn a_list_of_one_name_has_no_others() {
         docker.ok(&["tag", "app", "other:1"]);
         docker.ok(&["tag", "app", &name]);
         docker.ok(&["push", &name]);
-        let listed = |words: &[&str]| {
+        let listed = |args: &[&str]| {
             let rows = ["images", "--digests", "--format", "{{.Repository}}:{{.Tag}}"];
-            let listed = docker.ok(&[&rows, words].concat());
+            let listed = docker.ok(&[&rows, args].concat());
             let names = listed.lines().filter(|name| !name.starts_with("berth/"));
             let mut names: Vec<&str> = names.collect();
             names.sort();
@@ -74,11 +74,11 @@ fn a_list_of_one_name_has_no_others() {
 }
 
 #[test]
-fn images_of_before_a_moment() {
-    if skipped("dockerd has this filter since 24") {
+fn image_list_supports_until_filter() {
+    if skip_on_reference("dockerd has this filter since 24") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let listed = |filter: &str| {
         let rows = ["images", "--format", "{{.Repository}}", "--filter", filter, "app"];
         bench.docker.ok(&rows)
@@ -88,18 +88,18 @@ fn images_of_before_a_moment() {
     bench
         .docker
         .run(&["images", "--filter", "until=soon"])
-        .refused("soon");
+        .assert_fails("soon");
     bench.finish();
 }
 
 #[test]
-fn events_of_the_past() {
+fn past_events_are_replayed_with_since_and_until() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&["tag", "app", "named"]);
-        let events = |words: &[&str]| {
+        let events = |args: &[&str]| {
             let all = ["events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"];
-            docker.ok(&[&all, words].concat())
+            docker.ok(&[&all, args].concat())
         };
         // Clients count in whole seconds.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -110,39 +110,39 @@ fn events_of_the_past() {
         assert_eq!(events(&["--since", &soon, "--until", &soon]), "");
         docker
             .run(&["events", "--since", "1h", "--until", "2h"])
-            .refused("cannot be after `until` time");
+            .assert_fails("cannot be after `until` time");
     });
 }
 
 /// Many programs have to send something, and have no login.
 #[test]
-fn credentials_that_say_nothing_are_none() {
-    let bench = Bench::new();
+fn placeholder_credentials_are_treated_as_anonymous() {
+    let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
     let name = format!("{}/app", registry.address());
     bench.docker.ok(&["tag", "app", &name]);
-    let ask = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {
-        let answer = request_unix(&bench.engine.socket(), method, target, headers, body).unwrap();
-        let text = answer.text();
+    let request_ok = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {
+        let response = request_unix(&bench.engine.socket(), method, target, headers, body).unwrap();
+        let text = response.text();
         assert!(
-            answer.status == 200 && !text.contains("error"),
+            response.status == 200 && !text.contains("error"),
             "{target}: {text}"
         );
     };
-    for nothing in ["123", "{}", "MTIz", "e30="] {
-        let headers = [("X-Registry-Auth", nothing)];
-        ask("POST", &format!("/images/{name}/push?tag=latest"), &headers, b"");
-        ask(
+    for placeholder in ["123", "{}", "MTIz", "e30="] {
+        let headers = [("X-Registry-Auth", placeholder)];
+        request_ok("POST", &format!("/images/{name}/push?tag=latest"), &headers, b"");
+        request_ok(
             "POST",
             &format!("/images/create?fromImage={name}&tag=latest"),
             &headers,
             b"",
         );
-        ask("GET", &format!("/distribution/{name}/json"), &headers, b"");
+        request_ok("GET", &format!("/distribution/{name}/json"), &headers, b"");
     }
     // Old clients have them in the body.
     for body in ["{}", r#"{"username":"","password":"","email":""}"#] {
-        ask(
+        request_ok(
             "POST",
             &format!("/images/{name}/push?tag=latest"),
             &[],
@@ -150,20 +150,16 @@ fn credentials_that_say_nothing_are_none() {
         );
     }
     let archive = bench.scratch.join("context.tar");
-    let folder = bench.scratch.join("context");
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("Dockerfile"), "FROM app\nENV A=1\n").unwrap();
+    let dir = bench.scratch.join("context");
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("Dockerfile"), "FROM app\nENV A=1\n").unwrap();
     let mut tar = Command::new("tar");
-    run(
-        tar.arg("-cf").arg(&archive).arg("-C").arg(&folder).arg("."),
-        PATIENCE,
-    )
-    .ok();
+    run(tar.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."), TIMEOUT).ok();
     let headers = [
         ("X-Registry-Config", "123"),
         ("Content-Type", "application/x-tar"),
     ];
-    ask("POST", "/build", &headers, &fs::read(&archive).unwrap());
+    request_ok("POST", "/build", &headers, &fs::read(&archive).unwrap());
     drop(registry);
     bench.finish();
 }
@@ -175,9 +171,9 @@ fn serve(file: &Path) -> String {
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
-            let mut head = [0; 4096];
+            let mut request_bytes = [0; 4096];
             // A client that goes away wants nothing.
-            let _ = socket.read(&mut head);
+            let _ = socket.read(&mut request_bytes);
             let _ = write!(
                 socket,
                 "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
@@ -190,15 +186,15 @@ fn serve(file: &Path) -> String {
 }
 
 #[test]
-fn an_import_from_a_server_and_for_another_platform() {
+fn import_from_url_and_for_another_platform() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let archive = bench.scratch.join("rootfs.tar");
         let url = serve(&archive);
-        let said = docker.ok(&["import", &url, "fetched:1"]);
+        let output = docker.ok(&["import", &url, "fetched:1"]);
         assert!(
-            said.starts_with(&format!("Downloading from {url}")) && said.contains("sha256:"),
-            "{said}"
+            output.starts_with(&format!("Downloading from {url}")) && output.contains("sha256:"),
+            "{output}"
         );
         assert_eq!(docker.ok(&["run", "--rm", "fetched:1", "echo", "ran"]), "ran");
         let inspected = |name: &str| {
@@ -208,7 +204,7 @@ fn an_import_from_a_server_and_for_another_platform() {
         assert!(inspected("fetched:1").ends_with(&format!(" Imported from {url}")));
         docker
             .run(&["import", "http://127.0.0.1:1/nothing.tar"])
-            .refused("refused");
+            .assert_fails("refused");
         let file = archive.to_string_lossy().into_owned();
         if !bench
             .engine
@@ -223,13 +219,13 @@ fn an_import_from_a_server_and_for_another_platform() {
 }
 
 #[test]
-fn berth_imports_from_a_server() {
-    if skipped("it is about berth's own commands") {
+fn berth_cli_imports_from_url() {
+    if skip_on_reference("it is about berth's own commands") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let url = serve(&bench.scratch.join("rootfs.tar"));
-    let imported = crate::registry::own(&bench, &["import", &url, "fetched:1"]);
+    let imported = crate::registry::run_berth(&bench, &["import", &url, "fetched:1"]);
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
     assert_eq!(
         bench.docker.ok(&["run", "--rm", "fetched:1", "echo", "ran"]),
@@ -240,9 +236,9 @@ fn berth_imports_from_a_server() {
 
 /// A pattern of what is in a folder leaves the folder.
 #[test]
-fn a_folder_whose_files_are_left_out_stays() {
+fn dockerignore_keeps_directory_with_excluded_contents() {
     with_each_client(&[], |bench| {
-        let folder = bench.scratch.join("ignored");
+        let dir = bench.scratch.join("ignored");
         for (name, text) in [
             ("Dockerfile", "FROM app\nCOPY . /all\n"),
             (".dockerignore", "logs/**\ntmp/*\ngone\n"),
@@ -250,28 +246,28 @@ fn a_folder_whose_files_are_left_out_stays() {
             ("tmp/b", "x"),
             ("gone/c", "x"),
         ] {
-            let path = folder.join(name);
+            let path = dir.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let folder = folder.to_string_lossy().into_owned();
+        let dir = dir.to_string_lossy().into_owned();
         let docker = &bench.docker;
-        docker.ok(&["build", "-t", "ignored", &folder]);
+        docker.ok(&["build", "-t", "ignored", &dir]);
         let find = ["run", "--rm", "ignored", "sh", "-c", "cd /all && find * | sort"];
         assert_eq!(docker.ok(&find), "Dockerfile\nlogs\ntmp");
         if !bench.engine.is_reference() {
-            crate::registry::own(bench, &["build", "-t", "ignored", &folder]).ok();
+            crate::registry::run_berth(bench, &["build", "-t", "ignored", &dir]).ok();
             assert_eq!(docker.ok(&find), "Dockerfile\nlogs\ntmp");
         }
     });
 }
 
 #[test]
-fn an_index_that_names_no_platform() {
-    if skipped("dockerd takes such ones since 23") {
+fn pulls_image_index_without_platform() {
+    if skip_on_reference("dockerd takes such ones since 23") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
     let name = format!("{}/team/app", registry.address());
     bench.docker.ok(&["tag", "app", &name]);

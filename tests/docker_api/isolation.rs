@@ -2,16 +2,16 @@
 
 use berth_harness::{Hosts, need_root};
 
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
-fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
+fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
     let line = [&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat();
     bench.docker.ok(&line)
 }
 
 #[test]
-fn the_default_container_has_dockers_default_rights() {
-    let bench = Bench::new();
+fn default_capabilities_match_docker() {
+    let bench = TestBench::new();
     let status = sh(&bench, &[], "cat /proc/self/status");
     for expected in [
         "CapInh:\t0000000000000000",
@@ -46,8 +46,8 @@ fn the_default_container_has_dockers_default_rights() {
 }
 
 #[test]
-fn every_namespace_is_its_own() {
-    let bench = Bench::new();
+fn container_has_its_own_namespaces() {
+    let bench = TestBench::new();
     for kind in ["pid", "mnt", "net", "uts", "ipc", "cgroup"] {
         let inside = sh(
             &bench,
@@ -80,10 +80,10 @@ fn every_namespace_is_its_own() {
 }
 
 #[test]
-fn the_file_systems_are_as_they_should_be() {
-    let bench = Bench::new();
+fn container_has_standard_mounts_and_devices() {
+    let bench = TestBench::new();
     let mounts = sh(&bench, &[], "cat /proc/self/mountinfo");
-    for (target, words) in [
+    for (target, expected) in [
         ("/", "overlay"),
         ("/proc", "nosuid,nodev,noexec"),
         ("/sys", "ro,nosuid,nodev,noexec"),
@@ -103,7 +103,7 @@ fn the_file_systems_are_as_they_should_be() {
             .lines()
             .rfind(|line| line.split(' ').nth(4) == Some(target));
         let line = line.unwrap_or_else(|| panic!("no mount at {target} in\n{mounts}"));
-        assert!(line.contains(words), "{words} is missing in {line}");
+        assert!(line.contains(expected), "{expected} is missing in {line}");
     }
     let devices = sh(&bench, &[], "ls /dev");
     // A link to the kernel's memory, which not every kernel offers.
@@ -132,13 +132,13 @@ fn the_file_systems_are_as_they_should_be() {
 }
 
 #[test]
-fn forbidden_calls_are_refused() {
-    let bench = Bench::new();
+fn forbidden_syscalls_are_denied() {
+    let bench = TestBench::new();
     let refused = bench
         .docker
         .run(&["run", "--rm", "app", "mount", "-t", "tmpfs", "none", "/tmp"]);
     assert_ne!(refused.code, 0);
-    let open = bench.docker.run(&[
+    let unconfined = bench.docker.run(&[
         "run",
         "--rm",
         "--security-opt",
@@ -148,7 +148,7 @@ fn forbidden_calls_are_refused() {
         "Seccomp:",
         "/proc/self/status",
     ]);
-    assert_eq!(open.stdout, "Seccomp:\t0\n", "{}", open.stderr);
+    assert_eq!(unconfined.stdout, "Seccomp:\t0\n", "{}", unconfined.stderr);
     let descriptors = sh(
         &bench,
         &[],
@@ -159,8 +159,8 @@ fn forbidden_calls_are_refused() {
 }
 
 #[test]
-fn limits_hold() {
-    let bench = Bench::new();
+fn memory_and_pids_limits_are_enforced() {
+    let bench = TestBench::new();
     let killed = bench.docker.run(&[
         "run",
         "--name",
@@ -179,7 +179,7 @@ fn limits_hold() {
         "hog",
     ]);
     assert!(oom.starts_with("true "), "{oom} {}", killed.stderr);
-    let crowded = bench.docker.run(&[
+    let pids_limited = bench.docker.run(&[
         "run",
         "--rm",
         "--pids-limit",
@@ -190,10 +190,10 @@ fn limits_hold() {
         "for i in 1 2 3 4 5 6 7 8; do sleep 1 & done; wait",
     ]);
     assert!(
-        crowded.stderr.contains("fork"),
+        pids_limited.stderr.contains("fork"),
         "{} {}",
-        crowded.stdout,
-        crowded.stderr
+        pids_limited.stdout,
+        pids_limited.stderr
     );
     let small = bench.docker.run(&["run", "--rm", "-m", "1m", "app", "true"]);
     assert_eq!(small.code, 125);
@@ -202,8 +202,8 @@ fn limits_hold() {
 }
 
 #[test]
-fn networks_none_and_host_are_what_they_say() {
-    let bench = Bench::new();
+fn none_host_and_bridge_network_modes_work() {
+    let bench = TestBench::new();
     let none = sh(
         &bench,
         &["--network", "none"],
@@ -223,8 +223,8 @@ fn networks_none_and_host_are_what_they_say() {
 }
 
 #[test]
-fn the_keys_are_reached_from_the_hosts_network_or_at_a_public_address() {
-    if skipped("the store of Berth") {
+fn store_is_reachable_only_via_host_network_or_public_address() {
+    if skip_on_reference("the store of Berth") {
         return;
     }
     need_root();
@@ -233,11 +233,11 @@ fn the_keys_are_reached_from_the_hosts_network_or_at_a_public_address() {
     let docker = hosts.docker(0).remove(0);
     let script = "for at in 127.0.0.1:2379 192.0.2.1:2379 192.0.2.1:4001; do \
                   wget -q -O /dev/null http://$at/v2/keys/ && echo $at; done; true";
-    for (network, wanted) in [
+    for (network, expected) in [
         ("bridge", "192.0.2.1:4001"),
         ("host", "127.0.0.1:2379\n192.0.2.1:4001"),
     ] {
         let reached = docker.ok(&["run", "--rm", "--network", network, "app", "sh", "-c", script]);
-        assert_eq!(reached, wanted, "{network}");
+        assert_eq!(reached, expected, "{network}");
     }
 }

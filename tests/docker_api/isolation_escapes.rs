@@ -5,16 +5,16 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
+fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
 }
 
 /// An image made of `app` by a script.
-fn image(bench: &Bench, name: &str, script: &str) {
+fn commit_image(bench: &TestBench, name: &str, script: &str) {
     let docker = &bench.docker;
     docker.ok(&["run", "--name", "builder", "app", "sh", "-c", script]);
     docker.ok(&["commit", "builder", name]);
@@ -22,24 +22,24 @@ fn image(bench: &Bench, name: &str, script: &str) {
 }
 
 #[test]
-fn an_image_whose_places_are_links_does_not_lead_out() {
-    let bench = Bench::new();
+fn symlinked_mount_points_in_image_cannot_escape() {
+    let bench = TestBench::new();
     let outside = bench.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
     let target = outside.to_string_lossy();
     // As files of an archive: a container cannot replace what is mounted.
     let tar = bench.scratch.join("links.tar");
-    let made = bench.scratch.join("links");
-    fs::create_dir_all(made.join("bin")).unwrap();
-    fs::copy("/bin/busybox", made.join("bin/sh")).unwrap();
+    let rootfs = bench.scratch.join("links");
+    fs::create_dir_all(rootfs.join("bin")).unwrap();
+    fs::copy("/bin/busybox", rootfs.join("bin/sh")).unwrap();
     for name in ["proc", "sys", "dev", "etc", "there", "vol"] {
-        std::os::unix::fs::symlink(&*target, made.join(name)).unwrap();
+        std::os::unix::fs::symlink(&*target, rootfs.join(name)).unwrap();
     }
     let packed = std::process::Command::new("tar")
         .arg("-cf")
         .arg(&tar)
         .arg("-C")
-        .arg(&made)
+        .arg(&rootfs)
         .arg(".")
         .status();
     assert!(packed.unwrap().success());
@@ -69,46 +69,46 @@ fn an_image_whose_places_are_links_does_not_lead_out() {
 }
 
 #[test]
-fn the_working_directory_is_never_the_hosts() {
-    let bench = Bench::new();
+fn working_directory_cannot_resolve_to_the_host() {
+    let bench = TestBench::new();
     for number in 3..12 {
-        let place = format!("/proc/self/fd/{number}");
+        let path = format!("/proc/self/fd/{number}");
         let finished = bench.docker.run(&[
             "run",
             "--rm",
             "-w",
-            &place,
+            &path,
             "app",
             "sh",
             "-c",
             "ls ../../../../etc/shadow",
         ]);
-        assert_ne!(finished.code, 0, "{place}: {}", finished.stdout);
+        assert_ne!(finished.code, 0, "{path}: {}", finished.stdout);
     }
-    image(
+    commit_image(
         &bench,
         "cwd",
         "/bin/busybox ln -s /proc/self/fd/4 /out; /bin/busybox ln -s /proc/1/cwd /up",
     );
-    for place in ["/out", "/up", "/up/.."] {
+    for path in ["/out", "/up", "/up/.."] {
         let finished = bench
             .docker
-            .run(&["run", "--rm", "-w", place, "cwd", "ls", "etc/shadow"]);
-        assert_ne!(finished.code, 0, "{place}: {}", finished.stdout);
+            .run(&["run", "--rm", "-w", path, "cwd", "ls", "etc/shadow"]);
+        assert_ne!(finished.code, 0, "{path}: {}", finished.stdout);
     }
     bench.docker.ok(&["rmi", "cwd"]);
     bench.finish();
 }
 
 #[test]
-fn the_runtimes_own_program_cannot_be_written() {
-    if skipped("the program of Berth's own runtime") {
+fn runtime_binary_cannot_be_overwritten() {
+    if skip_on_reference("the program of Berth's own runtime") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let program = Path::new(env!("CARGO_BIN_EXE_berth"));
     let before = fs::metadata(program).unwrap();
-    image(&bench, "self", "/bin/busybox ln -s /proc/self/exe /entry");
+    commit_image(&bench, "self", "/bin/busybox ln -s /proc/self/exe /entry");
     let started = bench.docker.run(&["run", "--rm", "self", "/entry", "true"]);
     assert!(!started.stdout.contains("berth"), "{}", started.stdout);
     bench.docker.ok(&[
@@ -144,9 +144,9 @@ fn the_runtimes_own_program_cannot_be_written() {
 }
 
 #[test]
-fn the_kernel_tells_and_takes_nothing() {
-    let bench = Bench::new();
-    for (script, wanted) in [
+fn sensitive_kernel_interfaces_are_masked_or_read_only() {
+    let bench = TestBench::new();
+    for (script, expected) in [
         // Settings of the host, and what is only for it.
         (
             "(echo x > /proc/sys/kernel/core_pattern) 2>/dev/null || echo refused",
@@ -186,7 +186,7 @@ fn the_kernel_tells_and_takes_nothing() {
         {
             continue;
         }
-        assert_eq!(sh(&bench, &[], script), wanted, "{script}");
+        assert_eq!(sh(&bench, &[], script), expected, "{script}");
     }
     // The runtime leaves nothing in the environment.
     let environment = sh(&bench, &[], "env");
@@ -200,8 +200,8 @@ fn the_kernel_tells_and_takes_nothing() {
 }
 
 #[test]
-fn the_files_of_containers_are_closed_to_users_of_the_host() {
-    let bench = Bench::new();
+fn container_files_are_inaccessible_to_host_users() {
+    let bench = TestBench::new();
     bench.docker.ok(&[
         "run",
         "-d",
@@ -220,17 +220,17 @@ fn the_files_of_containers_are_closed_to_users_of_the_host() {
         "-c",
         "/bin/busybox cp /bin/busybox /data/tool; chmod 4755 /data/tool",
     ]);
-    let place = bench
+    let path = bench
         .docker
         .ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", "data"]);
-    let tool = Path::new(&place).join("tool");
+    let tool = Path::new(&path).join("tool");
     assert_eq!(fs::metadata(&tool).unwrap().mode() & 0o7777, 0o4755);
     // Somewhere above it nobody but root may pass.
-    let closed = tool
+    let restricted = tool
         .ancestors()
         .skip(1)
-        .any(|above| fs::metadata(above).unwrap().mode() & 0o001 == 0);
-    assert!(closed, "{place} can be reached by everybody");
+        .any(|ancestor| fs::metadata(ancestor).unwrap().mode() & 0o001 == 0);
+    assert!(restricted, "{path} can be reached by everybody");
     bench.docker.ok(&["rm", "-f", "suid"]);
     bench.docker.ok(&["volume", "rm", "data"]);
     bench.finish();

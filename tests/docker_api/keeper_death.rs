@@ -5,12 +5,12 @@ use std::time::Duration;
 use berth_harness::{Process, until};
 use nix::sys::signal::{Signal, kill};
 
-use crate::kills::{Api, PATIENCE, keeper_of};
-use crate::stress::{Host, becomes};
-use crate::{Bench, skipped};
+use crate::kills::{Api, TIMEOUT, keeper_pid};
+use crate::stress::{HostResources, wait_for_baseline};
+use crate::{TestBench, skip_on_reference};
 
 /// Starts one of each kind: plain, frozen, with a terminal, one that goes with its end, one that takes no signals.
-fn start_all(bench: &Bench) -> Vec<u32> {
+fn start_all(bench: &TestBench) -> Vec<u32> {
     for (name, flags, command) in [
         (
             "plain",
@@ -40,19 +40,19 @@ fn start_all(bench: &Bench) -> Vec<u32> {
 }
 
 /// All have ended with nobody to say how, and can be removed.
-fn all_ended(bench: &Bench, processes: &[u32]) {
+fn assert_all_exited(bench: &TestBench, processes: &[u32]) {
     let docker = &bench.docker;
     for pid in processes {
-        until("the end of a process", PATIENCE, || {
+        until("the end of a process", TIMEOUT, || {
             let state = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             (state.is_empty() || state.contains("State:\tZ")).then_some(())
         });
     }
     let format = "{{.Names}} {{.Status}}";
-    let rows = until("the end of all", PATIENCE, || {
+    let rows = until("the end of all", TIMEOUT, || {
         let rows = docker.ok(&["ps", "-a", "--format", format]);
-        let ended = |row: &str| row.contains(" Exited (255) ");
-        (rows.lines().count() == 5 && rows.lines().all(ended)).then_some(rows)
+        let exited = |row: &str| row.contains(" Exited (255) ");
+        (rows.lines().count() == 5 && rows.lines().all(exited)).then_some(rows)
     });
     assert!(!rows.contains("brief"), "{rows}");
     let state =
@@ -72,40 +72,40 @@ fn all_ended(bench: &Bench, processes: &[u32]) {
 }
 
 /// A client command, and its exit code when it has ended.
-fn client(bench: &Bench, name: &str, arguments: &[&str]) -> Process {
+fn spawn_client(bench: &TestBench, name: &str, arguments: &[&str]) -> Process {
     Process::start(&mut bench.docker.command(arguments), &bench.scratch.join(name))
 }
 
 #[test]
-fn all_kinds_of_containers_end_with_their_keeper_and_leave_nothing() {
-    if skipped("a killed keeper") {
+fn killing_keeper_stops_all_containers_without_leaks() {
+    if skip_on_reference("a killed keeper") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     bench
         .docker
         .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
-    let host = |bench: &Bench| Host::of(bench).without_descriptors();
-    let before = until("the first container to be gone", PATIENCE, || {
+    let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
+    let before = until("the first container to be gone", TIMEOUT, || {
         let before = host(&bench);
-        before.ports.is_empty().then_some(before)
+        before.bridge_ports.is_empty().then_some(before)
     });
     for engine_dies in [false, true] {
         let processes = start_all(&bench);
         let mut clients = [
-            client(&bench, "attached", &["attach", "--no-stdin", "plain"]),
-            client(&bench, "waiting", &["wait", "plain"]),
-            client(&bench, "logs", &["logs", "-f", "plain"]),
-            client(
+            spawn_client(&bench, "attached", &["attach", "--no-stdin", "plain"]),
+            spawn_client(&bench, "waiting", &["wait", "plain"]),
+            spawn_client(&bench, "logs", &["logs", "-f", "plain"]),
+            spawn_client(
                 &bench,
                 "command",
                 &["exec", "many", "sh", "-c", "echo here; sleep 1000"],
             ),
         ];
-        until("the clients to be attached", PATIENCE, || {
+        until("the clients to be attached", TIMEOUT, || {
             (clients[0].output().contains("attached") && clients[3].output().contains("here")).then_some(())
         });
-        let keeper = keeper_of(&bench, "plain");
+        let keeper = keeper_pid(&bench, "plain");
         if engine_dies {
             bench.engine.kill();
         }
@@ -113,7 +113,7 @@ fn all_kinds_of_containers_end_with_their_keeper_and_leave_nothing() {
         if engine_dies {
             bench.engine.restart();
         }
-        all_ended(&bench, &processes);
+        assert_all_exited(&bench, &processes);
         let codes = clients
             .each_mut()
             .map(|client| client.wait(Duration::from_secs(20)).code());
@@ -123,34 +123,34 @@ fn all_kinds_of_containers_end_with_their_keeper_and_leave_nothing() {
             assert_eq!(codes[2], Some(0), "a log ends");
             assert_ne!(codes[3], Some(0), "a command that was lost has not succeeded");
         }
-        becomes(&before, || host(&bench));
+        wait_for_baseline(&before, || host(&bench));
     }
     bench.finish();
 }
 
 /// As after a power cut: no engine and no keeper is there to say how it went.
 #[test]
-fn a_start_that_was_answered_is_known_although_all_that_knew_of_it_is_gone() {
-    if skipped("a killed keeper") {
+fn acknowledged_start_survives_engine_and_keeper_crash() {
+    if skip_on_reference("a killed keeper") {
         return;
     }
-    let mut bench = Bench::new();
-    let api = Api::of(&bench);
+    let mut bench = TestBench::new();
+    let api = Api::new(&bench);
     for round in 0..3 {
         let names = ["always", "once"].map(|name| format!("{name}{round}"));
         for (name, policy) in names.iter().zip(["always", "no"]) {
-            let wish = format!(
+            let config = format!(
                 r#"{{"Image":"app","Cmd":["sleep","1000"],"HostConfig":{{"RestartPolicy":{{"Name":"{policy}"}}}}}}"#
             );
-            api.must("POST", &format!("/containers/create?name={name}"), &wish, 201);
+            api.expect_status("POST", &format!("/containers/create?name={name}"), &config, 201);
         }
-        let beside = format!("beside{round}");
+        let bystander = format!("beside{round}");
         bench
             .docker
-            .ok(&["run", "-d", "--name", &beside, "app", "sleep", "1000"]);
-        let keeper = keeper_of(&bench, &beside);
+            .ok(&["run", "-d", "--name", &bystander, "app", "sleep", "1000"]);
+        let keeper = keeper_pid(&bench, &bystander);
         for name in &names {
-            api.must("POST", &format!("/containers/{name}/start"), "", 204);
+            api.expect_status("POST", &format!("/containers/{name}/start"), "", 204);
         }
         bench.engine.kill();
         kill(keeper, Signal::SIGKILL).unwrap();
@@ -163,11 +163,11 @@ fn a_start_that_was_answered_is_known_although_all_that_knew_of_it_is_gone() {
                 name,
             ])
         };
-        until("the one that always runs", PATIENCE, || {
+        until("the one that always runs", TIMEOUT, || {
             (state(&names[0]) == "running 0").then_some(())
         });
         assert_eq!(state(&names[1]), "exited 255");
-        bench.docker.ok(&["rm", "-f", &names[0], &names[1], &beside]);
+        bench.docker.ok(&["rm", "-f", &names[0], &names[1], &bystander]);
     }
     bench.finish();
 }

@@ -12,23 +12,23 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
 /// How often the engine is killed when `BERTH_KILL_ROUNDS` does not say it, and with `BERTH_TEST_FULL`.
 const ROUNDS: u64 = 5;
-const ROUNDS_IN_FULL: u64 = 200;
+const FULL_RUN_ROUNDS: u64 = 200;
 
 /// Longest wait for a state.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// Lines of a container that ends by itself, and the pause between two of them.
-const SHORT_LIFE: &str = "for i in 1 2 3 4 5 6 7 8 9 10; do echo line $i; sleep 0.02; done; exit ";
+const SHORT_LIVED_SCRIPT: &str = "for i in 1 2 3 4 5 6 7 8 9 10; do echo line $i; sleep 0.02; done; exit ";
 
 /// What a client had been told when the engine died.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
+enum LifecycleStep {
     Nothing,
     Created,
     Started,
@@ -44,61 +44,64 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) fn of(bench: &Bench) -> Self {
+    pub(crate) fn new(bench: &TestBench) -> Self {
         Self {
             socket: bench.engine.socket(),
         }
     }
 
-    pub(crate) fn ask(&self, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
+    pub(crate) fn request(&self, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
         request_unix(&self.socket, method, target, &JSON, body.as_bytes())
     }
 
     /// The answer, which must have this status.
-    pub(crate) fn must(&self, method: &str, target: &str, body: &str, status: u16) -> Response {
-        let answer = self
-            .ask(method, target, body)
+    pub(crate) fn expect_status(&self, method: &str, target: &str, body: &str, status: u16) -> Response {
+        let response = self
+            .request(method, target, body)
             .unwrap_or_else(|error| panic!("{method} {target}: {error}"));
-        assert_eq!(answer.status, status, "{method} {target}: {}", answer.text());
-        answer
+        assert_eq!(response.status, status, "{method} {target}: {}", response.text());
+        response
     }
 
     /// None when the engine has gone away. It refuses nothing that is asked here.
-    fn try_for(&self, method: &str, target: &str, body: &str, status: u16) -> Option<Response> {
-        let answer = self.ask(method, target, body).ok()?;
-        assert_eq!(answer.status, status, "{method} {target}: {}", answer.text());
-        Some(answer)
+    fn try_request(&self, method: &str, target: &str, body: &str, status: u16) -> Option<Response> {
+        let response = self.request(method, target, body).ok()?;
+        assert_eq!(response.status, status, "{method} {target}: {}", response.text());
+        Some(response)
     }
 
     /// A container's document; none when there is no such container.
-    fn find(&self, name: &str) -> Option<Value> {
-        let answer = self.ask("GET", &format!("/containers/{name}/json"), "").unwrap();
-        match answer.status {
-            200 => Some(answer.json()),
+    fn inspect(&self, name: &str) -> Option<Value> {
+        let response = self
+            .request("GET", &format!("/containers/{name}/json"), "")
+            .unwrap();
+        match response.status {
+            200 => Some(response.json()),
             404 => None,
-            status => panic!("{name}: {status} {}", answer.text()),
+            status => panic!("{name}: {status} {}", response.text()),
         }
     }
 
     /// Runs a command in a container; none when the engine has gone away.
     fn exec(&self, name: &str) -> Option<()> {
-        let wish = r#"{"Cmd":["true"],"AttachStdout":true}"#;
-        let made = self.try_for("POST", &format!("/containers/{name}/exec"), wish, 201)?;
-        let id = serde_json::from_slice::<Value>(&made.body).ok()?["Id"]
+        let config = r#"{"Cmd":["true"],"AttachStdout":true}"#;
+        let created = self.try_request("POST", &format!("/containers/{name}/exec"), config, 201)?;
+        let id = serde_json::from_slice::<Value>(&created.body).ok()?["Id"]
             .as_str()?
             .to_owned();
-        self.try_for("POST", &format!("/exec/{id}/start"), r#"{"Detach":true}"#, 200)?;
+        self.try_request("POST", &format!("/exec/{id}/start"), r#"{"Detach":true}"#, 200)?;
         Some(())
     }
 }
 
 fn rounds() -> u64 {
-    let usual = berth_harness::rounds(ROUNDS, ROUNDS_IN_FULL);
-    std::env::var("BERTH_KILL_ROUNDS")
-        .map_or(usual, |text| text.parse().expect("BERTH_KILL_ROUNDS is a number"))
+    let default_rounds = berth_harness::rounds(ROUNDS, FULL_RUN_ROUNDS);
+    std::env::var("BERTH_KILL_ROUNDS").map_or(default_rounds, |text| {
+        text.parse().expect("BERTH_KILL_ROUNDS is a number")
+    })
 }
 
-impl Step {
+impl LifecycleStep {
     const ALL: [Self; 5] = [
         Self::Created,
         Self::Started,
@@ -108,34 +111,34 @@ impl Step {
     ];
 
     /// Has it done; none when the engine has gone away.
-    fn take(self, api: &Api, name: &str) -> Option<()> {
+    fn perform(self, api: &Api, name: &str) -> Option<()> {
         let container = format!("/containers/{name}");
         match self {
             Self::Nothing => Some(()),
             Self::Created => {
-                let wish = r#"{"Image":"app","Cmd":["sleep","1000"],"ExposedPorts":{"80/tcp":{}},
+                let config = r#"{"Image":"app","Cmd":["sleep","1000"],"ExposedPorts":{"80/tcp":{}},
                     "HostConfig":{"PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}}}"#;
-                api.try_for("POST", &format!("/containers/create?name={name}"), wish, 201)
+                api.try_request("POST", &format!("/containers/create?name={name}"), config, 201)
                     .map(drop)
             }
             Self::Started => api
-                .try_for("POST", &format!("{container}/start"), "", 204)
+                .try_request("POST", &format!("{container}/start"), "", 204)
                 .map(drop),
             Self::Executed => api.exec(name),
             Self::Stopped => api
-                .try_for("POST", &format!("{container}/stop?t=0"), "", 204)
+                .try_request("POST", &format!("{container}/stop?t=0"), "", 204)
                 .map(drop),
-            Self::Removed => api.try_for("DELETE", &container, "", 204).map(drop),
+            Self::Removed => api.try_request("DELETE", &container, "", 204).map(drop),
         }
     }
 }
 
 /// The whole life of a container, until the engine goes away: what was acknowledged last. Tells of each step before it.
-fn live(api: &Api, name: &str, begins: impl Fn(Step)) -> Step {
-    let mut reached = Step::Nothing;
-    for step in Step::ALL {
-        begins(step);
-        if step.take(api, name).is_none() {
+fn run_lifecycle(api: &Api, name: &str, on_step: impl Fn(LifecycleStep)) -> LifecycleStep {
+    let mut reached = LifecycleStep::Nothing;
+    for step in LifecycleStep::ALL {
+        on_step(step);
+        if step.perform(api, name).is_none() {
             break;
         }
         reached = step;
@@ -143,45 +146,48 @@ fn live(api: &Api, name: &str, begins: impl Fn(Step)) -> Step {
     reached
 }
 
-/// How long each step takes when nobody is killed, in the order of [`Step::ALL`].
-fn rehearse(api: &Api) -> Vec<Duration> {
-    let time = |step: Step| {
-        let begun = Instant::now();
-        step.take(api, "rehearsal").expect("nobody was killed");
-        begun.elapsed()
+/// How long each step takes when nobody is killed, in the order of [`LifecycleStep::ALL`].
+fn measure_step_durations(api: &Api) -> Vec<Duration> {
+    let time = |step: LifecycleStep| {
+        let started = Instant::now();
+        step.perform(api, "rehearsal").expect("nobody was killed");
+        started.elapsed()
     };
-    Step::ALL.map(time).to_vec()
+    LifecycleStep::ALL.map(time).to_vec()
 }
 
 /// What became of a container, after the engine is back.
-fn judge(bench: &Bench, api: &Api, name: &str, reached: Step) {
+fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: LifecycleStep) {
     // A removal that was under way goes on by itself.
-    let found = until("an end of the removal", PATIENCE, || {
-        let found = api.find(name);
-        let going = found
+    let found = until("an end of the removal", TIMEOUT, || {
+        let found = api.inspect(name);
+        let removing = found
             .as_ref()
             .is_some_and(|found| found["State"]["Status"] == "removing");
-        (!going).then_some(found)
+        (!removing).then_some(found)
     });
     let Some(found) = found else {
         assert!(
-            matches!(reached, Step::Nothing | Step::Stopped | Step::Removed),
+            matches!(
+                reached,
+                LifecycleStep::Nothing | LifecycleStep::Stopped | LifecycleStep::Removed
+            ),
             "{name} was {reached:?} and is gone"
         );
         return;
     };
     assert!(
-        reached != Step::Removed,
+        reached != LifecycleStep::Removed,
         "{name} was removed and is back: {found}"
     );
     let state = &found["State"];
     let status = state["Status"].as_str().unwrap();
     let allowed: &[&str] = match reached {
-        Step::Nothing => &["created"],
-        Step::Created => &["created", "running"],
-        Step::Started => &["running"],
-        Step::Executed => &["running", "exited"],
-        Step::Stopped | Step::Removed => &["exited"],
+        LifecycleStep::Nothing => &["created"],
+        LifecycleStep::Created => &["created", "running"],
+        LifecycleStep::Started => &["running"],
+        LifecycleStep::Executed => &["running", "exited"],
+        LifecycleStep::Stopped | LifecycleStep::Removed => &["exited"],
     };
     assert!(
         allowed.contains(&status),
@@ -190,8 +196,8 @@ fn judge(bench: &Bench, api: &Api, name: &str, reached: Step) {
     match status {
         "running" => {
             let pid = state["Pid"].as_u64().unwrap();
-            let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            assert_eq!(words, b"sleep\x001000\x00", "{name}: {state}");
+            let cmdline = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            assert_eq!(cmdline, b"sleep\x001000\x00", "{name}: {state}");
             assert_eq!(bench.docker.ok(&["exec", name, "echo", "there"]), "there");
             let port = bench.docker.ok(&["port", name, "80"]);
             assert!(port.starts_with("127.0.0.1:"), "{name}: {port}");
@@ -201,14 +207,14 @@ fn judge(bench: &Bench, api: &Api, name: &str, reached: Step) {
     }
     let id = found["Id"].as_str().unwrap();
     if status != "running" {
-        no_cgroup(bench, id);
+        wait_for_cgroup_removal(bench, id);
     }
-    api.must("DELETE", &format!("/containers/{name}?force=1"), "", 204);
+    api.expect_status("DELETE", &format!("/containers/{name}?force=1"), "", 204);
 }
 
 /// What does not run has no cgroup, or not much longer: who ended a moment ago is still being cleaned up.
-pub(crate) fn no_cgroup(bench: &Bench, id: &str) {
-    until("an ended container to have no cgroup", PATIENCE, || {
+pub(crate) fn wait_for_cgroup_removal(bench: &TestBench, id: &str) {
+    until("an ended container to have no cgroup", TIMEOUT, || {
         let left = bench.engine.leftovers().0;
         let held = left
             .iter()
@@ -218,41 +224,41 @@ pub(crate) fn no_cgroup(bench: &Bench, id: &str) {
 }
 
 /// The keeper of an engine: the process that the containers are children of.
-pub(crate) fn keeper_of(bench: &Bench, container: &str) -> Pid {
+pub(crate) fn keeper_pid(bench: &TestBench, container: &str) -> Pid {
     let pid = bench.docker.inspect(container, "/State/Pid");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let parent = status
         .lines()
         .find_map(|line| line.strip_prefix("PPid:\t"))
         .unwrap();
-    let words = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap();
+    let cmdline = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap();
     assert_eq!(
-        words, b"berth-keeper\x00__keeper\x00",
+        cmdline, b"berth-keeper\x00__keeper\x00",
         "the parent of {container}"
     );
     Pid::from_raw(parent.parse().unwrap())
 }
 
-fn directories(place: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(place).unwrap();
+fn list_dir(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     entries
         .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())
         .collect()
 }
 
 /// Numbers from 1 on, each once.
-fn complete(log: &str, name: &str) {
-    for (at, line) in log.lines().enumerate() {
+fn assert_log_complete(log: &str, name: &str) {
+    for (index, line) in log.lines().enumerate() {
         assert_eq!(
             line,
-            (at + 1).to_string(),
+            (index + 1).to_string(),
             "a line of {name} is lost or there twice"
         );
     }
 }
 
 /// The container that counted through all kills has its whole log and its own exit code.
-fn counted_on(bench: &Bench) {
+fn assert_counter_survived(bench: &TestBench) {
     bench.docker.ok(&["stop", "counter"]);
     let state = bench.docker.ok(&[
         "inspect",
@@ -263,27 +269,27 @@ fn counted_on(bench: &Bench) {
     assert_eq!(state, "9 0");
     let log = bench.docker.ok(&["logs", "counter"]);
     assert!(log.lines().count() > 10, "{log}");
-    complete(&log, "counter");
+    assert_log_complete(&log, "counter");
     bench.docker.ok(&["rm", "counter"]);
 }
 
 #[test]
-fn whatever_the_engine_was_doing_when_killed_is_whole_or_gone() {
-    if skipped("a killed engine") {
+fn lifecycle_operations_are_atomic_across_engine_kills() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
-    let api = Api::of(&bench);
+    let mut bench = TestBench::new();
+    let api = Api::new(&bench);
     let counting = "i=0; trap 'exit 9' TERM; while true; do i=$((i+1)); echo $i; sleep 0.01; done";
     let line = ["run", "-d", "--name", "counter", "app", "sh", "-c", counting];
     bench.docker.ok(&line);
-    let times = rehearse(&api);
+    let times = measure_step_durations(&api);
     fastrand::seed(berth_harness::seed(1));
-    let mut seen = std::collections::BTreeMap::new();
+    let mut kills_by_step = std::collections::BTreeMap::new();
     for round in 0..rounds() {
         // Each step in its turn, at some moment of it or a little later.
-        let at = usize::try_from(round).unwrap() % Step::ALL.len();
-        let span = u64::try_from(times[at].as_micros()).unwrap() * 12 / 10;
+        let index = usize::try_from(round).unwrap() % LifecycleStep::ALL.len();
+        let span = u64::try_from(times[index].as_micros()).unwrap() * 12 / 10;
         let pause = Duration::from_micros(fastrand::u64(..span));
         let (short, long) = (format!("short{round}"), format!("long{round}"));
         let code = (round % 100 + 1).to_string();
@@ -295,14 +301,15 @@ fn whatever_the_engine_was_doing_when_killed_is_whole_or_gone() {
             "app",
             "sh",
             "-c",
-            &format!("{SHORT_LIFE}{code}"),
+            &format!("{SHORT_LIVED_SCRIPT}{code}"),
         ]);
         let reached = std::thread::scope(|scope| {
-            let (begins, begun) = std::sync::mpsc::channel();
+            let (step_tx, step_rx) = std::sync::mpsc::channel();
             let (api, long) = (&api, &long);
-            let client =
-                scope.spawn(move || live(api, long, |step| begins.send(step).expect("somebody listens")));
-            while begun.recv_timeout(PATIENCE).expect("the step begins") != Step::ALL[at] {}
+            let client = scope.spawn(move || {
+                run_lifecycle(api, long, |step| step_tx.send(step).expect("somebody listens"))
+            });
+            while step_rx.recv_timeout(TIMEOUT).expect("the step begins") != LifecycleStep::ALL[index] {}
             let due = Instant::now() + pause;
             while Instant::now() < due {
                 std::hint::spin_loop();
@@ -310,20 +317,20 @@ fn whatever_the_engine_was_doing_when_killed_is_whole_or_gone() {
             bench.engine.kill();
             client.join().unwrap()
         });
-        *seen.entry(format!("{reached:?}")).or_insert(0) += 1;
+        *kills_by_step.entry(format!("{reached:?}")).or_insert(0) += 1;
         bench.engine.restart();
-        judge(&bench, &api, &long, reached);
+        check_recovered_state(&bench, &api, &long, reached);
         assert_eq!(bench.docker.ok(&["wait", &short]), code);
         let log = bench.docker.ok(&["logs", &short]);
         assert_eq!(log.lines().count(), 10, "{short}: {log}");
         assert!(log.ends_with("line 10"), "{short}: {log}");
         bench.docker.ok(&["rm", &short]);
     }
-    println!("kills after the answer to: {seen:?}");
-    counted_on(&bench);
+    println!("kills after the answer to: {kills_by_step:?}");
+    assert_counter_survived(&bench);
     // Nobody waits for files to go.
-    until("the directories of removed containers to go", PATIENCE, || {
-        directories(&bench.data_dir().join("containers"))
+    until("the directories of removed containers to go", TIMEOUT, || {
+        list_dir(&bench.data_dir().join("containers"))
             .is_empty()
             .then_some(())
     });
@@ -331,19 +338,19 @@ fn whatever_the_engine_was_doing_when_killed_is_whole_or_gone() {
 }
 
 #[test]
-fn a_start_that_nobody_waits_for_any_more_is_taken_back_or_there() {
-    if skipped("a killed engine") {
+fn failing_start_is_rolled_back_after_engine_kill() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
-    let api = Api::of(&bench);
+    let mut bench = TestBench::new();
+    let api = Api::new(&bench);
     // A command that is not there: the start fails in its last step, when the engine may be gone.
     for round in (0..10_u64).step_by(berth_harness::rounds(3, 1)) {
         let name = format!("none{round}");
-        let wish = r#"{"Image":"app","Cmd":["not-there"]}"#;
-        api.must("POST", &format!("/containers/create?name={name}"), wish, 201);
+        let config = r#"{"Image":"app","Cmd":["not-there"]}"#;
+        api.expect_status("POST", &format!("/containers/create?name={name}"), config, 201);
         std::thread::scope(|scope| {
-            let client = scope.spawn(|| api.ask("POST", &format!("/containers/{name}/start"), ""));
+            let client = scope.spawn(|| api.request("POST", &format!("/containers/{name}/start"), ""));
             let due = Instant::now() + Duration::from_millis(4 * round);
             while Instant::now() < due {
                 std::hint::spin_loop();
@@ -352,7 +359,7 @@ fn a_start_that_nobody_waits_for_any_more_is_taken_back_or_there() {
             drop(client.join().unwrap());
         });
         bench.engine.restart();
-        let state = api.find(&name).unwrap()["State"].clone();
+        let state = api.inspect(&name).unwrap()["State"].clone();
         assert_eq!(state["Running"], false, "{name}: {state}");
         // A right one can take its place at once.
         bench.docker.ok(&["rm", &name]);
@@ -361,11 +368,11 @@ fn a_start_that_nobody_waits_for_any_more_is_taken_back_or_there() {
 }
 
 #[test]
-fn without_its_keeper_containers_end_and_the_engine_goes_on() {
-    if skipped("a killed engine") {
+fn engine_survives_keeper_kill_and_applies_restart_policies() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let docker = bench.docker.clone();
     for (name, policy) in [("plain", "no"), ("again", "always")] {
         docker.ok(&[
@@ -383,15 +390,15 @@ fn without_its_keeper_containers_end_and_the_engine_goes_on() {
         ]);
     }
     let pid = docker.inspect("plain", "/State/Pid");
-    let first = keeper_of(&bench, "plain");
+    let first = keeper_pid(&bench, "plain");
     kill(first, Signal::SIGKILL).unwrap();
     // Nobody saw how it ended.
     assert_eq!(docker.ok(&["wait", "plain"]), "255");
-    until("the end of the container's process", PATIENCE, || {
+    until("the end of the container's process", TIMEOUT, || {
         let state = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         (state.is_empty() || state.contains("State:\tZ")).then_some(())
     });
-    until("the start of the other by its policy", PATIENCE, || {
+    until("the start of the other by its policy", TIMEOUT, || {
         let state = docker.ok(&[
             "inspect",
             "--format",
@@ -402,7 +409,7 @@ fn without_its_keeper_containers_end_and_the_engine_goes_on() {
     });
     assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "on"]), "on");
     docker.ok(&["start", "plain"]);
-    let second = keeper_of(&bench, "plain");
+    let second = keeper_pid(&bench, "plain");
     assert_ne!(second, first);
     // Both at once: the next engine finds neither keeper nor news.
     bench.engine.kill();
@@ -415,7 +422,7 @@ fn without_its_keeper_containers_end_and_the_engine_goes_on() {
         "plain",
     ]);
     assert_eq!(state, "exited 255");
-    until("the start of the other with the engine", PATIENCE, || {
+    until("the start of the other with the engine", TIMEOUT, || {
         let state = docker.ok(&["inspect", "--format", "{{.State.Status}}", "again"]);
         (state == "running").then_some(())
     });

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use berth_harness::{DockerCli, Finished, until};
+use berth_harness::{CommandOutput, DockerCli, until};
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_linked_container_is_known_by_name_and_by_variables() {
+fn link_adds_hosts_entry_and_environment_variables() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&[
@@ -54,7 +54,7 @@ fn a_linked_container_is_known_by_name_and_by_variables() {
                 .any(|line| line == format!("{address}\tmy-db data db")),
             "{hosts}"
         );
-        variables_tell_of_the_link(bench, &address);
+        assert_link_variables(bench, &address);
         assert!(fetch(docker, "my-db").stdout.contains("hello"));
         assert_eq!(
             docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]),
@@ -69,27 +69,27 @@ fn a_linked_container_is_known_by_name_and_by_variables() {
             "{{.Names}}",
         ]);
         assert!(names.contains("web/my-db"), "{names}");
-        follows_a_restart(bench, &address);
+        assert_link_follows_restart(bench, &address);
     });
 }
 
-fn fetch(docker: &DockerCli, name: &str) -> Finished {
+fn fetch(docker: &DockerCli, name: &str) -> CommandOutput {
     let address = format!("http://{name}:5432/index.html");
-    let words = ["exec", "web", "busybox", "timeout", "5", "wget", "-q", "-O", "-"];
-    docker.run(&[&words[..], &[&address]].concat())
+    let args = ["exec", "web", "busybox", "timeout", "5", "wget", "-q", "-O", "-"];
+    docker.run(&[&args[..], &[&address]].concat())
 }
 
-fn variables_tell_of_the_link(bench: &Bench, address: &str) {
+fn assert_link_variables(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
     let environment = docker.ok(&["exec", "web", "sh", "-c", "tr '\\0' '\\n' < /proc/1/environ"]);
-    let mut of_link: Vec<&str> = environment
+    let mut link_variables: Vec<&str> = environment
         .lines()
         .filter(|line| line.starts_with("MY_DB_"))
         .collect();
     // Their order is nobody's business.
-    of_link.sort_unstable_by_key(|line| !line.contains("SECRET2"));
+    link_variables.sort_unstable_by_key(|line| !line.contains("SECRET2"));
     assert_eq!(
-        of_link,
+        link_variables,
         [
             "MY_DB_ENV_SECRET2=own",
             &format!("MY_DB_PORT=udp://{address}:53"),
@@ -109,7 +109,7 @@ fn variables_tell_of_the_link(bench: &Bench, address: &str) {
     assert!(added.contains("MY_DB_NAME=/web/my-db"), "{added}");
 }
 
-fn follows_a_restart(bench: &Bench, address: &str) {
+fn assert_link_follows_restart(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
     // A restart gives another address, and the hosts file follows.
     docker.ok(&["restart", "-t", "0", "db"]);
@@ -118,7 +118,7 @@ fn follows_a_restart(bench: &Bench, address: &str) {
         return;
     }
     assert_ne!(*address, second);
-    until("the new address in the hosts file", PATIENCE, || {
+    until("the new address in the hosts file", TIMEOUT, || {
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
         (hosts.contains(&format!("{second}\tmy-db")) && !hosts.contains(&format!("{address}\t")))
             .then_some(())
@@ -138,10 +138,10 @@ fn follows_a_restart(bench: &Bench, address: &str) {
 
 #[test]
 fn a_link_needs_a_running_container() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let refused = |words: &[&str], message: &str| {
-        let finished = docker.run(words);
+    let refused = |args: &[&str], message: &str| {
+        let finished = docker.run(args);
         assert_ne!(finished.code, 0);
         assert!(finished.stderr.contains(message), "{}", finished.stderr);
     };
@@ -164,8 +164,8 @@ fn a_link_needs_a_running_container() {
 }
 
 #[test]
-fn a_link_in_a_network_of_users_is_a_name() {
-    let bench = Bench::new();
+fn link_in_user_defined_network_is_a_private_alias() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let subnet = crate::networks::subnet(&bench, 1);
     docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
@@ -224,7 +224,7 @@ fn a_link_in_a_network_of_users_is_a_name() {
             ])
             .stdout
     };
-    until("the alias", PATIENCE, || {
+    until("the alias", TIMEOUT, || {
         fetch("web").contains("hello").then_some(())
     });
     assert_eq!(fetch("other"), "", "the alias is the other's own");

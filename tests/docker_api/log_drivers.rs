@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use berth_harness::until;
 
-use crate::Bench;
+use crate::TestBench;
 
 /// Longest wait for a line.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The host's syslog, as far as a container sees it.
-fn listen(bench: &Bench) -> (UnixDatagram, String) {
+fn listen(bench: &TestBench) -> (UnixDatagram, String) {
     let path = bench.scratch.join("log");
     let _ = std::fs::remove_file(&path);
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     (socket, format!("syslog-address=unixgram://{}", path.display()))
 }
 
-fn line(socket: &UnixDatagram) -> String {
+fn recv_line(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 4096];
     let count = socket.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..count]).into_owned()
 }
 
 #[test]
-fn syslog_gets_each_line_also_after_a_pause() {
-    let mut bench = Bench::new();
+fn syslog_receives_every_line_across_an_outage() {
+    let mut bench = TestBench::new();
     let (socket, address) = listen(&bench);
     let script = "echo out; echo err >&2; while read word; do echo $word; done";
     bench.docker.ok(&[
@@ -50,7 +50,7 @@ fn syslog_gets_each_line_also_after_a_pause() {
         "-c",
         script,
     ]);
-    let mut first = [line(&socket), line(&socket)];
+    let mut first = [recv_line(&socket), recv_line(&socket)];
     first.sort();
     assert!(
         first[0].starts_with("<131>") && first[0].ends_with("]: err\n"),
@@ -71,13 +71,13 @@ fn syslog_gets_each_line_also_after_a_pause() {
         .ok(&["exec", "web", "sh", "-c", "echo while > /proc/1/fd/1"]);
     bench.engine.restart();
     let (socket, _) = listen(&bench);
-    assert!(line(&socket).ends_with("]: while\n"));
+    assert!(recv_line(&socket).ends_with("]: while\n"));
     bench
         .docker
         .ok(&["exec", "web", "sh", "-c", "echo after > /proc/1/fd/1"]);
-    assert!(line(&socket).ends_with("]: after\n"));
+    assert!(recv_line(&socket).ends_with("]: after\n"));
     bench.docker.ok(&["rm", "-f", "web"]);
-    let nobody = [
+    let missing_socket_args = [
         "run",
         "--rm",
         "--log-driver",
@@ -89,16 +89,16 @@ fn syslog_gets_each_line_also_after_a_pause() {
     ];
     bench
         .docker
-        .run(&nobody)
-        .refused("failed to initialize logging driver");
+        .run(&missing_socket_args)
+        .assert_fails("failed to initialize logging driver");
     bench.finish();
 }
 
 #[test]
-fn lines_of_one_moment_reach_syslog_through_a_crash_of_the_engine() {
+fn log_burst_reaches_syslog_across_engine_crash() {
     /// More than wait in a socket that nobody reads.
     const LINES: usize = 3000;
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let (socket, address) = listen(&bench);
     let script = format!("seq {LINES} > /all; cat /all; sleep 1000");
     let flags = [
@@ -115,7 +115,7 @@ fn lines_of_one_moment_reach_syslog_through_a_crash_of_the_engine() {
         .docker
         .ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
     let number = || {
-        line(&socket)
+        recv_line(&socket)
             .trim_end()
             .rsplit_once(' ')
             .unwrap()
@@ -123,28 +123,28 @@ fn lines_of_one_moment_reach_syslog_through_a_crash_of_the_engine() {
             .parse::<usize>()
             .unwrap()
     };
-    let mut seen: std::collections::BTreeSet<usize> = (0..100).map(|_| number()).collect();
+    let mut received: std::collections::BTreeSet<usize> = (0..100).map(|_| number()).collect();
     bench.engine.kill();
     bench.engine.restart();
-    while seen.last() != Some(&LINES) {
-        seen.insert(number());
+    while received.last() != Some(&LINES) {
+        received.insert(number());
     }
-    assert_eq!(seen.len(), LINES, "each comes at least once");
+    assert_eq!(received.len(), LINES, "each comes at least once");
     bench.docker.ok(&["rm", "-f", "web"]);
     bench.finish();
 }
 
 /// With one file only, a reader that follows misses nothing where that is replaced.
 #[test]
-fn a_reader_follows_one_file() {
-    let bench = Bench::new();
+fn follow_survives_rotation_of_a_single_log_file() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     // It writes on when the reader has seen the last ten lines: one that falls behind by a whole file has lost it.
-    let heard = bench.scratch.join("heard");
-    std::fs::create_dir(&heard).unwrap();
+    let ack_dir = bench.scratch.join("heard");
+    std::fs::create_dir(&ack_dir).unwrap();
     let script = "until test -e /heard/0; do sleep 0.1; done; for n in $(seq 1 300); do echo $n; \
         test $((n % 10)) = 0 && until test -e /heard/$n; do sleep 0.01; done; done";
-    let mount = format!("{}:/heard", heard.display());
+    let mount = format!("{}:/heard", ack_dir.display());
     let flags = [
         "run",
         "-d",
@@ -158,21 +158,21 @@ fn a_reader_follows_one_file() {
     docker.ok(&[&flags[..], &["app", "sh", "-c", script]].concat());
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
-    until("a reader", PATIENCE, || {
+    until("a reader", TIMEOUT, || {
         let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).ok()?;
         let mut open = open.flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());
         open.any(|path| path.to_string_lossy().ends_with("-json.log"))
             .then_some(())
     });
-    std::fs::write(heard.join("0"), "").unwrap();
-    let mut seen = String::new();
+    std::fs::write(ack_dir.join("0"), "").unwrap();
+    let mut output = String::new();
     for line in BufReader::new(follower.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
-        std::fs::write(heard.join(&line), "").unwrap();
-        seen.push_str(&format!("{line}\n"));
+        std::fs::write(ack_dir.join(&line), "").unwrap();
+        output.push_str(&format!("{line}\n"));
     }
     assert!(follower.wait().unwrap().success());
-    let numbers: Vec<u32> = seen.lines().filter_map(|line| line.parse().ok()).collect();
+    let numbers: Vec<u32> = output.lines().filter_map(|line| line.parse().ok()).collect();
     assert_eq!(numbers, (1..=300).collect::<Vec<_>>());
     docker.ok(&["rm", "box"]);
     bench.finish();

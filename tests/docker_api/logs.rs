@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use berth_harness::until;
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
 /// Longest wait for a state.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn wait(bench: &Bench, name: &str) {
+fn wait(bench: &TestBench, name: &str) {
     bench.docker.ok(&["wait", name]);
 }
 
-fn files(bench: &Bench, name: &str) -> Vec<u64> {
+fn log_file_sizes(bench: &TestBench, name: &str) -> Vec<u64> {
     let path = bench.docker.ok(&["inspect", "--format", "{{.LogPath}}", name]);
     let names = std::iter::once(path.clone()).chain((1..20).map(|number| format!("{path}.{number}")));
     names
@@ -29,19 +29,19 @@ fn numbers(text: &str) -> Vec<u32> {
 }
 
 #[test]
-fn full_files_make_room() {
+fn logs_rotate_at_the_size_limit() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        let bound = ["--log-opt", "max-size=20k", "--log-opt", "max-file=3"];
+        let limits = ["--log-opt", "max-size=20k", "--log-opt", "max-file=3"];
         let line = [
             &["run", "-d", "--name", "box"],
-            bound.as_slice(),
+            limits.as_slice(),
             &["app", "seq", "1", "2000"],
         ]
         .concat();
         docker.ok(&line);
         wait(bench, "box");
-        let sizes = files(bench, "box");
+        let sizes = log_file_sizes(bench, "box");
         assert_eq!(sizes.len(), 3, "{sizes:?}");
         // A file is full with the record that goes over its bound.
         assert!(sizes.iter().all(|size| *size < 20_200), "{sizes:?}");
@@ -54,8 +54,8 @@ fn full_files_make_room() {
         assert_eq!(kept.last(), Some(&2000));
         for tail in ["1", "500", "999999"] {
             let shown = numbers(&docker.ok(&["logs", "--tail", tail, "box"]));
-            let wanted = kept.len().min(tail.parse().unwrap());
-            assert_eq!(shown, kept[kept.len() - wanted..], "--tail {tail}");
+            let expected = kept.len().min(tail.parse().unwrap());
+            assert_eq!(shown, kept[kept.len() - expected..], "--tail {tail}");
         }
         let stamped = docker.ok(&["logs", "-t", "--tail", "1", "box"]);
         let (time, text) = stamped.split_once(' ').unwrap();
@@ -95,8 +95,8 @@ fn full_files_make_room() {
 }
 
 #[test]
-fn a_reader_follows_from_file_to_file() {
-    let bench = Bench::new();
+fn follow_continues_across_log_rotation() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let script = "until test -e /go; do sleep 0.1; done; for n in $(seq 1 3000); do echo $n; \
         test $((n % 200)) = 0 && sleep 0.2; done";
@@ -121,16 +121,16 @@ fn a_reader_follows_from_file_to_file() {
         .unwrap();
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     let output = follower.wait_with_output().unwrap();
-    let seen = numbers(&String::from_utf8(output.stdout).unwrap());
+    let received = numbers(&String::from_utf8(output.stdout).unwrap());
     if !bench
         .engine
         .differs("a follower of dockerd 20.10 gets lines twice when files change")
     {
-        assert_eq!(seen, (1..=3000).collect::<Vec<u32>>());
+        assert_eq!(received, (1..=3000).collect::<Vec<u32>>());
     }
     // A follower of dockerd may miss the end on a busy machine.
     docker.ok(&["wait", "box"]);
-    assert_eq!(files(&bench, "box").len(), 4);
+    assert_eq!(log_file_sizes(&bench, "box").len(), 4);
     docker.ok(&["rm", "box"]);
     bench.finish();
 }
@@ -139,7 +139,7 @@ fn a_reader_follows_from_file_to_file() {
 fn a_reader_that_pauses_gets_every_line() {
     /// Much more than what is on its way to a client that reads nothing.
     const LINES: usize = 40_000;
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let count = format!("BEGIN {{ for (n = 1; n <= {LINES}; n++) printf \"%0100d\\n\", n }}");
     let script = format!("until test -e /go; do sleep 0.1; done; busybox awk '{count}'");
@@ -156,17 +156,20 @@ fn a_reader_that_pauses_gets_every_line() {
     docker.ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
-    until("a reader", PATIENCE, || reads(&bench).then_some(()));
+    until("a reader", TIMEOUT, || has_log_open(&bench).then_some(()));
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     wait(&bench, "box");
     let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
-    let seen: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();
-    let gap = seen.iter().zip(1..).find(|(seen, wanted)| *seen != wanted);
+    let received: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();
+    let gap = received
+        .iter()
+        .zip(1..)
+        .find(|(received, expected)| *received != expected);
     if !bench
         .engine
         .differs("a follower of dockerd 20.10 may miss lines when files change")
     {
-        assert_eq!((seen.len(), gap), (LINES, None));
+        assert_eq!((received.len(), gap), (LINES, None));
     }
     assert!(follower.wait().unwrap().success());
     docker.ok(&["rm", "box"]);
@@ -174,14 +177,14 @@ fn a_reader_that_pauses_gets_every_line() {
 }
 
 /// Whether the engine has a log open.
-fn reads(bench: &Bench) -> bool {
+fn has_log_open(bench: &TestBench) -> bool {
     let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap();
     let mut open = open.flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());
     open.any(|path| path.to_string_lossy().ends_with("-json.log"))
 }
 
 #[test]
-fn drivers_and_their_options() {
+fn log_drivers_and_options_are_validated() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         assert_eq!(
@@ -214,10 +217,10 @@ fn drivers_and_their_options() {
             ]),
             "none"
         );
-        let refused = |flags: &[&str], words: &str| {
+        let refused = |flags: &[&str], expected: &str| {
             let finished = docker.run(&[&["create"], flags, &["app", "true"]].concat());
             assert!(
-                finished.code == 1 && finished.stderr.contains(words),
+                finished.code == 1 && finished.stderr.contains(expected),
                 "{flags:?} {finished:?}"
             );
         };

@@ -6,16 +6,16 @@ use std::process::Command;
 
 use berth_harness::{Registry, run};
 
-use crate::kills::PATIENCE;
-use crate::{Bench, skipped};
+use crate::kills::TIMEOUT;
+use crate::{TestBench, skip_on_reference};
 
 fn copy(from: &Path, to: &Path) {
     let mut command = Command::new("cp");
-    run(command.arg("-a").arg(from).arg(to), PATIENCE).ok();
+    run(command.arg("-a").arg(from).arg(to), TIMEOUT).ok();
 }
 
 /// What needs the files of a container's image says which ones are missing.
-fn refused(bench: &Bench, layer: &str) {
+fn missing_layer_failure(bench: &TestBench, layer: &str) {
     let out = bench.scratch.join("out");
     let out = out.to_string_lossy();
     for line in [
@@ -29,10 +29,10 @@ fn refused(bench: &Bench, layer: &str) {
         &["run", "--rm", "app", "true"],
     ] {
         let refused = bench.docker.run(line);
-        let words = &refused.stderr;
+        let stderr = &refused.stderr;
         assert!(
-            refused.code != 0 && words.contains(layer) && words.contains("missing"),
-            "{line:?}: {} {words}",
+            refused.code != 0 && stderr.contains(layer) && stderr.contains("missing"),
+            "{line:?}: {} {stderr}",
             refused.code
         );
     }
@@ -47,11 +47,11 @@ fn refused(bench: &Bench, layer: &str) {
 }
 
 #[test]
-fn without_its_image_a_container_does_not_start_and_can_be_removed() {
-    if skipped("Berth's data directory") {
+fn container_with_missing_layer_cannot_start_but_can_be_removed() {
+    if skip_on_reference("Berth's data directory") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let docker = bench.docker.clone();
     docker.ok(&["create", "--name", "made", "app", "true"]);
     docker.ok(&["create", "--name", "unwanted", "app", "true"]);
@@ -76,10 +76,10 @@ fn without_its_image_a_container_does_not_start_and_can_be_removed() {
     ]);
     let layers = bench.scratch.join("engine").join("images").join("layers");
     let layer = layers.join(&digest["sha256:".len()..]);
-    let aside = bench.scratch.join("aside");
-    copy(&layer, &aside);
+    let backup = bench.scratch.join("aside");
+    copy(&layer, &backup);
     std::fs::remove_dir_all(&layer).unwrap();
-    refused(&bench, &digest);
+    missing_layer_failure(&bench, &digest);
     docker.ok(&["rm", "unwanted"]);
     // What runs has lost its files and is still its engine's, whatever becomes of attempts to use them.
     docker.run(&["exec", "stays", "true"]);
@@ -93,7 +93,7 @@ fn without_its_image_a_container_does_not_start_and_can_be_removed() {
     docker.ok(&["rm", "-f", "goes"]);
     bench.engine.kill();
     bench.engine.restart();
-    refused(&bench, &digest);
+    missing_layer_failure(&bench, &digest);
     let state = || {
         docker.ok(&[
             "inspect",
@@ -108,7 +108,7 @@ fn without_its_image_a_container_does_not_start_and_can_be_removed() {
     assert_eq!(state(), "exited 137");
     docker.ok(&["rm", "stays"]);
     // Put back, they are as good as before.
-    copy(&aside, &layer);
+    copy(&backup, &layer);
     docker.ok(&["start", "-a", "ended"]);
     assert_eq!(docker.ok(&["logs", "ended"]), "written\nwritten");
     docker.ok(&["start", "-a", "made"]);
@@ -124,10 +124,10 @@ fn without_its_image_a_container_does_not_start_and_can_be_removed() {
 /// The registry has what the disk has lost.
 #[test]
 fn a_pull_fetches_the_layers_that_are_missing() {
-    if skipped("Berth's data directory") {
+    if skip_on_reference("Berth's data directory") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let registry = Registry::start(&bench.scratch);
     let name = format!("{}/app:1", registry.address());

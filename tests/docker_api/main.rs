@@ -2,58 +2,58 @@
 //! client version on this machine.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
-mod abandoned;
 mod archive;
+mod berth_cli;
+mod berth_cli_flags;
+mod berth_cli_formats;
 mod build;
 mod build_contexts;
 mod buildkit_calls;
 mod cgroup_parents;
+mod client_disconnects;
 mod clocks;
 mod cluster_socket;
 mod commit;
+mod compromised_front;
+mod concurrent_operations;
 mod corpus;
+mod dangling_symlinks;
 mod devices;
 mod differential;
+mod dns_large_responses;
+mod duplicate_layers;
 mod exec;
 mod faults;
-mod front;
-mod front_hostile;
 mod full_disk;
-mod guarded_store;
-mod healing;
 mod health;
-mod host_folders;
+mod host_mounts;
+mod hung_storage;
 mod images;
 mod isolation;
 mod isolation_escapes;
 mod keeper_death;
+mod kill_during_build;
+mod kill_during_start;
 mod kills;
-mod kills_of_builds;
-mod kills_of_starts;
-mod layers_over_links;
-mod layers_twice;
+mod layers_over_symlinks;
 mod links;
-mod links_elsewhere;
-mod links_to_nowhere;
+mod links_cross_host;
 mod log_drivers;
 mod logs;
+mod lost_journal;
 mod lost_layers;
-mod modes;
-mod names_long;
+mod namespace_modes;
 mod networks;
-mod networks_names;
+mod networks_dns;
 mod old_api;
-mod own_cli;
-mod own_cli_flags;
-mod own_cli_formats;
+mod out_of_memory;
 mod pause;
 mod pid_reuse;
+mod port_ranges;
 mod ports;
 mod ports_ipv6;
-mod ports_many;
-mod programs;
+mod privilege_split;
 mod prune;
-mod records_lost;
 mod reference;
 mod registration;
 mod registration_checks;
@@ -72,32 +72,32 @@ mod removals;
 mod restart;
 mod search;
 mod second_engine;
+mod self_healing;
 mod slow_clients;
 mod slow_readers;
-mod starved;
 mod stats;
-mod storms;
+mod store_auth;
 mod stress;
-mod stuck;
+mod terminal;
+mod third_party_clients;
 mod tls;
 mod transcript;
-mod typed;
 mod upgrade;
 mod userns;
 mod userns_files;
+mod volume_driver_options;
 mod volumes;
-mod volumes_elsewhere;
 mod websocket;
 
 use std::path::Path;
 
-use berth_harness::{Berth, DockerCli, Scratch, clients, full, import_app, need_root};
+use berth_harness::{Berth, DockerCli, Scratch, clients, import_app, is_full_run, need_root};
 
-use reference::{Daemon, skipped};
+use reference::{Daemon, skip_on_reference};
 
 /// An engine with the test image `app` in it, and a client to drive it with.
 #[derive(Debug)]
-struct Bench {
+struct TestBench {
     engine: Daemon,
     docker: DockerCli,
     scratch: Scratch,
@@ -107,17 +107,17 @@ fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
-impl Bench {
+impl TestBench {
     /// Starts an engine with more flags; `pick` chooses among the clients.
     fn start(extra: &[&str], pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         need_root();
         let scratch = Scratch::new();
         let engine = Daemon::start(&scratch, extra);
-        Self::of(scratch, engine, pick)
+        Self::with_engine(scratch, engine, pick)
     }
 
     /// The same with an engine that has been started already.
-    fn of(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
+    fn with_engine(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         let docker = pick(clients(&engine.socket(), &scratch.join("docker-config")));
         import_app(scratch.path(), &engine.socket());
         Self {
@@ -143,11 +143,11 @@ impl Bench {
     }
 
     /// Removes all containers. Those that mind no SIGTERM take their whole time to be stopped.
-    fn clear(&self) {
+    fn remove_all_containers(&self) {
         let left = self.docker.ok(&["ps", "-aq"]);
         if !left.is_empty() {
-            let words: Vec<&str> = ["rm", "-f"].into_iter().chain(left.lines()).collect();
-            self.docker.ok(&words);
+            let args: Vec<&str> = ["rm", "-f"].into_iter().chain(left.lines()).collect();
+            self.docker.ok(&args);
         }
     }
 
@@ -159,13 +159,13 @@ impl Bench {
 
 /// Runs a test once for each docker client with `BERTH_TEST_FULL=1`, and otherwise with one of them: another for another
 /// test, and always the same one for the same.
-fn with_each_client(extra: &[&str], test: impl Fn(&mut Bench)) {
+fn with_each_client(extra: &[&str], test: impl Fn(&mut TestBench)) {
     need_root();
     let count = clients(Path::new("/nowhere"), Path::new("/nowhere")).len();
     let name = std::thread::current().name().unwrap_or_default().to_owned();
-    let own = name.bytes().map(usize::from).sum::<usize>() % count;
-    for number in (0..count).filter(|number| full() || *number == own) {
-        let mut bench = Bench::start(extra, |clients| clients.into_iter().nth(number).unwrap());
+    let selected = name.bytes().map(usize::from).sum::<usize>() % count;
+    for number in (0..count).filter(|number| is_full_run() || *number == selected) {
+        let mut bench = TestBench::start(extra, |clients| clients.into_iter().nth(number).unwrap());
         test(&mut bench);
         bench.finish();
     }

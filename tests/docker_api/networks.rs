@@ -5,34 +5,34 @@ use std::time::Duration;
 use berth_harness::{DockerCli, until};
 use serde_json::Value;
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
 /// Longest wait for what a busy machine does.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A /24 that only this engine has, apart from its own.
-pub(crate) fn subnet(bench: &Bench, number: u8) -> String {
+pub(crate) fn subnet(bench: &TestBench, number: u8) -> String {
     let own = bench.scratch.subnet();
     let parts: Vec<u8> = own.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     format!("10.{}.{}.0/24", parts[1] + 8 * number, parts[2])
 }
 
 /// The address at a place of a subnet.
-pub(crate) fn at(subnet: &str, place: u8) -> String {
-    format!("{}.{place}", subnet.rsplit_once('.').unwrap().0)
+pub(crate) fn subnet_address(subnet: &str, octet: u8) -> String {
+    format!("{}.{octet}", subnet.rsplit_once('.').unwrap().0)
 }
 
-pub(crate) fn make(bench: &Bench, name: &str, number: u8, extra: &[&str]) -> String {
+pub(crate) fn create_network(bench: &TestBench, name: &str, number: u8, extra: &[&str]) -> String {
     let subnet = subnet(bench, number);
-    let words = [&["network", "create", "--subnet", &subnet], extra, &[name]].concat();
-    bench.docker.ok(&words);
+    let args = [&["network", "create", "--subnet", &subnet], extra, &[name]].concat();
+    bench.docker.ok(&args);
     subnet
 }
 
-pub(crate) fn serve(docker: &DockerCli, name: &str, words: &[&str]) {
+pub(crate) fn run_web_server(docker: &DockerCli, name: &str, args: &[&str]) {
     let all = [
         &["run", "-d", "--name", name],
-        words,
+        args,
         &[
             "app",
             "sh",
@@ -45,10 +45,10 @@ pub(crate) fn serve(docker: &DockerCli, name: &str, words: &[&str]) {
 
 /// What a container gets from another one by this name or address; an empty text when it gets nothing.
 /// Runs a container that does nothing.
-pub(crate) fn idle(docker: &DockerCli, name: &str, words: &[&str]) {
+pub(crate) fn run_idle(docker: &DockerCli, name: &str, args: &[&str]) {
     let run = [
         &["run", "-d", "--name", name][..],
-        words,
+        args,
         &["app", "sleep", "1000"],
     ];
     docker.ok(&run.concat());
@@ -63,8 +63,8 @@ pub(crate) fn fetch(docker: &DockerCli, from: &str, host: &str) -> String {
         .stdout
 }
 
-pub(crate) fn reaches(docker: &DockerCli, from: &str, host: &str) {
-    until(&format!("{host} answers {from}"), PATIENCE, || {
+pub(crate) fn wait_until_reachable(docker: &DockerCli, from: &str, host: &str) {
+    until(&format!("{host} answers {from}"), TIMEOUT, || {
         fetch(docker, from, host).contains("hello").then_some(())
     });
 }
@@ -77,86 +77,82 @@ pub(crate) fn inspect(docker: &DockerCli, kind: &str, name: &str) -> Value {
     serde_json::from_str::<Value>(&docker.ok(&[kind, "inspect", name])).unwrap()[0].clone()
 }
 
-pub(crate) fn refused(docker: &DockerCli, words: &[&str], message: &str) {
-    let finished = docker.run(words);
-    assert_ne!(finished.code, 0, "{words:?}");
-    assert!(
-        finished.stderr.contains(message),
-        "{words:?}: {}",
-        finished.stderr
-    );
+pub(crate) fn assert_fails(docker: &DockerCli, args: &[&str], message: &str) {
+    let finished = docker.run(args);
+    assert_ne!(finished.code, 0, "{args:?}");
+    assert!(finished.stderr.contains(message), "{args:?}: {}", finished.stderr);
 }
 
 #[test]
-fn a_running_container_comes_and_goes() {
+fn running_container_can_connect_to_and_disconnect_from_networks() {
     with_each_client(&[], |bench| {
-        make(bench, "one", 1, &[]);
-        let two = make(bench, "two", 2, &[]);
+        create_network(bench, "one", 1, &[]);
+        let two = create_network(bench, "two", 2, &[]);
         let docker = &bench.docker;
-        serve(docker, "web", &["--network", "one"]);
-        idle(docker, "user", &["--network", "two"]);
-        idle(docker, "old", &[]);
+        run_web_server(docker, "web", &["--network", "one"]);
+        run_idle(docker, "user", &["--network", "two"]);
+        run_idle(docker, "old", &[]);
         assert_eq!(fetch(docker, "user", "web"), "");
-        let wish = at(&two, 77);
+        let static_ip = subnet_address(&two, 77);
         docker.ok(&[
-            "network", "connect", "--ip", &wish, "--alias", "shop", "two", "web",
+            "network", "connect", "--ip", &static_ip, "--alias", "shop", "two", "web",
         ]);
-        reaches(docker, "user", "shop");
-        reaches(docker, "user", &wish);
+        wait_until_reachable(docker, "user", "shop");
+        wait_until_reachable(docker, "user", &static_ip);
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
-        assert!(hosts.contains(&wish), "{hosts}");
-        refused(
+        assert!(hosts.contains(&static_ip), "{hosts}");
+        assert_fails(
             docker,
             &["network", "connect", "two", "web"],
             "endpoint with name web already exists in network two",
         );
-        refused(
+        assert_fails(
             docker,
-            &["network", "connect", "--ip", &wish, "two", "old"],
+            &["network", "connect", "--ip", &static_ip, "two", "old"],
             "Address already in use",
         );
         // One of the default network gets a resolver with its first other one.
         docker.ok(&["network", "connect", "two", "old"]);
-        reaches(docker, "old", "web");
+        wait_until_reachable(docker, "old", "web");
         docker.ok(&["network", "disconnect", "two", "web"]);
-        until("the end of the name", PATIENCE, || {
-            (!lookup(docker, "user", "shop").contains(&wish)).then_some(())
+        until("the end of the name", TIMEOUT, || {
+            (!lookup(docker, "user", "shop").contains(&static_ip)).then_some(())
         });
-        assert_eq!(fetch(docker, "user", &wish), "");
+        assert_eq!(fetch(docker, "user", &static_ip), "");
         // The route through what was left is another one's now.
         docker.ok(&["network", "connect", "two", "web"]);
         docker.ok(&["network", "disconnect", "one", "web"]);
         let routes = docker.ok(&["exec", "web", "ip", "route"]);
         assert!(
-            routes.contains(&format!("default via {}", at(&two, 1))),
+            routes.contains(&format!("default via {}", subnet_address(&two, 1))),
             "{routes}"
         );
-        refused(
+        assert_fails(
             docker,
             &["network", "disconnect", "one", "web"],
             "is not connected to network one",
         );
         docker.ok(&["network", "rm", "one"]);
-        refused(
+        assert_fails(
             docker,
             &["network", "connect", "one", "web"],
             "network one not found",
         );
         // Both networks over the next start.
         docker.ok(&["restart", "-t", "0", "old"]);
-        reaches(docker, "old", "web");
+        wait_until_reachable(docker, "old", "web");
         let networks = inspect(docker, "container", "old")["NetworkSettings"]["Networks"].clone();
         assert_eq!(
             networks.as_object().unwrap().keys().collect::<Vec<_>>(),
             ["bridge", "two"]
         );
-        events_tell_of_it(docker);
+        wait_for_network_events(docker);
     });
 }
 
-fn events_tell_of_it(docker: &DockerCli) {
-    let wanted = ["create one", "connect two", "disconnect one", "destroy one"];
-    until("the events of networks", PATIENCE, || {
+fn wait_for_network_events(docker: &DockerCli) {
+    let expected = ["create one", "connect two", "disconnect one", "destroy one"];
+    until("the events of networks", TIMEOUT, || {
         // What is of this second is left out.
         let events = docker.ok(&[
             "events",
@@ -169,17 +165,17 @@ fn events_tell_of_it(docker: &DockerCli) {
             "--format",
             "{{.Action}} {{.Actor.Attributes.name}}",
         ]);
-        let there = |event: &&str| events.lines().any(|line| line == *event);
-        wanted.iter().all(there).then_some(())
+        let present = |event: &&str| events.lines().any(|line| line == *event);
+        expected.iter().all(present).then_some(())
     });
 }
 
 #[test]
-fn what_cannot_be_is_refused_by_name() {
-    let bench = Bench::new();
-    let front = make(&bench, "front", 1, &[]);
+fn invalid_network_operations_fail_with_specific_errors() {
+    let bench = TestBench::new();
+    let front = create_network(&bench, "front", 1, &[]);
     let docker = &bench.docker;
-    for (words, message) in [
+    for (args, message) in [
         (
             &["network", "create", "front"][..],
             "network with name front already exists",
@@ -226,10 +222,10 @@ fn what_cannot_be_is_refused_by_name() {
             "No such container: nothing",
         ),
     ] {
-        refused(docker, words, message);
+        assert_fails(docker, args, message);
     }
     docker.ok(&["create", "--name", "mover", "--network", "front", "app", "true"]);
-    refused(
+    assert_fails(
         docker,
         &["network", "connect", "host", "mover"],
         "cannot be disconnected from host network or connected to host network",
@@ -238,12 +234,12 @@ fn what_cannot_be_is_refused_by_name() {
 }
 
 #[test]
-fn what_a_container_of_another_network_cannot_have_is_refused() {
-    let bench = Bench::new();
-    make(&bench, "front", 1, &[]);
+fn invalid_connects_involving_builtin_networks_are_rejected() {
+    let bench = TestBench::new();
+    create_network(&bench, "front", 1, &[]);
     let docker = &bench.docker;
     docker.ok(&["create", "--name", "mover", "--network", "front", "app", "true"]);
-    for (flag, word, message) in [
+    for (flag, value, message) in [
         (
             "--ip",
             "10.1.2.3",
@@ -255,14 +251,14 @@ fn what_a_container_of_another_network_cannot_have_is_refused() {
             "network-scoped alias is supported only for containers in user defined networks",
         ),
     ] {
-        refused(
+        assert_fails(
             docker,
-            &["network", "connect", flag, word, "bridge", "mover"],
+            &["network", "connect", flag, value, "bridge", "mover"],
             message,
         );
     }
-    idle(docker, "cc", &["--network", "none"]);
-    refused(
+    run_idle(docker, "cc", &["--network", "none"]);
+    assert_fails(
         docker,
         &["network", "connect", "front", "cc"],
         "cannot be connected to",
@@ -271,8 +267,8 @@ fn what_a_container_of_another_network_cannot_have_is_refused() {
 }
 
 #[test]
-fn addresses_are_chosen_and_kept() {
-    let bench = Bench::new();
+fn ipam_options_and_static_addresses_are_honoured() {
+    let bench = TestBench::new();
     let subnet = subnet(&bench, 1);
     let docker = &bench.docker;
     docker.ok(&[
@@ -281,41 +277,44 @@ fn addresses_are_chosen_and_kept() {
         "--subnet",
         &subnet,
         "--gateway",
-        &at(&subnet, 254),
+        &subnet_address(&subnet, 254),
         "--ip-range",
-        &format!("{}/30", at(&subnet, 16)),
+        &format!("{}/30", subnet_address(&subnet, 16)),
         "--aux-address",
-        &format!("printer={}", at(&subnet, 17)),
+        &format!("printer={}", subnet_address(&subnet, 17)),
         "net",
     ]);
     let config = inspect(docker, "network", "net")["IPAM"]["Config"][0].clone();
     assert_eq!(
         config["IPRange"].as_str().unwrap(),
-        format!("{}/30", at(&subnet, 16))
+        format!("{}/30", subnet_address(&subnet, 16))
     );
     assert_eq!(
         config["AuxiliaryAddresses"]["printer"].as_str().unwrap(),
-        at(&subnet, 17)
+        subnet_address(&subnet, 17)
     );
     let format = "{{.NetworkSettings.Networks.net.IPAddress}} {{.NetworkSettings.Networks.net.MacAddress}}";
     let address = |name: &str| docker.ok(&["inspect", "-f", format, name]);
-    let words = ["-d", "--network", "net", "--name"];
+    let args = ["-d", "--network", "net", "--name"];
     let run = |name: &str, more: &[&str]| {
-        docker.run(&[&["run"], &words[..], &[name], more, &["app", "sleep", "1000"]].concat())
+        docker.run(&[&["run"], &args[..], &[name], more, &["app", "sleep", "1000"]].concat())
     };
     let mac = "02:42:0a:0b:0c:0d";
     assert_eq!(run("ca", &["--mac-address", mac]).code, 0);
-    assert_eq!(address("ca"), format!("{} {mac}", at(&subnet, 16)));
+    assert_eq!(address("ca"), format!("{} {mac}", subnet_address(&subnet, 16)));
     assert!(
         docker
             .ok(&["exec", "ca", "ip", "link", "show", "eth0"])
             .contains(mac)
     );
-    assert_eq!(run("cb", &["--ip", &at(&subnet, 99)]).code, 0);
-    assert!(address("cb").starts_with(&at(&subnet, 99)));
-    for (name, place) in [("cc", 18), ("cd", 19)] {
+    assert_eq!(run("cb", &["--ip", &subnet_address(&subnet, 99)]).code, 0);
+    assert!(address("cb").starts_with(&subnet_address(&subnet, 99)));
+    for (name, octet) in [("cc", 18), ("cd", 19)] {
         assert_eq!(run(name, &[]).code, 0);
-        assert!(address(name).starts_with(&at(&subnet, place)), "{name}");
+        assert!(
+            address(name).starts_with(&subnet_address(&subnet, octet)),
+            "{name}"
+        );
     }
     let full = run("ce", &[]);
     assert!(
@@ -325,18 +324,18 @@ fn addresses_are_chosen_and_kept() {
     );
     // A chosen address is there again after a restart.
     docker.ok(&["restart", "-t", "0", "cb"]);
-    assert!(address("cb").starts_with(&at(&subnet, 99)));
+    assert!(address("cb").starts_with(&subnet_address(&subnet, 99)));
     bench.finish();
 }
 
 #[test]
 fn unused_networks_are_pruned() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    make(&bench, "used", 1, &[]);
-    make(&bench, "kept", 2, &["--label", "keep=1"]);
-    make(&bench, "gone", 3, &[]);
-    idle(docker, "cc", &["--network", "used"]);
+    create_network(&bench, "used", 1, &[]);
+    create_network(&bench, "kept", 2, &["--label", "keep=1"]);
+    create_network(&bench, "gone", 3, &[]);
+    run_idle(docker, "cc", &["--network", "used"]);
     let pruned = docker.ok(&["network", "prune", "-f", "--filter", "label!=keep"]);
     assert_eq!(pruned.lines().collect::<Vec<_>>(), ["Deleted Networks:", "gone"]);
     let listed = |filter: &str| docker.ok(&["network", "ls", "--filter", filter, "--format", "{{.Name}}"]);
@@ -358,14 +357,14 @@ fn unused_networks_are_pruned() {
 }
 
 #[test]
-fn subnets_are_chosen_apart() {
-    let bench = Bench::new();
+fn automatically_allocated_subnets_are_distinct() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     for name in ["one", "two"] {
         docker.ok(&["network", "create", name]);
-        serve(docker, &format!("web-{name}"), &["--network", name]);
-        idle(docker, &format!("user-{name}"), &["--network", name]);
-        reaches(docker, &format!("user-{name}"), &format!("web-{name}"));
+        run_web_server(docker, &format!("web-{name}"), &["--network", name]);
+        run_idle(docker, &format!("user-{name}"), &["--network", name]);
+        wait_until_reachable(docker, &format!("user-{name}"), &format!("web-{name}"));
     }
     let subnets =
         ["one", "two"].map(|name| inspect(docker, "network", name)["IPAM"]["Config"][0]["Subnet"].clone());
@@ -374,34 +373,44 @@ fn subnets_are_chosen_apart() {
 }
 
 #[test]
-fn a_network_has_ipv6_when_asked_for() {
-    let bench = Bench::new();
+fn network_has_ipv6_only_when_enabled() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let subnet = subnet(&bench, 1);
     let parts: Vec<&str> = subnet.split('.').collect();
-    let six = format!("fd00:be:{}:{}::/64", parts[1], parts[2]);
-    let made = docker.run(&[
-        "network", "create", "--ipv6", "--subnet", &subnet, "--subnet", &six, "six",
+    let ipv6_subnet = format!("fd00:be:{}:{}::/64", parts[1], parts[2]);
+    let created = docker.run(&[
+        "network",
+        "create",
+        "--ipv6",
+        "--subnet",
+        &subnet,
+        "--subnet",
+        &ipv6_subnet,
+        "six",
     ]);
     if !std::path::Path::new("/proc/sys/net/ipv6").exists() {
         assert!(
-            made.stderr.contains("the kernel of this host has no IPv6"),
+            created.stderr.contains("the kernel of this host has no IPv6"),
             "{}",
-            made.stderr
+            created.stderr
         );
         return bench.finish();
     }
-    assert_eq!(made.code, 0, "{}", made.stderr);
-    serve(docker, "web", &["--network", "six"]);
-    idle(docker, "user", &["--network", "six"]);
+    assert_eq!(created.code, 0, "{}", created.stderr);
+    run_web_server(docker, "web", &["--network", "six"]);
+    run_idle(docker, "user", &["--network", "six"]);
     let address = docker.ok(&[
         "inspect",
         "-f",
         "{{.NetworkSettings.Networks.six.GlobalIPv6Address}}",
         "web",
     ]);
-    assert!(address.starts_with(six.trim_end_matches("::/64")), "{address}");
-    reaches(docker, "user", &format!("[{address}]"));
+    assert!(
+        address.starts_with(ipv6_subnet.trim_end_matches("::/64")),
+        "{address}"
+    );
+    wait_until_reachable(docker, "user", &format!("[{address}]"));
     assert!(lookup(docker, "user", "web").contains(&address));
     // A network without it has none.
     docker.ok(&[

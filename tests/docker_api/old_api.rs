@@ -2,14 +2,14 @@
 
 use std::process::{Command, Stdio};
 
-use berth_harness::{Finished, run};
+use berth_harness::{CommandOutput, run};
 use serde_json::Value;
 
-use crate::Bench;
-use crate::typed::PATIENCE;
+use crate::TestBench;
+use crate::terminal::TIMEOUT;
 
 /// A request of curl; the last line of the output is the status.
-fn curl(bench: &Bench, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
+fn curl(bench: &TestBench, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
     let mut command = Command::new("curl");
     command
         .args(["-sS", "--max-time", "50", "-X", method, "-w", "\n%{http_code}"])
@@ -20,7 +20,7 @@ fn curl(bench: &Bench, method: &str, path: &str, body: Option<&str>) -> (u16, St
     if let Some(body) = body {
         command.args(["-H", "Content-Type: application/json", "-d", body]);
     }
-    let Finished { code, stdout, stderr } = run(&mut command, PATIENCE);
+    let CommandOutput { code, stdout, stderr } = run(&mut command, TIMEOUT);
     assert_eq!(code, 0, "{path}: {stderr}");
     let (text, status) = stdout.rsplit_once('\n').unwrap();
     (status.parse().unwrap(), text.to_owned())
@@ -44,7 +44,7 @@ fn names(text: &str) -> Vec<String> {
 }
 
 /// What create said holds beside what start says.
-fn limits_are_kept(bench: &Bench, document: &serde_json::Value) {
+fn assert_limits_kept(bench: &TestBench, document: &serde_json::Value) {
     if !bench
         .engine
         .differs("dockerd forgets limits of create when start says something")
@@ -55,8 +55,8 @@ fn limits_are_kept(bench: &Bench, document: &serde_json::Value) {
 }
 
 #[test]
-fn scripts_of_2014_work() {
-    let bench = Bench::new();
+fn legacy_api_versions_support_container_lifecycle() {
+    let bench = TestBench::new();
     for version in ["1.13", "1.14", "1.15", "1.16"] {
         let call = |method: &str, path: &str, body: Option<&str>| {
             curl(&bench, method, &format!("/v{version}{path}"), body)
@@ -67,9 +67,9 @@ fn scripts_of_2014_work() {
         // Limits stand at the top level, and there is no HostConfig.
         let config = r#"{"Image":"app","Cmd":["sh","-c","echo $A; cat /given/file; sleep 1000"],"Env":["A=1"],
             "Memory":67108864,"MemorySwap":-1,"CpuShares":512,"Tty":false,"Volumes":{"/anon":{}}}"#;
-        let (status, made) = call("POST", "/containers/create?name=old", Some(config));
-        assert_eq!(status, 201, "{made}");
-        let id = json(&made)["Id"].as_str().unwrap().to_owned();
+        let (status, created) = call("POST", "/containers/create?name=old", Some(config));
+        assert_eq!(status, 201, "{created}");
+        let id = json(&created)["Id"].as_str().unwrap().to_owned();
         let given = bench.scratch.join("given");
         std::fs::create_dir_all(&given).unwrap();
         std::fs::write(given.join("file"), "from the host\n").unwrap();
@@ -79,12 +79,12 @@ fn scripts_of_2014_work() {
         );
         assert_eq!(call("POST", "/containers/old/start", Some(&host)).0, 204);
         assert_eq!(call("POST", "/containers/old/start", None).0, 304);
-        berth_harness::until("the log", PATIENCE, || {
+        berth_harness::until("the log", TIMEOUT, || {
             let logs = call("GET", "/containers/old/logs?stdout=1&tail=all", None).1;
             (logs.contains("1\n") && logs.contains("from the host")).then_some(())
         });
         let document = json(&call("GET", "/containers/old/json", None).1);
-        limits_are_kept(&bench, &document);
+        assert_limits_kept(&bench, &document);
         assert_eq!(document["Id"], id.as_str());
         assert_eq!(call("POST", "/containers/old/stop?t=0", None).0, 204);
         assert_eq!(
@@ -127,8 +127,8 @@ fn scripts_of_2014_work() {
 }
 
 #[test]
-fn lists_are_cut_by_limit_before_and_since() {
-    let bench = Bench::new();
+fn container_list_supports_limit_before_and_since() {
+    let bench = TestBench::new();
     for name in ["one", "two", "three"] {
         bench.docker.ok(&["create", "--name", name, "app", "true"]);
     }
@@ -151,15 +151,15 @@ fn lists_are_cut_by_limit_before_and_since() {
 
 /// Small clients write JSON into the target as it is, and a refusal has words.
 #[test]
-fn targets_as_small_clients_write_them() {
+fn unescaped_json_in_query_string_is_accepted() {
     use std::io::{Read as _, Write as _};
-    let bench = Bench::new();
-    let ask = |requests: &str| {
+    let bench = TestBench::new();
+    let send = |requests: &str| {
         let mut stream = std::os::unix::net::UnixStream::connect(bench.engine.socket()).unwrap();
         stream.write_all(requests.as_bytes()).unwrap();
-        let mut answers = String::new();
-        stream.read_to_string(&mut answers).unwrap();
-        answers
+        let mut responses = String::new();
+        stream.read_to_string(&mut responses).unwrap();
+        responses
     };
     bench
         .docker
@@ -167,7 +167,7 @@ fn targets_as_small_clients_write_them() {
     let list = |label: &str| {
         format!("GET /containers/json?all=1&filters={{\"label\":[\"{label}\"]}} HTTP/1.1\r\nHost: e\r\n")
     };
-    let both = ask(&format!(
+    let both = send(&format!(
         "{}\r\n{}Connection: close\r\n\r\n",
         list("a=<b>"),
         list("other")
@@ -177,7 +177,7 @@ fn targets_as_small_clients_write_them() {
         bodies.len() == 2 && bodies[0].contains("/box") && bodies[1].starts_with("[]"),
         "{both}"
     );
-    let refused = ask("nonsense\r\n\r\n");
+    let refused = send("nonsense\r\n\r\n");
     assert!(
         refused.starts_with("HTTP/1.1 400 ") && refused.ends_with("\r\n\r\n400 Bad Request"),
         "{refused}"

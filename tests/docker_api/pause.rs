@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use berth_harness::{request_unix, until};
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest wait for something that a container does.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn counting(bench: &Bench, name: &str, flags: &[&str]) {
+fn run_busy_container(bench: &TestBench, name: &str, flags: &[&str]) {
     let script = "n=0; while :; do n=$((n+1)); echo $n > /tmp/n; done";
     let line = [
         &["run", "-d", "--cpus", "0.1", "--name", name],
@@ -18,26 +18,26 @@ fn counting(bench: &Bench, name: &str, flags: &[&str]) {
     ]
     .concat();
     bench.docker.ok(&line);
-    counts(bench, name);
+    wait_for_cpu_progress(bench, name);
 }
 
-fn state(bench: &Bench, name: &str) -> String {
+fn state(bench: &TestBench, name: &str) -> String {
     let format = "{{.State.Status}} {{.State.Running}} {{.State.Paused}}";
     bench.docker.ok(&["inspect", "--format", format, name])
 }
 
 /// CPU time of a container's first process: two looks at it tell whether it runs. It is on the host's side.
-fn ticks(bench: &Bench, name: &str) -> u64 {
+fn cpu_ticks(bench: &TestBench, name: &str) -> u64 {
     let pid = bench.docker.inspect(name, "/State/Pid");
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }
 
-fn counts(bench: &Bench, name: &str) {
-    let first = ticks(bench, name);
-    until(&format!("{name} to go on"), PATIENCE, || {
-        (ticks(bench, name) > first).then_some(())
+fn wait_for_cpu_progress(bench: &TestBench, name: &str) {
+    let first = cpu_ticks(bench, name);
+    until(&format!("{name} to go on"), TIMEOUT, || {
+        (cpu_ticks(bench, name) > first).then_some(())
     });
 }
 
@@ -45,43 +45,43 @@ fn counts(bench: &Bench, name: &str) {
 fn pause_and_unpause() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        counting(bench, "box", &[]);
+        run_busy_container(bench, "box", &[]);
         assert_eq!(docker.ok(&["pause", "box"]), "box");
         assert_eq!(state(bench, "box"), "paused true true");
-        let stopped = ticks(bench, "box");
+        let stopped = cpu_ticks(bench, "box");
         let row = docker.ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
         assert!(row.starts_with("box Up ") && row.ends_with(" (Paused)"), "{row}");
         assert_eq!(docker.ok(&["ps", "-q", "--filter", "status=paused"]).len(), 12);
         assert_eq!(docker.ok(&["ps", "-q", "--filter", "status=running"]), "");
         assert_eq!(docker.ok(&["info", "--format", "{{.ContainersPaused}}"]), "1");
-        let refused = |arguments: &[&str], words: &str| {
+        let assert_fails = |arguments: &[&str], expected: &str| {
             let finished = docker.run(arguments);
             assert!(
-                finished.code != 0 && finished.stderr.contains(words),
+                finished.code != 0 && finished.stderr.contains(expected),
                 "{arguments:?}: {finished:?}"
             );
         };
-        refused(&["pause", "box"], "is already paused");
-        refused(
+        assert_fails(&["pause", "box"], "is already paused");
+        assert_fails(
             &["exec", "box", "true"],
             "Container box is paused, unpause the container before exec",
         );
-        refused(&["rm", "box"], "You cannot remove a paused container");
-        assert_eq!(ticks(bench, "box"), stopped, "nothing of it has run");
+        assert_fails(&["rm", "box"], "You cannot remove a paused container");
+        assert_eq!(cpu_ticks(bench, "box"), stopped, "nothing of it has run");
         assert_eq!(docker.ok(&["unpause", "box"]), "box");
         assert_eq!(state(bench, "box"), "running true false");
-        counts(bench, "box");
-        refused(&["unpause", "box"], "is not paused");
+        wait_for_cpu_progress(bench, "box");
+        assert_fails(&["unpause", "box"], "is not paused");
         docker.ok(&["kill", "box"]);
-        until("the end", PATIENCE, || {
+        until("the end", TIMEOUT, || {
             state(bench, "box").starts_with("exited").then_some(())
         });
-        refused(&["pause", "box"], "is not running");
-        refused(&["pause", "nobody"], "No such container: nobody");
+        assert_fails(&["pause", "box"], "is not running");
+        assert_fails(&["pause", "nobody"], "No such container: nobody");
         for (target, status) in [("pause", 409), ("unpause", 500)] {
             let target = format!("/containers/box/{target}");
-            let answer = request_unix(&bench.engine.socket(), "POST", &target, &[], b"").unwrap();
-            assert_eq!(answer.status, status, "{target}: {}", answer.text());
+            let response = request_unix(&bench.engine.socket(), "POST", &target, &[], b"").unwrap();
+            assert_eq!(response.status, status, "{target}: {}", response.text());
         }
         let events = events(bench, "box");
         assert_eq!(
@@ -92,7 +92,7 @@ fn pause_and_unpause() {
     });
 }
 
-fn events(bench: &Bench, name: &str) -> String {
+fn events(bench: &TestBench, name: &str) -> String {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap();
@@ -113,11 +113,11 @@ fn events(bench: &Bench, name: &str) -> String {
 }
 
 #[test]
-fn paused_containers_can_be_ended() {
+fn paused_containers_can_be_stopped_killed_and_removed() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        let ended = |name: &str, code: &str| {
-            until(&format!("the end of {name}"), PATIENCE, || {
+        let wait_for_exit = |name: &str, code: &str| {
+            until(&format!("the end of {name}"), TIMEOUT, || {
                 let state = docker.ok(&[
                     "inspect",
                     "--format",
@@ -140,49 +140,49 @@ fn paused_containers_can_be_ended() {
         docker.ok(&trap);
         docker.ok(&["pause", "polite"]);
         docker.ok(&["stop", "-t", "30", "polite"]);
-        ended("polite", "7");
+        wait_for_exit("polite", "7");
         for (name, command) in [("stopped", "stop -t 0"), ("killed", "kill")] {
-            counting(bench, name, &[]);
+            run_busy_container(bench, name, &[]);
             docker.ok(&["pause", name]);
-            let words: Vec<&str> = command.split(' ').chain([name]).collect();
-            docker.ok(&words);
-            ended(name, "137");
+            let args: Vec<&str> = command.split(' ').chain([name]).collect();
+            docker.ok(&args);
+            wait_for_exit(name, "137");
         }
-        counting(bench, "again", &[]);
+        run_busy_container(bench, "again", &[]);
         docker.ok(&["pause", "again"]);
         docker.ok(&["restart", "-t", "0", "again"]);
         assert_eq!(state(bench, "again"), "running true false");
         docker.ok(&["pause", "again"]);
         docker.ok(&["rm", "-f", "again"]);
-        counting(bench, "gone", &["--rm"]);
+        run_busy_container(bench, "gone", &["--rm"]);
         docker.ok(&["pause", "gone"]);
         docker.ok(&["kill", "gone"]);
-        until("the removal", PATIENCE, || {
+        until("the removal", TIMEOUT, || {
             docker
                 .ok(&["ps", "-aq", "--filter", "name=gone"])
                 .is_empty()
                 .then_some(())
         });
         // The end of the engine ends what is paused too.
-        counting(bench, "last", &[]);
+        run_busy_container(bench, "last", &[]);
         docker.ok(&["pause", "last"]);
     });
 }
 
 #[test]
-fn another_engine_finds_what_is_paused() {
-    if skipped("a killed engine") {
+fn paused_state_survives_engine_restart() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
-    counting(&bench, "box", &[]);
-    counting(&bench, "free", &[]);
+    let mut bench = TestBench::new();
+    run_busy_container(&bench, "box", &[]);
+    run_busy_container(&bench, "free", &[]);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.kill();
     bench.engine.restart();
     assert_eq!(state(&bench, "box"), "paused true true");
     assert_eq!(state(&bench, "free"), "running true false");
     bench.docker.ok(&["unpause", "box"]);
-    counts(&bench, "box");
+    wait_for_cpu_progress(&bench, "box");
     bench.finish();
 }

@@ -7,24 +7,24 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-use berth_harness::{Berth, Engine, Finished, Process, Scratch, need_root, rounds, run, until};
+use berth_harness::{Berth, CommandOutput, Engine, Process, Scratch, need_root, rounds, run, until};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::kills::PATIENCE;
+use crate::kills::TIMEOUT;
 use crate::reference::Daemon;
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
 /// Races between the news of an end and a request.
 const ROUNDS: u32 = 3;
-const ROUNDS_IN_FULL: u32 = 10;
+const FULL_RUN_ROUNDS: u32 = 10;
 
 /// Tries to get one number: anybody else's new process may take it first.
-const TRIES: u32 = 200;
+const MAX_PID_ATTEMPTS: u32 = 200;
 
 /// A pid namespace, in which an engine lives and numbers can be had again.
-struct Numbers {
+struct PidNamespace {
     /// The first process of the namespace; all others end with it.
     _init: Process,
     scratch: Scratch,
@@ -33,27 +33,27 @@ struct Numbers {
 /// Runs a test whose children live in a pid namespace of its own.
 ///
 /// The thread matters: the caller's may be the one that runs every test.
-fn with_own_numbers(test: impl FnOnce(&Numbers) + Send) {
+fn with_pid_namespace(test: impl FnOnce(&PidNamespace) + Send) {
     need_root();
-    let ended = std::thread::scope(|scope| {
+    let result = std::thread::scope(|scope| {
         let inside = || {
             unshare(CloneFlags::CLONE_NEWPID)
                 .unwrap_or_else(|error| panic!("no pid namespace could be made: {error}"));
             let scratch = Scratch::new();
             // Who loses its parent in there is this one's, which waits for all.
-            let mut line = Command::new("/bin/sh");
-            line.args(["-c", "sleep 1000000 & wait"]);
-            let init = Process::start(&mut line, &scratch.join("init"));
-            test(&Numbers { _init: init, scratch });
+            let mut command = Command::new("/bin/sh");
+            command.args(["-c", "sleep 1000000 & wait"]);
+            let init = Process::start(&mut command, &scratch.join("init"));
+            test(&PidNamespace { _init: init, scratch });
         };
         scope.spawn(inside).join()
     });
-    if let Err(panic) = ended {
+    if let Err(panic) = result {
         std::panic::resume_unwind(panic);
     }
 }
 
-impl Numbers {
+impl PidNamespace {
     /// The binary, which sees the processes of the namespace.
     fn berth(&self) -> Berth {
         let path = self.scratch.join("numbered");
@@ -67,55 +67,59 @@ impl Numbers {
         Berth::new(path)
     }
 
-    fn bench(&self) -> Bench {
+    fn bench(&self) -> TestBench {
         let scratch = Scratch::new();
         let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, &[]));
-        Bench::of(scratch, engine, |clients| clients.into_iter().next().unwrap())
+        TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
     /// What a script prints that sees the namespace's processes.
-    fn script(&self, text: &str) -> Finished {
+    fn script(&self, text: &str) -> CommandOutput {
         let text = format!("mount -t proc proc /proc && {{ {text}; }}");
-        run(Command::new("unshare").args(["-m", "sh", "-c", &text]), PATIENCE)
+        run(Command::new("unshare").args(["-m", "sh", "-c", &text]), TIMEOUT)
     }
 
     /// Ends a process at once, and waits until its number is free.
     fn kill(&self, pid: u32) {
         self.script(&format!("kill -9 {pid}")).ok();
-        self.gone(pid);
+        self.wait_for_exit(pid);
     }
 
-    fn gone(&self, pid: u32) {
-        until("the end of a process", PATIENCE, || {
+    fn wait_for_exit(&self, pid: u32) {
+        until("the end of a process", TIMEOUT, || {
             (self.script(&format!("test -e /proc/{pid}")).code != 0).then_some(())
         });
     }
 
     /// A process with this number, which has nothing to do with anybody.
-    fn stranger(&self, pid: u32) -> Stranger<'_> {
-        self.stranger_of(pid, "sleep 4321")
+    fn spawn_bystander(&self, pid: u32) -> Bystander<'_> {
+        self.spawn_bystander_with(pid, "sleep 4321")
     }
 
     /// The same with a command of the caller's, which has 4321 in its last words.
-    fn stranger_of(&self, pid: u32, command: &str) -> Stranger<'_> {
+    fn spawn_bystander_with(&self, pid: u32, command: &str) -> Bystander<'_> {
         let text = format!(
-            "i=0; while test $i -lt {TRIES}; do i=$((i+1)); echo {} > /proc/sys/kernel/ns_last_pid; \
+            "i=0; while test $i -lt {MAX_PID_ATTEMPTS}; do i=$((i+1)); echo {} > /proc/sys/kernel/ns_last_pid; \
              {command} > /dev/null 2>&1 & test $! = {pid} && exit 0; kill $!; wait $!; done; exit 1",
             pid - 1
         );
-        let made = self.script(&text);
-        assert_eq!(made.code, 0, "{pid} could not be had again: {}", made.stderr);
-        let mut stranger = Stranger {
-            numbers: self,
+        let spawned = self.script(&text);
+        assert_eq!(
+            spawned.code, 0,
+            "{pid} could not be had again: {}",
+            spawned.stderr
+        );
+        let mut bystander = Bystander {
+            namespace: self,
             pid,
-            before: String::new(),
+            initial_snapshot: String::new(),
         };
         // It may not be that program yet.
-        until("the stranger to be itself", PATIENCE, || {
-            stranger.before = stranger.look();
-            stranger.before.starts_with("sleep 4321").then_some(())
+        until("the stranger to be itself", TIMEOUT, || {
+            bystander.initial_snapshot = bystander.snapshot();
+            bystander.initial_snapshot.starts_with("sleep 4321").then_some(())
         });
-        stranger
+        bystander
     }
 
     /// The parent of a process.
@@ -125,35 +129,39 @@ impl Numbers {
     }
 }
 
-struct Stranger<'a> {
-    numbers: &'a Numbers,
+struct Bystander<'a> {
+    namespace: &'a PidNamespace,
     pid: u32,
-    before: String,
+    initial_snapshot: String,
 }
 
-impl Stranger<'_> {
+impl Bystander<'_> {
     /// Its command, what it was told to do, its namespaces and its groups.
-    fn look(&self) -> String {
+    fn snapshot(&self) -> String {
         let proc = format!("/proc/{}", self.pid);
         let text = format!(
             "tr '\\0' ' ' < {proc}/cmdline; sed -n '/^State\\|^SigPnd\\|^ShdPnd/p' {proc}/status; \
              readlink {proc}/ns/*; cat {proc}/cgroup; readlink {proc}/root {proc}/cwd"
         );
-        self.numbers.script(&text).stdout
+        self.namespace.script(&text).stdout
     }
 
-    fn is_untouched(&self) {
-        assert_eq!(self.look(), self.before, "the stranger has been touched");
+    fn assert_untouched(&self) {
+        assert_eq!(
+            self.snapshot(),
+            self.initial_snapshot,
+            "the stranger has been touched"
+        );
     }
 }
 
-fn pid_of(bench: &Bench, name: &str) -> u32 {
+fn pid_of(bench: &TestBench, name: &str) -> u32 {
     let pid = bench.docker.inspect(name, "/State/Pid");
     pid.parse().unwrap()
 }
 
 /// A container that is said to be dead is treated so, whoever has its number.
-fn is_dead(bench: &Bench, name: &str, code: &str, stranger: &Stranger<'_>) {
+fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystander<'_>) {
     let docker = &bench.docker;
     let format = "{{.State.Status}} {{.State.Running}} {{.State.Pid}} {{.State.ExitCode}}";
     let state = docker.ok(&["inspect", "--format", format, name]);
@@ -168,32 +176,32 @@ fn is_dead(bench: &Bench, name: &str, code: &str, stranger: &Stranger<'_>) {
         &["pause", name],
     ] {
         let refused = docker.run(line);
-        let words = refused.stderr.to_lowercase();
+        let stderr = refused.stderr.to_lowercase();
         assert!(
-            refused.code != 0 && words.contains("not running"),
-            "{line:?}: {words}"
+            refused.code != 0 && stderr.contains("not running"),
+            "{line:?}: {stderr}"
         );
-        stranger.is_untouched();
+        bystander.assert_untouched();
     }
     // To stop what has stopped is no error.
     docker.ok(&["stop", "-t", "0", name]);
     assert_eq!(docker.ok(&["wait", name]), code);
-    let figures = docker.ok(&[
+    let stats = docker.ok(&[
         "stats",
         "--no-stream",
         "--format",
         "{{.PIDs}} {{.MemUsage}}",
         name,
     ]);
-    assert_eq!(figures, "0 0B / 0B");
+    assert_eq!(stats, "0 0B / 0B");
     let copied = bench.scratch.join(&format!("{name}-hostname"));
     docker.ok(&["cp", &format!("{name}:/mark"), &copied.to_string_lossy()]);
     assert_eq!(std::fs::read_to_string(&copied).unwrap(), format!("{name}\n"));
-    stranger.is_untouched();
+    bystander.assert_untouched();
 }
 
 /// A root file system of the stranger's own.
-fn other_root(bench: &Bench) -> std::path::PathBuf {
+fn bystander_rootfs(bench: &TestBench) -> std::path::PathBuf {
     let root = bench.scratch.join("other");
     std::fs::create_dir(&root).unwrap();
     let mut tar = Command::new("tar");
@@ -201,53 +209,53 @@ fn other_root(bench: &Bench) -> std::path::PathBuf {
         .arg(bench.scratch.join("rootfs.tar"))
         .arg("-C")
         .arg(&root);
-    run(&mut tar, PATIENCE).ok();
+    run(&mut tar, TIMEOUT).ok();
     std::fs::write(root.join("mark"), "the stranger's\n").unwrap();
     root
 }
 
 /// Runs a container that stays, and says its process's number.
-fn begin(bench: &Bench, name: &str) -> u32 {
+fn start_container(bench: &TestBench, name: &str) -> u32 {
     let script = format!("echo {name} > /mark; exec sleep 1000");
     bench
         .docker
         .ok(&["run", "-d", "--name", name, "app", "sh", "-c", &script]);
-    until("the container to have written its mark", PATIENCE, || {
+    until("the container to have written its mark", TIMEOUT, || {
         (bench.docker.run(&["exec", name, "cat", "/mark"]).stdout == format!("{name}\n")).then_some(())
     });
     pid_of(bench, name)
 }
 
 #[test]
-fn who_has_the_number_of_a_dead_container_is_a_stranger() {
-    if skipped("a killed engine") {
+fn process_reusing_dead_container_pid_is_untouched() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    with_own_numbers(|numbers| {
-        let mut bench = numbers.bench();
+    with_pid_namespace(|namespace| {
+        let mut bench = namespace.bench();
         let docker = bench.docker.clone();
-        let beside = begin(&bench, "beside");
+        let beside = start_container(&bench, "beside");
         // It ends while the engine looks on.
-        let first = begin(&bench, "first");
+        let first = start_container(&bench, "first");
         docker.ok(&["kill", "first"]);
         docker.ok(&["wait", "first"]);
-        numbers.gone(first);
-        let stranger = numbers.stranger(first);
-        is_dead(&bench, "first", "137", &stranger);
+        namespace.wait_for_exit(first);
+        let bystander = namespace.spawn_bystander(first);
+        assert_exited(&bench, "first", "137", &bystander);
         // It ends while there is no engine; the keeper has seen how. So does a command in a container that goes on.
-        let second = begin(&bench, "second");
+        let second = start_container(&bench, "second");
         docker.ok(&["exec", "-d", "beside", "sleep", "2000"]);
         let find = "grep -l 2000 /proc/[0-9]*/cmdline | grep -v /$$/ | cut -d/ -f3";
-        let command = until("the command in the container", PATIENCE, || {
-            numbers.script(find).stdout.lines().next()?.parse().ok()
+        let command = until("the command in the container", TIMEOUT, || {
+            namespace.script(find).stdout.lines().next()?.parse().ok()
         });
         bench.engine.kill();
-        numbers.kill(second);
-        numbers.kill(command);
-        let other = numbers.stranger(second);
-        let third = numbers.stranger(command);
+        namespace.kill(second);
+        namespace.kill(command);
+        let other = namespace.spawn_bystander(second);
+        let third = namespace.spawn_bystander(command);
         bench.engine.restart();
-        is_dead(&bench, "second", "137", &other);
+        assert_exited(&bench, "second", "137", &other);
         assert_eq!(pid_of(&bench, "beside"), beside);
         let processes = docker.ok(&["top", "beside", "-o", "pid"]);
         assert_eq!(
@@ -263,43 +271,46 @@ fn who_has_the_number_of_a_dead_container_is_a_stranger() {
             assert!(![first, second, command].contains(&pid_of(&bench, name)));
             docker.ok(&["rm", "-f", name]);
         }
-        for stranger in [stranger, other, third] {
-            stranger.is_untouched();
-            numbers.kill(stranger.pid);
+        for bystander in [bystander, other, third] {
+            bystander.assert_untouched();
+            namespace.kill(bystander.pid);
         }
         bench.finish();
     });
 }
 
 #[test]
-fn who_has_the_number_of_a_dead_keeper_is_a_stranger() {
-    if skipped("a killed engine") {
+fn process_reusing_dead_keeper_pid_is_untouched() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    with_own_numbers(|numbers| {
-        let mut bench = numbers.bench();
+    with_pid_namespace(|namespace| {
+        let mut bench = namespace.bench();
         let docker = bench.docker.clone();
-        let first = begin(&bench, "first");
-        let second = begin(&bench, "second");
-        let keeper = numbers.parent(first);
+        let first = start_container(&bench, "first");
+        let second = start_container(&bench, "second");
+        let keeper = namespace.parent(first);
         bench.engine.kill();
-        numbers.kill(keeper);
+        namespace.kill(keeper);
         // Nobody is left to say how it ended. The other one runs until the next engine ends it.
-        numbers.kill(first);
-        let strangers = [numbers.stranger(first), numbers.stranger(keeper)];
+        namespace.kill(first);
+        let bystanders = [
+            namespace.spawn_bystander(first),
+            namespace.spawn_bystander(keeper),
+        ];
         bench.engine.restart();
-        is_dead(&bench, "first", "255", &strangers[0]);
-        numbers.gone(second);
-        strangers[1].is_untouched();
+        assert_exited(&bench, "first", "255", &bystanders[0]);
+        namespace.wait_for_exit(second);
+        bystanders[1].assert_untouched();
         docker.ok(&["rm", "second"]);
         docker.ok(&["start", "first"]);
         let now = pid_of(&bench, "first");
-        assert!(now != first && numbers.parent(now) != keeper);
+        assert!(now != first && namespace.parent(now) != keeper);
         assert_eq!(docker.ok(&["exec", "first", "cat", "/mark"]), "first");
         docker.ok(&["rm", "-f", "first"]);
-        for stranger in strangers {
-            stranger.is_untouched();
-            numbers.kill(stranger.pid);
+        for bystander in bystanders {
+            bystander.assert_untouched();
+            namespace.kill(bystander.pid);
         }
         assert_eq!(docker.ok(&["ps", "-aq"]), "");
         bench.finish();
@@ -308,39 +319,39 @@ fn who_has_the_number_of_a_dead_keeper_is_a_stranger() {
 
 /// The engine has not heard of the end yet when it is asked for a file.
 #[test]
-fn nobody_gets_a_strangers_file_while_the_news_of_an_end_is_on_its_way() {
-    if skipped("a halted engine") {
+fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
+    if skip_on_reference("a halted engine") {
         return;
     }
-    with_own_numbers(|numbers| {
-        let bench = numbers.bench();
-        let root = other_root(&bench);
+    with_pid_namespace(|namespace| {
+        let bench = namespace.bench();
+        let root = bystander_rootfs(&bench);
         let command = format!("unshare -m chroot {} sleep 4321", root.display());
         let engine = Pid::from_raw(bench.engine.id().cast_signed());
-        begin(&bench, "box");
-        for round in 0..rounds(ROUNDS, ROUNDS_IN_FULL) {
+        start_container(&bench, "box");
+        for round in 0..rounds(ROUNDS, FULL_RUN_ROUNDS) {
             if round > 0 {
                 bench.docker.ok(&["start", "box"]);
             }
             let pid = pid_of(&bench, "box");
             kill(engine, Signal::SIGSTOP).unwrap();
-            numbers.kill(pid);
-            let stranger = numbers.stranger_of(pid, &command);
+            namespace.kill(pid);
+            let bystander = namespace.spawn_bystander_with(pid, &command);
             // It waits for the engine, as the news does.
-            let mut asked = UnixStream::connect(bench.engine.socket()).unwrap();
-            let head =
+            let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
+            let request_text =
                 "GET /containers/box/archive?path=/mark HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n";
-            asked.write_all(head.as_bytes()).unwrap();
+            stream.write_all(request_text.as_bytes()).unwrap();
             kill(engine, Signal::SIGCONT).unwrap();
-            let mut answer = Vec::new();
-            asked.read_to_end(&mut answer).unwrap();
-            let text = String::from_utf8_lossy(&answer);
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).unwrap();
+            let text = String::from_utf8_lossy(&response);
             assert!(
                 text.starts_with("HTTP/1.1 200 ") && text.contains("box\n") && !text.contains("stranger"),
                 "round {round}: {text}"
             );
             assert_eq!(bench.docker.ok(&["wait", "box"]), "137");
-            numbers.kill(stranger.pid);
+            namespace.kill(bystander.pid);
         }
         bench.docker.ok(&["rm", "box"]);
         bench.finish();

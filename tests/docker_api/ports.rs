@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use berth_harness::{free_port, until};
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Long enough for a connection on this host.
-const REFUSAL: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn get(address: &str) -> String {
-    until(&format!("an answer of {address}"), PATIENCE, || {
+pub(crate) fn wait_for_http(address: &str) -> String {
+    until(&format!("an answer of {address}"), TIMEOUT, || {
         let mut stream = TcpStream::connect(address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         stream.write_all(b"GET /index.html HTTP/1.0\r\n\r\n").ok()?;
         let mut text = String::new();
         stream.read_to_string(&mut text).ok()?;
@@ -24,37 +24,40 @@ pub(crate) fn get(address: &str) -> String {
     })
 }
 
-fn port_of(bench: &Bench, name: &str, port: &str) -> String {
+fn published_address(bench: &TestBench, name: &str, port: &str) -> String {
     let printed = bench.docker.ok(&["port", name, port]);
     printed.lines().next().unwrap().to_owned()
 }
 
-pub(crate) const SERVER: [&str; 7] = ["app", "httpd", "-f", "-p", "80", "-h", "/www"];
+pub(crate) const HTTP_SERVER_ARGS: [&str; 7] = ["app", "httpd", "-f", "-p", "80", "-h", "/www"];
 
 #[test]
-fn every_form_is_reached_from_the_host() {
+fn every_publish_form_is_reachable_from_the_host() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let fixed = free_port();
-        let run = |name: &str, words: &[&str]| {
-            docker.ok(&[&["run", "-d", "--name", name], words, &SERVER].concat());
+        let run = |name: &str, args: &[&str]| {
+            docker.ok(&[&["run", "-d", "--name", name], args, &HTTP_SERVER_ARGS].concat());
         };
         run("fixed", &["-p", &format!("127.0.0.1:{fixed}:80")]);
-        get(&format!("127.0.0.1:{fixed}"));
-        assert_eq!(port_of(bench, "fixed", "80"), format!("127.0.0.1:{fixed}"));
+        wait_for_http(&format!("127.0.0.1:{fixed}"));
+        assert_eq!(
+            published_address(bench, "fixed", "80"),
+            format!("127.0.0.1:{fixed}")
+        );
         run("random", &["-p", "80", "-p", "90-92"]);
-        let random = port_of(bench, "random", "80/tcp");
+        let random = published_address(bench, "random", "80/tcp");
         let number: u16 = random.strip_prefix("0.0.0.0:").unwrap().parse().unwrap();
         assert!(number >= 1024);
-        get(&format!("127.0.0.1:{number}"));
+        wait_for_http(&format!("127.0.0.1:{number}"));
         // All published ports of the container, in order.
         let all = docker.ok(&["port", "random"]);
         for port in ["80/tcp", "90/tcp", "91/tcp", "92/tcp"] {
             assert!(all.contains(port), "{all}");
         }
         run("exposed", &["-P", "--expose", "80", "--expose", "53/udp"]);
-        get(&port_of(bench, "exposed", "80/tcp").replace("0.0.0.0", "127.0.0.1"));
-        assert!(port_of(bench, "exposed", "53/udp").starts_with("0.0.0.0:"));
+        wait_for_http(&published_address(bench, "exposed", "80/tcp").replace("0.0.0.0", "127.0.0.1"));
+        assert!(published_address(bench, "exposed", "53/udp").starts_with("0.0.0.0:"));
         // Another container and the container itself, by an address of the host.
         let gateway = docker.ok(&["inspect", "-f", "{{.NetworkSettings.Gateway}}", "random"]);
         let url = format!("http://{gateway}:{number}/index.html");
@@ -68,7 +71,7 @@ fn every_form_is_reached_from_the_host() {
 }
 
 /// A socket in the network of a container: no applet of the test image listens to datagrams.
-pub(crate) fn socket_inside(bench: &Bench, name: &str, port: u16) -> UdpSocket {
+pub(crate) fn bind_udp_in_container(bench: &TestBench, name: &str, port: u16) -> UdpSocket {
     let pid = bench.docker.inspect(name, "/State/Pid");
     std::thread::scope(|scope| {
         let inside = scope.spawn(|| {
@@ -81,8 +84,8 @@ pub(crate) fn socket_inside(bench: &Bench, name: &str, port: u16) -> UdpSocket {
 }
 
 #[test]
-fn datagrams_come_in_and_their_answers_go_back() {
-    let bench = Bench::new();
+fn published_udp_port_forwards_requests_and_replies() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     docker.ok(&[
         "run",
@@ -95,12 +98,12 @@ fn datagrams_come_in_and_their_answers_go_back() {
         "sleep",
         "1000",
     ]);
-    let address = port_of(&bench, "sink", "7000/udp");
-    let inside = socket_inside(&bench, "sink", 7000);
+    let address = published_address(&bench, "sink", "7000/udp");
+    let inside = bind_udp_in_container(&bench, "sink", 7000);
     let outside = UdpSocket::bind("127.0.0.1:0").unwrap();
     outside.connect(&address).unwrap();
     for socket in [&inside, &outside] {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
     let mut buffer = [0; 16];
     outside.send(b"ping").unwrap();
@@ -114,20 +117,30 @@ fn datagrams_come_in_and_their_answers_go_back() {
 }
 
 #[test]
-fn a_port_has_one_owner() {
-    let bench = Bench::new();
+fn host_port_cannot_be_allocated_twice() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let port = free_port();
     let publish = format!("{port}:80");
-    docker.ok(&[&["run", "-d", "--name", "one", "-p", &publish], &SERVER[..]].concat());
-    let second = docker.run(&[&["run", "-d", "--name", "two", "-p", &publish], &SERVER[..]].concat());
+    docker.ok(&[
+        &["run", "-d", "--name", "one", "-p", &publish],
+        &HTTP_SERVER_ARGS[..],
+    ]
+    .concat());
+    let second = docker.run(
+        &[
+            &["run", "-d", "--name", "two", "-p", &publish],
+            &HTTP_SERVER_ARGS[..],
+        ]
+        .concat(),
+    );
     let message = format!("Bind for 0.0.0.0:{port} failed: port is already allocated");
     assert!(second.stderr.contains(&message), "{}", second.stderr);
     // Nor does a program of the host get it.
     TcpListener::bind(("127.0.0.1", port)).unwrap_err();
     docker.ok(&["rm", "-f", "one"]);
     docker.ok(&["start", "two"]);
-    get(&format!("127.0.0.1:{port}"));
+    wait_for_http(&format!("127.0.0.1:{port}"));
     let used = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let number = used.local_addr().unwrap().port();
     let third = docker.run(&["run", "--rm", "-p", &format!("{number}:80"), "app", "true"]);
@@ -138,25 +151,25 @@ fn a_port_has_one_owner() {
 }
 
 #[test]
-fn ports_outlive_the_engine_and_not_the_container() {
-    if skipped("a killed engine") {
+fn ports_survive_engine_restart_and_are_freed_on_removal() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let docker = bench.docker.clone();
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
     docker.ok(&[
         &["run", "-d", "--name", "web", "-p", &format!("{port}:80")],
-        &SERVER[..],
+        &HTTP_SERVER_ARGS[..],
     ]
     .concat());
-    get(&address);
+    wait_for_http(&address);
     bench.engine.kill();
     // The kernel leads on.
-    get(&address);
+    wait_for_http(&address);
     bench.engine.restart();
-    get(&address);
+    wait_for_http(&address);
     let taken = docker.run(&["run", "--rm", "-p", &format!("{port}:80"), "app", "true"]);
     assert!(
         taken.stderr.contains("port is already allocated"),
@@ -164,46 +177,46 @@ fn ports_outlive_the_engine_and_not_the_container() {
         taken.stderr
     );
     docker.ok(&["rm", "-f", "web"]);
-    until("the end of the port", PATIENCE, || {
+    until("the end of the port", TIMEOUT, || {
         TcpListener::bind(&address).ok().map(drop)
     });
     bench.finish();
 }
 
 #[test]
-fn ports_lead_into_a_network_of_users() {
-    let bench = Bench::new();
+fn ports_can_be_published_from_user_defined_network() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let subnet = crate::networks::subnet(&bench, 1);
     docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     docker.ok(&[
         &["run", "-d", "--name", "web", "--network", "net", "-p", "80"],
-        &SERVER[..],
+        &HTTP_SERVER_ARGS[..],
     ]
     .concat());
-    let address = port_of(&bench, "web", "80").replace("0.0.0.0", "127.0.0.1");
-    get(&address);
+    let address = published_address(&bench, "web", "80").replace("0.0.0.0", "127.0.0.1");
+    wait_for_http(&address);
     // Left with its network.
     docker.ok(&["network", "disconnect", "net", "web"]);
     assert_eq!(docker.ok(&["port", "web"]), "");
-    TcpStream::connect_timeout(&address.parse().unwrap(), REFUSAL).unwrap_err();
+    TcpStream::connect_timeout(&address.parse().unwrap(), CONNECT_TIMEOUT).unwrap_err();
     bench.finish();
 }
 
-fn refuses(port: u16) {
-    TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), REFUSAL).unwrap_err();
+fn assert_port_closed(port: u16) {
+    TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), CONNECT_TIMEOUT).unwrap_err();
 }
 
 #[test]
 fn ports_follow_a_container_from_network_to_network() {
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let docker = &bench.docker.clone();
     for (number, name) in [(1, "one"), (2, "two")] {
-        crate::networks::make(&bench, name, number, &[]);
+        crate::networks::create_network(&bench, name, number, &[]);
     }
-    crate::networks::make(&bench, "closed", 3, &["--internal"]);
+    crate::networks::create_network(&bench, "closed", 3, &["--internal"]);
     let fixed = free_port();
-    let wish = format!("127.0.0.1:{fixed}:80");
+    let publish = format!("127.0.0.1:{fixed}:80");
     docker.ok(&[
         &[
             "run",
@@ -213,14 +226,14 @@ fn ports_follow_a_container_from_network_to_network() {
             "--network",
             "one",
             "-p",
-            &wish,
+            &publish,
             "-p",
             "80",
         ],
-        &SERVER[..],
+        &HTTP_SERVER_ARGS[..],
     ]
     .concat());
-    let leads = || {
+    let assert_reachable = || {
         let listed = docker.ok(&["port", "web", "80"]);
         assert_eq!(
             listed
@@ -231,49 +244,51 @@ fn ports_follow_a_container_from_network_to_network() {
             "{listed}"
         );
         for line in listed.lines().filter(|line| !line.starts_with('[')) {
-            get(&line.replace("0.0.0.0", "127.0.0.1"));
+            wait_for_http(&line.replace("0.0.0.0", "127.0.0.1"));
         }
     };
-    leads();
+    assert_reachable();
     // The other network leads on; one that leads nowhere does not.
     docker.ok(&["network", "connect", "closed", "web"]);
     docker.ok(&["network", "connect", "two", "web"]);
     docker.ok(&["network", "disconnect", "one", "web"]);
-    leads();
-    if !skipped("dockerd is not killed here") {
+    assert_reachable();
+    if !skip_on_reference("dockerd is not killed here") {
         bench.engine.kill();
-        get(&format!("127.0.0.1:{fixed}"));
+        wait_for_http(&format!("127.0.0.1:{fixed}"));
         bench.engine.restart();
-        leads();
+        assert_reachable();
     }
-    if skipped("dockerd still tells of ports that led into a network that was left for an internal one") {
+    if skip_on_reference(
+        "dockerd still tells of ports that led into a network that was left for an internal one",
+    ) {
         docker.ok(&["network", "disconnect", "closed", "web"]);
     }
     docker.ok(&["network", "disconnect", "two", "web"]);
     assert_eq!(docker.ok(&["port", "web"]), "");
-    refuses(fixed);
+    assert_port_closed(fixed);
     // Free for others meanwhile: then the container is not connected.
-    if !skipped("dockerd 20.10 keeps a place that it could not connect") {
+    if !skip_on_reference("dockerd 20.10 keeps a place that it could not connect") {
         let other = TcpListener::bind(format!("127.0.0.1:{fixed}")).unwrap();
-        crate::networks::refused(docker, &["network", "connect", "one", "web"], "already");
+        crate::networks::assert_fails(docker, &["network", "connect", "one", "web"], "already");
         drop(other);
         let networks = docker.ok(&["inspect", "-f", "{{json .NetworkSettings.Networks}}", "web"]);
         assert!(!networks.contains("\"one\""), "{networks}");
     }
     docker.ok(&["network", "connect", "one", "web"]);
-    leads();
+    assert_reachable();
     docker.ok(&["rm", "-f", "web"]);
-    until("the end of the port", PATIENCE, || {
+    until("the end of the port", TIMEOUT, || {
         TcpListener::bind(format!("127.0.0.1:{fixed}")).ok().map(drop)
     });
     bench.finish();
 }
 
 #[test]
-fn a_network_says_where_its_ports_are_published() {
-    let bench = Bench::new();
+fn host_binding_option_sets_default_publish_address() {
+    let bench = TestBench::new();
     let option = ["-o", "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"];
-    crate::networks::make(&bench, "inside", 1, &option);
+    crate::networks::create_network(&bench, "inside", 1, &option);
     let fixed = free_port();
     let run = [
         "run",
@@ -288,15 +303,15 @@ fn a_network_says_where_its_ports_are_published() {
     ];
     bench
         .docker
-        .ok(&[&run[..], &[&format!("0.0.0.0:{fixed}:81")], &SERVER].concat());
+        .ok(&[&run[..], &[&format!("0.0.0.0:{fixed}:81")], &HTTP_SERVER_ARGS].concat());
     let address = bench.docker.ok(&["port", "web", "80"]);
     assert!(
         address.starts_with("127.0.0.1:") && address.lines().count() == 1,
         "{address}"
     );
-    get(&address);
+    wait_for_http(&address);
     assert_eq!(
-        port_of(&bench, "web", "81"),
+        published_address(&bench, "web", "81"),
         format!("0.0.0.0:{fixed}"),
         "the user said so"
     );

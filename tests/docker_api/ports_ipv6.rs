@@ -7,24 +7,24 @@ use berth_harness::{free_port, request_unix, until};
 use serde_json::Value;
 
 use crate::networks::subnet;
-use crate::ports::{PATIENCE, SERVER, get, socket_inside};
-use crate::{Bench, skipped, with_each_client};
+use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, bind_udp_in_container, wait_for_http};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Long enough for a connection on this host.
-const REFUSAL: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// dockerd 20.10 gives the two families ports of their own, and needs its proxy for the second one.
-fn is_reference() -> bool {
-    skipped("ports of both families as dockerd has them since 23.0")
+fn skip_on_dockerd() -> bool {
+    skip_on_reference("ports of both families as dockerd has them since 23.0")
 }
 
-fn serve(bench: &Bench, name: &str, words: &[&str]) {
-    let all = [&["run", "-d", "--name", name], words, &SERVER].concat();
+fn serve(bench: &TestBench, name: &str, args: &[&str]) {
+    let all = [&["run", "-d", "--name", name], args, &HTTP_SERVER_ARGS].concat();
     bench.docker.ok(&all);
 }
 
 /// The bindings of a port as an inspect has them, `ADDRESS PORT`.
-fn bindings(bench: &Bench, name: &str, port: &str) -> Vec<String> {
+fn bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
     let text = bench
         .docker
         .ok(&["inspect", "-f", "{{json .NetworkSettings.Ports}}", name]);
@@ -39,58 +39,58 @@ fn bindings(bench: &Bench, name: &str, port: &str) -> Vec<String> {
 }
 
 /// The port of the first binding.
-fn number(bench: &Bench, name: &str) -> u16 {
+fn host_port(bench: &TestBench, name: &str) -> u16 {
     let first = &bindings(bench, name, "80/tcp")[0];
     first.rsplit_once(' ').unwrap().1.parse().unwrap()
 }
 
 fn is_refused(address: &str) -> bool {
-    TcpStream::connect_timeout(&address.parse().unwrap(), REFUSAL).is_err()
+    TcpStream::connect_timeout(&address.parse().unwrap(), CONNECT_TIMEOUT).is_err()
 }
 
 /// Makes a network with IPv6, and tells the bridge's address in it.
-fn make_network(bench: &Bench, name: &str, number: u8) -> String {
-    let four = subnet(bench, number);
-    let parts: Vec<&str> = four.split('.').collect();
-    let six = format!("fd00:bf:{}:{}", parts[1], parts[2]);
-    let six_subnet = format!("{six}::/64");
-    let words = [
+fn create_ipv6_network(bench: &TestBench, name: &str, number: u8) -> String {
+    let ipv4_subnet = subnet(bench, number);
+    let parts: Vec<&str> = ipv4_subnet.split('.').collect();
+    let ipv6_prefix = format!("fd00:bf:{}:{}", parts[1], parts[2]);
+    let ipv6_subnet = format!("{ipv6_prefix}::/64");
+    let args = [
         "network",
         "create",
         "--ipv6",
         "--subnet",
-        &four,
+        &ipv4_subnet,
         "--subnet",
-        &six_subnet,
+        &ipv6_subnet,
         name,
     ];
-    bench.docker.ok(&words);
-    format!("{six}::1")
+    bench.docker.ok(&args);
+    format!("{ipv6_prefix}::1")
 }
 
 #[test]
-fn every_form_has_the_addresses_that_it_names() {
-    if is_reference() {
+fn each_publish_form_binds_only_its_address_families() {
+    if skip_on_dockerd() {
         return;
     }
     with_each_client(&[], |bench| {
         serve(bench, "random", &["-p", "80", "-p", "9000/udp"]);
-        let port = number(bench, "random");
+        let port = host_port(bench, "random");
         let both = |port: u16| vec![format!("0.0.0.0 {port}"), format!(":: {port}")];
         assert_eq!(bindings(bench, "random", "80/tcp"), both(port));
         assert_eq!(bindings(bench, "random", "9000/udp").len(), 2);
         for host in ["127.0.0.1", "[::1]"] {
-            get(&format!("{host}:{port}"));
+            wait_for_http(&format!("{host}:{port}"));
         }
         let listed = bench
             .docker
             .ok(&["ps", "--filter", "name=random", "--format", "{{.Ports}}"]);
-        for place in [format!("0.0.0.0:{port}->80/tcp"), format!("::]:{port}->80/tcp")] {
+        for address in [format!("0.0.0.0:{port}->80/tcp"), format!("::]:{port}->80/tcp")] {
             // Debian's client writes `:::PORT`.
-            assert!(listed.replace(", :::", ", [::]:").contains(&place), "{listed}");
+            assert!(listed.replace(", :::", ", [::]:").contains(&address), "{listed}");
         }
         let fixed = free_port();
-        for (name, words, shown, reached, refused) in [
+        for (name, publish, expected, reached, refused) in [
             ("fixed", format!("{fixed}:80"), both(fixed), "[::1]", None),
             (
                 "one",
@@ -114,27 +114,27 @@ fn every_form_has_the_addresses_that_it_names() {
                 Some("[::1]"),
             ),
         ] {
-            serve(bench, name, &["-p", &words]);
-            assert_eq!(bindings(bench, name, "80/tcp"), shown, "{words}");
-            get(&format!("{reached}:{fixed}"));
+            serve(bench, name, &["-p", &publish]);
+            assert_eq!(bindings(bench, name, "80/tcp"), expected, "{publish}");
+            wait_for_http(&format!("{reached}:{fixed}"));
             let refused = refused.map(|host| is_refused(&format!("{host}:{fixed}")));
-            assert_ne!(refused, Some(false), "{words} is reached by both");
+            assert_ne!(refused, Some(false), "{publish} is reached by both");
             // Its connections are just ending, and the next one takes the port.
             bench.docker.ok(&["rm", "-f", name]);
         }
         serve(bench, "exposed", &["-P", "--expose", "80"]);
-        get(&format!("[::1]:{}", number(bench, "exposed")));
+        wait_for_http(&format!("[::1]:{}", host_port(bench, "exposed")));
         bench.docker.ok(&["stop", "-t", "0", "exposed"]);
         assert_eq!(bindings(bench, "exposed", "80/tcp"), Vec::<String>::new());
     });
 }
 
 #[test]
-fn each_family_has_owners_of_its_own() {
-    if is_reference() {
+fn ports_are_allocated_per_address_family() {
+    if skip_on_dockerd() {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let port = free_port();
     let (four, six, both) = (
         format!("0.0.0.0:{port}:80"),
@@ -143,14 +143,14 @@ fn each_family_has_owners_of_its_own() {
     );
     serve(&bench, "four", &["-p", &four]);
     serve(&bench, "six", &["-p", &six]);
-    for (words, place) in [
+    for (publish, address) in [
         (both.clone(), format!("0.0.0.0:{port}")),
         (format!("[::1]:{port}:80"), format!("[::1]:{port}")),
         (six.clone(), format!("[::]:{port}")),
     ] {
-        let refused = bench.docker.run(&["run", "--rm", "-p", &words, "app", "true"]);
-        let message = format!("Bind for {place} failed: port is already allocated");
-        assert!(refused.stderr.contains(&message), "{words}: {}", refused.stderr);
+        let refused = bench.docker.run(&["run", "--rm", "-p", &publish, "app", "true"]);
+        let message = format!("Bind for {address} failed: port is already allocated");
+        assert!(refused.stderr.contains(&message), "{publish}: {}", refused.stderr);
     }
     TcpListener::bind((Ipv6Addr::LOCALHOST, port)).unwrap_err();
     bench.docker.ok(&["rm", "-f", "four"]);
@@ -163,28 +163,28 @@ fn each_family_has_owners_of_its_own() {
     );
     drop(TcpListener::bind(("127.0.0.1", port)).unwrap());
     bench.docker.ok(&["rm", "-f", "six"]);
-    let program = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).unwrap();
+    let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).unwrap();
     let refused = bench.docker.run(&["run", "--rm", "-p", &both, "app", "true"]);
     assert!(refused.stderr.contains("already"), "{}", refused.stderr);
-    drop(program);
+    drop(listener);
     serve(&bench, "last", &["-p", &both]);
-    get(&format!("[::1]:{port}"));
+    wait_for_http(&format!("[::1]:{port}"));
     bench.finish();
 }
 
 #[test]
-fn a_container_with_an_ipv6_address_is_reached_by_it() {
-    if is_reference() {
+fn published_port_of_ipv6_container_is_reachable() {
+    if skip_on_dockerd() {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let host = make_network(&bench, "six", 1);
+    let host = create_ipv6_network(&bench, "six", 1);
     serve(&bench, "web", &["--network", "six", "-p", "80"]);
     serve(&bench, "user", &["--network", "six"]);
-    let port = number(&bench, "web");
-    for place in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
-        get(&format!("{place}:{port}"));
+    let port = host_port(&bench, "web");
+    for address in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
+        wait_for_http(&format!("{address}:{port}"));
     }
     // From another container, and from itself.
     let url = format!("http://[{host}]:{port}/index.html");
@@ -195,32 +195,32 @@ fn a_container_with_an_ipv6_address_is_reached_by_it() {
         assert!(text.contains("hello"), "{from}: {text}");
     }
     docker.ok(&["network", "disconnect", "six", "web"]);
-    for place in ["[::1]", &format!("[{host}]")] {
+    for address in ["[::1]", &format!("[{host}]")] {
         assert!(
-            is_refused(&format!("{place}:{port}")),
-            "{place} after it has left"
+            is_refused(&format!("{address}:{port}")),
+            "{address} after it has left"
         );
     }
     // Back again, and then in a network without IPv6.
     docker.ok(&["network", "connect", "six", "web"]);
-    get(&format!("[::1]:{}", number(&bench, "web")));
-    crate::networks::make(&bench, "four", 2, &[]);
+    wait_for_http(&format!("[::1]:{}", host_port(&bench, "web")));
+    crate::networks::create_network(&bench, "four", 2, &[]);
     docker.ok(&["network", "connect", "four", "web"]);
     docker.ok(&["network", "disconnect", "six", "web"]);
-    let port = number(&bench, "web");
-    for place in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
-        get(&format!("{place}:{port}"));
+    let port = host_port(&bench, "web");
+    for address in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
+        wait_for_http(&format!("{address}:{port}"));
     }
     bench.finish();
 }
 
 #[test]
-fn datagrams_come_by_ipv6() {
-    if is_reference() {
+fn published_udp_port_works_over_ipv6() {
+    if skip_on_dockerd() {
         return;
     }
-    let bench = Bench::new();
-    let words = [
+    let bench = TestBench::new();
+    let args = [
         "run",
         "-d",
         "--name",
@@ -231,23 +231,23 @@ fn datagrams_come_by_ipv6() {
         "sleep",
         "1000",
     ];
-    bench.docker.ok(&words);
-    let place = bindings(&bench, "sink", "7000/udp")[0].clone();
-    let port: u16 = place.strip_prefix("::1 ").unwrap().parse().unwrap();
-    let inside = socket_inside(&bench, "sink", 7000);
-    inside.set_read_timeout(Some(PATIENCE)).unwrap();
+    bench.docker.ok(&args);
+    let address = bindings(&bench, "sink", "7000/udp")[0].clone();
+    let port: u16 = address.strip_prefix("::1 ").unwrap().parse().unwrap();
+    let inside = bind_udp_in_container(&bench, "sink", 7000);
+    inside.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = [0; 16];
     // More than a few, which all stay for a while.
     for number in 0..300_u32 {
-        let word = &number.to_le_bytes();
+        let payload = &number.to_le_bytes();
         let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).unwrap();
-        outside.set_read_timeout(Some(PATIENCE)).unwrap();
+        outside.set_read_timeout(Some(TIMEOUT)).unwrap();
         outside.connect((Ipv6Addr::LOCALHOST, port)).unwrap();
-        outside.send(word).unwrap();
+        outside.send(payload).unwrap();
         let (length, from) = inside.recv_from(&mut buffer).unwrap();
         inside.send_to(&buffer[..length], from).unwrap();
         let length = outside.recv(&mut buffer).unwrap();
-        assert_eq!(&buffer[..length], word);
+        assert_eq!(&buffer[..length], payload);
     }
     let page = request_unix(&bench.engine.socket(), "GET", "/metrics", &[], b"")
         .unwrap()
@@ -264,35 +264,35 @@ fn datagrams_come_by_ipv6() {
 }
 
 #[test]
-fn ports_of_ipv6_outlive_the_engine_and_not_the_container() {
-    if is_reference() {
+fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
+    if skip_on_dockerd() {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let docker = bench.docker.clone();
-    let host = make_network(&bench, "six", 2);
+    let host = create_ipv6_network(&bench, "six", 2);
     serve(&bench, "web", &["--network", "six", "-p", "80"]);
     serve(&bench, "plain", &["-p", "80"]);
-    let (web, plain) = (number(&bench, "web"), number(&bench, "plain"));
+    let (web, plain) = (host_port(&bench, "web"), host_port(&bench, "plain"));
     let direct = format!("[{host}]:{web}");
     let relayed = [format!("[::1]:{web}"), format!("[::1]:{plain}")];
-    get(&direct);
+    wait_for_http(&direct);
     bench.engine.kill();
     // The kernel leads on; what the engine passes on waits for it.
-    get(&direct);
+    wait_for_http(&direct);
     assert!(relayed.iter().all(|address| is_refused(address)));
     bench.engine.restart();
-    get(&direct);
-    relayed.iter().for_each(|address| drop(get(address)));
-    let words = format!("[::]:{web}:80");
-    let taken = docker.run(&["run", "--rm", "-p", &words, "app", "true"]);
+    wait_for_http(&direct);
+    relayed.iter().for_each(|address| drop(wait_for_http(address)));
+    let publish = format!("[::]:{web}:80");
+    let taken = docker.run(&["run", "--rm", "-p", &publish, "app", "true"]);
     assert!(
         taken.stderr.contains("port is already allocated"),
         "{}",
         taken.stderr
     );
     docker.ok(&["rm", "-f", "web", "plain"]);
-    until("the end of the ports", PATIENCE, || {
+    until("the end of the ports", TIMEOUT, || {
         let free = |port| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).ok();
         free(web).and(free(plain)).map(drop)
     });

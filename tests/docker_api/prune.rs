@@ -7,36 +7,38 @@ use std::time::Duration;
 use berth_harness::{request_unix, until};
 use serde_json::Value;
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
 /// Longest wait for a container.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn disk(bench: &Bench) -> Value {
-    let answer = request_unix(&bench.engine.socket(), "GET", "/system/df", &[], b"").unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    serde_json::from_str(&answer.text()).unwrap()
+fn disk_usage(bench: &TestBench) -> Value {
+    let response = request_unix(&bench.engine.socket(), "GET", "/system/df", &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    serde_json::from_str(&response.text()).unwrap()
 }
 
 #[test]
-fn sizes_are_counted() {
+fn disk_usage_is_reported() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let write = "dd if=/dev/zero of=/file bs=1000 count=2000 2>/dev/null";
         docker.ok(&["run", "--name", "big", "app", "sh", "-c", write]);
         docker.ok(&["run", "--name", "small", "app", "true"]);
-        let usage = disk(bench);
-        let of = |list: &str, key: &str, wanted: &str| {
+        let usage = disk_usage(bench);
+        let find_row = |list: &str, key: &str, expected: &str| {
             let rows = usage[list].as_array().unwrap().clone();
-            let found = rows.into_iter().find(|row| row[key].to_string().contains(wanted));
-            found.unwrap_or_else(|| panic!("{wanted} in {usage}"))
+            let found = rows
+                .into_iter()
+                .find(|row| row[key].to_string().contains(expected));
+            found.unwrap_or_else(|| panic!("{expected} in {usage}"))
         };
-        let big = of("Containers", "Names", "/big");
+        let big = find_row("Containers", "Names", "/big");
         assert!(
             (2_000_000..2_100_000).contains(&big["SizeRw"].as_i64().unwrap()),
             "{big}"
         );
-        let image = of("Images", "RepoTags", "app:latest");
+        let image = find_row("Images", "RepoTags", "app:latest");
         assert_eq!(image["Containers"], 2);
         let layers = usage["LayersSize"].as_i64().unwrap();
         assert!(layers >= image["Size"].as_i64().unwrap(), "{usage}");
@@ -51,7 +53,7 @@ fn sizes_are_counted() {
             "-c",
             "echo 12345 > /data/file",
         ]);
-        let volume = disk(bench)["Volumes"][0].clone();
+        let volume = disk_usage(bench)["Volumes"][0].clone();
         assert_eq!(
             (&volume["Name"], &volume["UsageData"]["RefCount"]),
             (&Value::from("data"), &Value::from(1))
@@ -60,8 +62,8 @@ fn sizes_are_counted() {
         docker.ok(&["rm", "filler"]);
         docker.ok(&["volume", "rm", "data"]);
         let shown = docker.ok(&["system", "df"]);
-        for word in ["Images", "Containers", "Local Volumes", "Build Cache"] {
-            assert!(shown.contains(word), "{word} in {shown}");
+        for heading in ["Images", "Containers", "Local Volumes", "Build Cache"] {
+            assert!(shown.contains(heading), "{heading} in {shown}");
         }
         docker.ok(&["system", "df", "-v"]);
         let sized = docker.ok(&["ps", "-as", "--filter", "name=big", "--format", "{{.Size}}"]);
@@ -77,7 +79,7 @@ fn sizes_are_counted() {
 }
 
 #[test]
-fn what_nobody_needs_goes() {
+fn prune_removes_only_unused_containers_and_images() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&["run", "-d", "--name", "runs", "app", "sleep", "1000"]);
@@ -111,9 +113,9 @@ fn what_nobody_needs_goes() {
         // An image without a name, one that nobody uses, and one that is used.
         let rootfs = bench.scratch.join("rootfs.tar").to_string_lossy().into_owned();
         docker.ok(&["import", "--change", "LABEL a=1", &rootfs, "other"]);
-        let nameless = docker.ok(&["import", "--change", "LABEL a=2", &rootfs]);
+        let dangling = docker.ok(&["import", "--change", "LABEL a=2", &rootfs]);
         let pruned = docker.ok(&["image", "prune", "-f"]);
-        assert!(pruned.contains(&nameless), "{pruned}");
+        assert!(pruned.contains(&dangling), "{pruned}");
         assert!(
             docker
                 .ok(&["images", "--format", "{{.Repository}}"])
@@ -131,19 +133,19 @@ fn what_nobody_needs_goes() {
         let bad = docker.run(&["container", "prune", "-f", "--filter", "until=yesterday"]);
         assert!(bad.code != 0 && bad.stderr.contains("yesterday"), "{bad:?}");
         docker.ok(&["rm", "-f", "runs"]);
-        until("the removal", PATIENCE, || (left() == "kept").then_some(()));
+        until("the removal", TIMEOUT, || (left() == "kept").then_some(()));
         docker.ok(&["builder", "prune", "-f"]);
         docker.ok(&["rm", "kept"]);
     });
 }
 
 #[test]
-fn an_image_that_is_removed_during_a_save_frees_its_space_afterwards() {
-    if crate::skipped("dockerd counts such layers in its own way") {
+fn image_removed_during_save_is_freed_afterwards() {
+    if crate::skip_on_reference("dockerd counts such layers in its own way") {
         return;
     }
-    let bench = Bench::new();
-    let size = || disk(&bench)["LayersSize"].as_i64().unwrap();
+    let bench = TestBench::new();
+    let size = || disk_usage(&bench)["LayersSize"].as_i64().unwrap();
     // More than the buffers between the engine and this test hold.
     bench.docker.ok(&[
         "run",
@@ -168,7 +170,7 @@ fn an_image_that_is_removed_during_a_save_frees_its_space_afterwards() {
     bench.docker.ok(&["rmi", "big"]);
     assert!(size() > before);
     assert!(save.wait_with_output().unwrap().status.success());
-    until("its layer to be removed", PATIENCE, || {
+    until("its layer to be removed", TIMEOUT, || {
         (size() == before).then_some(())
     });
     bench.finish();

@@ -15,7 +15,7 @@ fn reference() -> Option<String> {
 }
 
 /// Whether this run tests the reference. A test of what only Berth has returns at once then; it is named and counted.
-pub(crate) fn skipped(reason: &str) -> bool {
+pub(crate) fn skip_on_reference(reason: &str) -> bool {
     let is_reference = reference().is_some();
     if is_reference {
         skip(&format!("on the reference: {reason}"));
@@ -34,10 +34,10 @@ pub(crate) enum Daemon {
     Cluster(Box<Hosts>),
 }
 
-fn two_hosts() -> Hosts {
+fn start_two_host_cluster() -> Hosts {
     let hosts = Hosts::start(&berth(), 2);
-    for at in 0..2 {
-        hosts.berth(at, &["rmi", "app"]).ok();
+    for host in 0..2 {
+        hosts.berth(host, &["rmi", "app"]).ok();
     }
     hosts.join_all();
     hosts.cluster(0)[0].ok(&["node", "update", "--availability", "pause", "host0"]);
@@ -49,9 +49,9 @@ impl Daemon {
     pub(crate) fn start(scratch: &Scratch, extra: &[&str]) -> Self {
         let Some(value) = reference() else {
             // With `USERNS` in the environment its containers have users of their own.
-            let users = std::env::var_os("USERNS").map(|_| "--userns-range=1000000+65536");
-            let users = users.filter(|_| !extra.contains(&"--userns-range"));
-            let extra: Vec<&str> = extra.iter().copied().chain(users).collect();
+            let userns_flag = std::env::var_os("USERNS").map(|_| "--userns-range=1000000+65536");
+            let userns_flag = userns_flag.filter(|_| !extra.contains(&"--userns-range"));
+            let extra: Vec<&str> = extra.iter().copied().chain(userns_flag).collect();
             return Self::Berth(Engine::start(&berth(), scratch, &extra));
         };
         assert!(
@@ -59,9 +59,9 @@ impl Daemon {
             "{extra:?} is Berth's: the test must be skipped on a reference"
         );
         match value.strip_prefix("unix://") {
-            Some(path) => Self::Reference(Dockerd::given(Path::new(path))),
+            Some(path) => Self::Reference(Dockerd::use_existing(Path::new(path))),
             None if value == "dockerd" => Self::Reference(Dockerd::start(scratch)),
-            None if value == "cluster" => Self::Cluster(Box::new(two_hosts())),
+            None if value == "cluster" => Self::Cluster(Box::new(start_two_host_cluster())),
             None => panic!("REFERENCE is `dockerd`, `cluster` or `unix:///path`, not {value:?}"),
         }
     }
@@ -73,7 +73,7 @@ impl Daemon {
 
     /// Whether a part of a test must be left out on the reference, for a reason that is told and counted.
     pub(crate) fn differs(&self, reason: &str) -> bool {
-        self.is_reference() && skipped(reason)
+        self.is_reference() && skip_on_reference(reason)
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
@@ -102,7 +102,7 @@ impl Daemon {
 }
 
 /// Only Berth's own tests ask for more than the socket.
-const OWN: &str = "the test is about Berth's process: it must be skipped on a reference";
+const BERTH_ONLY_MESSAGE: &str = "the test is about Berth's process: it must be skipped on a reference";
 
 impl Deref for Daemon {
     type Target = Engine;
@@ -110,7 +110,7 @@ impl Deref for Daemon {
     fn deref(&self) -> &Engine {
         match self {
             Self::Berth(engine) => engine,
-            Self::Reference(_) | Self::Cluster(_) => panic!("{OWN}"),
+            Self::Reference(_) | Self::Cluster(_) => panic!("{BERTH_ONLY_MESSAGE}"),
         }
     }
 }
@@ -119,7 +119,7 @@ impl DerefMut for Daemon {
     fn deref_mut(&mut self) -> &mut Engine {
         match self {
             Self::Berth(engine) => engine,
-            Self::Reference(_) | Self::Cluster(_) => panic!("{OWN}"),
+            Self::Reference(_) | Self::Cluster(_) => panic!("{BERTH_ONLY_MESSAGE}"),
         }
     }
 }

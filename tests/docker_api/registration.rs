@@ -7,13 +7,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
 /// Seconds a key lives without its engine, in these tests.
 const TTL: &str = "3";
 
 pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
-    let answer = request(
+    let response = request(
         store.address(),
         "GET",
         &format!("/v2/keys{path}?recursive=true&sorted=true"),
@@ -21,7 +21,7 @@ pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
         b"",
     )
     .ok()?;
-    (answer.status == 200).then(|| answer.json())
+    (response.status == 200).then(|| response.json())
 }
 
 /// The value and TTL of the only key below a service.
@@ -38,21 +38,21 @@ fn only_key(store: &Store, name: &str) -> Option<(String, String, i64)> {
     ))
 }
 
-fn wait_for(store: &Store, value: &str) {
+fn wait_for_value(store: &Store, value: &str) {
     until(&format!("the key with {value}"), Duration::from_secs(5), || {
         only_key(store, "web")
-            .filter(|(_, seen, _)| seen == value)
+            .filter(|(_, actual, _)| actual == value)
             .map(|_| ())
     });
 }
 
-fn wait_gone(store: &Store, within: Duration) {
-    until("the end of the key", within, || {
-        only_key_or_none(store).is_none().then_some(())
+fn wait_for_deregistration(store: &Store, timeout: Duration) {
+    until("the end of the key", timeout, || {
+        web_registration(store).is_none().then_some(())
     });
 }
 
-fn only_key_or_none(store: &Store) -> Option<Value> {
+fn web_registration(store: &Store) -> Option<Value> {
     let found = lookup(store, "/services/web")?;
     found["node"]["nodes"]
         .as_array()
@@ -60,17 +60,17 @@ fn only_key_or_none(store: &Store) -> Option<Value> {
         .map(|_| found.clone())
 }
 
-pub(crate) fn start(scratch: &Scratch) -> (Store, Bench) {
+pub(crate) fn start(scratch: &Scratch) -> (Store, TestBench) {
     let store = Store::start(&berth(), scratch);
-    let bench = join(&store, &[]);
+    let bench = start_registering_engine(&store, &[]);
     (store, bench)
 }
 
 /// One more engine that registers in the store.
-pub(crate) fn join(store: &Store, extra: &[&str]) -> Bench {
+pub(crate) fn start_registering_engine(store: &Store, extra: &[&str]) -> TestBench {
     let url = store.url();
     let flags = [&["--store", &url, "--ttl", TTL], extra].concat();
-    Bench::start(&flags, |clients| clients.into_iter().next().unwrap())
+    TestBench::start(&flags, |clients| clients.into_iter().next().unwrap())
 }
 
 /// The last parts of all keys below the service, with their values.
@@ -89,22 +89,22 @@ fn instances(store: &Store) -> Vec<(String, String)> {
         .collect()
 }
 
-fn wait_instances(store: &Store, wanted: &[(&str, &str)]) {
-    let mut seen = Vec::new();
-    until(&format!("{wanted:?}"), Duration::from_secs(20), || {
-        seen = instances(store);
-        let seen = seen.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        seen.eq(wanted.iter().copied()).then_some(())
+fn wait_instances(store: &Store, expected: &[(&str, &str)]) {
+    let mut actual = Vec::new();
+    until(&format!("{expected:?}"), Duration::from_secs(20), || {
+        actual = instances(store);
+        let actual = actual.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        actual.eq(expected.iter().copied()).then_some(())
     });
 }
 
-fn index(store: &Store) -> u64 {
-    let answer = request(store.address(), "GET", "/v2/keys/", &[], b"").unwrap();
-    answer.header("x-etcd-index").unwrap().parse().unwrap()
+fn store_index(store: &Store) -> u64 {
+    let response = request(store.address(), "GET", "/v2/keys/", &[], b"").unwrap();
+    response.header("x-etcd-index").unwrap().parse().unwrap()
 }
 
 /// The values that a watcher of the service's key has seen since an index, up to this one; nothing where it was gone.
-fn seen_since(store: &Store, mut index: u64, last: &str) -> Vec<Option<String>> {
+fn watched_values_since(store: &Store, mut index: u64, last: &str) -> Vec<Option<String>> {
     let mut values: Vec<Option<String>> = Vec::new();
     while values.last().is_none_or(|value| value.as_deref() != Some(last)) {
         let target = format!("/v2/keys/services/web/80-tcp?wait=true&waitIndex={}", index + 1);
@@ -116,8 +116,8 @@ fn seen_since(store: &Store, mut index: u64, last: &str) -> Vec<Option<String>> 
 }
 
 #[test]
-fn the_key_follows_the_container() {
-    if skipped("registration") {
+fn registration_follows_container_lifecycle() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -127,22 +127,22 @@ fn the_key_follows_the_container() {
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
     let first = format!("{}:80", bench.address("web"));
-    wait_for(&store, &first);
+    wait_for_value(&store, &first);
     let (key, _, ttl) = only_key(&store, "web").unwrap();
     assert_eq!(key, "/services/web/80-tcp");
     assert!((1..=3).contains(&ttl), "ttl {ttl}");
     docker.ok(&["restart", "-t", "1", "web"]);
     let second = format!("{}:80", bench.address("web"));
     assert_ne!(first, second);
-    wait_for(&store, &second);
+    wait_for_value(&store, &second);
     docker.ok(&["stop", "-t", "1", "web"]);
-    wait_gone(&store, Duration::from_secs(2));
+    wait_for_deregistration(&store, Duration::from_secs(2));
     bench.finish();
 }
 
 #[test]
-fn keys_outlive_their_ttl_while_the_engine_lives() {
-    if skipped("registration") {
+fn running_engine_refreshes_registration_ttl() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -151,7 +151,7 @@ fn keys_outlive_their_ttl_while_the_engine_lives() {
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let value = format!("{}:80", bench.address("web"));
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     // A key with twice the time to live is the clock: when it ends, the refreshed one must still be there.
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(store.address(), "PUT", "/v2/keys/clock", &form, b"ttl=7").unwrap();
@@ -163,8 +163,8 @@ fn keys_outlive_their_ttl_while_the_engine_lives() {
 }
 
 #[test]
-fn a_killed_engine_loses_its_keys_by_ttl_and_registers_again() {
-    if skipped("registration") {
+fn registrations_expire_after_engine_kill_and_return_on_restart() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -173,18 +173,18 @@ fn a_killed_engine_loses_its_keys_by_ttl_and_registers_again() {
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
     let value = format!("{}:80", bench.address("web"));
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     bench.engine.kill();
-    wait_gone(&store, Duration::from_secs(6));
+    wait_for_deregistration(&store, Duration::from_secs(6));
     bench.engine.restart();
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     assert_eq!(bench.docker.ok(&["ps", "--format", "{{.Names}}"]), "web");
     bench.finish();
 }
 
 #[test]
-fn a_store_that_is_away_is_waited_for() {
-    if skipped("registration") {
+fn registration_is_retried_until_store_is_available() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -199,7 +199,7 @@ fn a_store_that_is_away_is_waited_for() {
         "the key after the store came back",
         Duration::from_secs(15),
         || {
-            only_key_or_none(&store)
+            web_registration(&store)
                 .filter(|found| found.to_string().contains(&value))
                 .map(|_| ())
         },
@@ -208,8 +208,8 @@ fn a_store_that_is_away_is_waited_for() {
 }
 
 #[test]
-fn only_its_own_stale_keys_are_removed() {
-    if skipped("registration") {
+fn engine_removes_only_its_own_stale_keys() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -226,7 +226,7 @@ fn only_its_own_stale_keys_are_removed() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    wait_for(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.address("web")));
     request(
         store.address(),
         "PUT",
@@ -254,8 +254,8 @@ fn only_its_own_stale_keys_are_removed() {
 }
 
 #[test]
-fn a_stop_by_signal_takes_the_keys_away_and_keeps_the_container() {
-    if skipped("registration") {
+fn graceful_engine_restart_keeps_container_and_reregisters_it() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -263,18 +263,18 @@ fn a_stop_by_signal_takes_the_keys_away_and_keeps_the_container() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    wait_for(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.address("web")));
     bench.engine.stop();
     bench.engine.restart();
     assert_eq!(bench.docker.ok(&["ps", "--format", "{{.Names}}"]), "web");
-    wait_for(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.address("web")));
     let _: &Engine = &bench.engine;
     bench.finish();
 }
 
 #[test]
-fn a_restart_changes_the_key_in_place() {
-    if skipped("registration") {
+fn container_restart_updates_key_without_deleting_it() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -293,9 +293,9 @@ fn a_restart_changes_the_key_in_place() {
         "sleep",
         "1000",
     ]);
-    wait_for(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.address("web")));
     for by_policy in [false, true] {
-        let (before, address) = (index(&store), bench.address("web"));
+        let (before, address) = (store_index(&store), bench.address("web"));
         if by_policy {
             // Whatever ends it but a wish of ours.
             let pid = docker.inspect("web", "/State/Pid");
@@ -307,23 +307,23 @@ fn a_restart_changes_the_key_in_place() {
             let now = bench.address("web");
             (!now.is_empty() && now != address).then(|| format!("{now}:80"))
         });
-        wait_for(&store, &after);
-        assert_eq!(seen_since(&store, before, &after), [Some(after)]);
+        wait_for_value(&store, &after);
+        assert_eq!(watched_values_since(&store, before, &after), [Some(after)]);
     }
     docker.ok(&["stop", "-t", "0", "web"]);
-    wait_gone(&store, Duration::from_secs(2));
+    wait_for_deregistration(&store, Duration::from_secs(2));
     bench.finish();
 }
 
 #[test]
 fn instances_on_two_hosts_share_a_name() {
-    if skipped("registration") {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, one) = start(&scratch);
-    let mut two = join(&store, &[]);
-    let run = |bench: &Bench| {
+    let mut two = start_registering_engine(&store, &[]);
+    let run = |bench: &TestBench| {
         let id = bench
             .docker
             .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
@@ -332,29 +332,32 @@ fn instances_on_two_hosts_share_a_name() {
             format!("{}:80", bench.address("web")),
         )
     };
-    let (beside_one, first) = run(&one);
-    wait_for(&store, &first);
-    let (beside_two, second) = run(&two);
-    wait_instances(&store, &[("80-tcp", &first), (&beside_two, &second)]);
-    let before = index(&store);
+    let (suffixed_key_one, first) = run(&one);
+    wait_for_value(&store, &first);
+    let (suffixed_key_two, second) = run(&two);
+    wait_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
+    let before = store_index(&store);
     one.docker.ok(&["stop", "-t", "0", "web"]);
     wait_instances(&store, &[("80-tcp", &second)]);
-    assert_eq!(seen_since(&store, before, &second), [Some(second.clone())]);
+    assert_eq!(
+        watched_values_since(&store, before, &second),
+        [Some(second.clone())]
+    );
     one.docker.ok(&["start", "web"]);
     let first = format!("{}:80", one.address("web"));
-    wait_instances(&store, &[("80-tcp", &second), (&beside_one, &first)]);
+    wait_instances(&store, &[("80-tcp", &second), (&suffixed_key_one, &first)]);
     // As if its host were gone.
     two.engine.kill();
     wait_instances(&store, &[("80-tcp", &first)]);
     two.engine.restart();
-    wait_instances(&store, &[("80-tcp", &first), (&beside_two, &second)]);
+    wait_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
     one.finish();
     two.finish();
 }
 
 #[test]
-fn an_ill_container_is_not_found() {
-    if skipped("registration") {
+fn unhealthy_or_paused_container_is_deregistered() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -378,26 +381,26 @@ fn an_ill_container_is_not_found() {
         "1000",
     ]);
     let value = format!("{}:80", bench.address("web"));
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     docker.ok(&["exec", "web", "touch", "/ill"]);
-    wait_gone(&store, Duration::from_secs(10));
+    wait_for_deregistration(&store, Duration::from_secs(10));
     docker.ok(&["exec", "web", "busybox", "rm", "/ill"]);
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     docker.ok(&["pause", "web"]);
-    wait_gone(&store, Duration::from_secs(10));
+    wait_for_deregistration(&store, Duration::from_secs(10));
     docker.ok(&["unpause", "web"]);
-    wait_for(&store, &value);
+    wait_for_value(&store, &value);
     bench.finish();
 }
 
 #[test]
-fn published_ports_are_found_at_the_advertised_host() {
-    if skipped("registration") {
+fn published_ports_are_registered_at_the_advertised_host() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let bench = join(&store, &["--advertise-host", "192.0.2.7"]);
+    let bench = start_registering_engine(&store, &["--advertise-host", "192.0.2.7"]);
     let docker = &bench.docker;
     docker.ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let port = docker.ok(&["port", "web", "80/tcp"]);
@@ -407,7 +410,7 @@ fn published_ports_are_found_at_the_advertised_host() {
         .and_then(|line| line.rsplit(':').next())
         .unwrap()
         .to_owned();
-    wait_for(&store, &format!("192.0.2.7:{port}"));
+    wait_for_value(&store, &format!("192.0.2.7:{port}"));
     docker.ok(&["rm", "-f", "web"]);
     docker.ok(&[
         "run",
@@ -422,6 +425,6 @@ fn published_ports_are_found_at_the_advertised_host() {
         "sleep",
         "1000",
     ]);
-    wait_for(&store, "192.0.2.7:99");
+    wait_for_value(&store, "192.0.2.7:99");
     bench.finish();
 }

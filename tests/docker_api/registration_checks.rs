@@ -5,52 +5,52 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 
 use crate::registration::{lookup, start};
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A check, and what makes the container well and ill.
-struct Case {
+struct HealthCheckCase {
     name: &'static str,
     flags: &'static [&'static str],
-    well: &'static str,
-    ill: &'static str,
+    make_healthy: &'static str,
+    make_unhealthy: &'static str,
 }
 
-const CASES: [Case; 6] = [
-    Case {
+const CASES: [HealthCheckCase; 6] = [
+    HealthCheckCase {
         name: "tcp",
         flags: &["-l", "berth.check.tcp=80"],
-        well: "httpd -p 80",
-        ill: "busybox killall httpd",
+        make_healthy: "httpd -p 80",
+        make_unhealthy: "busybox killall httpd",
     },
-    Case {
+    HealthCheckCase {
         name: "http",
         flags: &["-l", "berth.check.http=80/ready.html"],
-        well: "httpd -p 80 -h /www; touch /www/ready.html",
-        ill: "busybox rm /www/ready.html",
+        make_healthy: "httpd -p 80 -h /www; touch /www/ready.html",
+        make_unhealthy: "busybox rm /www/ready.html",
     },
-    Case {
+    HealthCheckCase {
         name: "script",
         flags: &["-l", "berth.check.script=echo looked; test -e /well"],
-        well: "touch /well",
-        ill: "busybox rm /well",
+        make_healthy: "touch /well",
+        make_unhealthy: "busybox rm /well",
     },
     // Its silence makes it ill.
-    Case {
+    HealthCheckCase {
         name: "ttl",
         flags: &["-l", "berth.check.ttl=3s/alive"],
-        well: "touch /alive",
-        ill: "true",
+        make_healthy: "touch /alive",
+        make_unhealthy: "true",
     },
-    Case {
+    HealthCheckCase {
         name: "variable",
         flags: &["-e", "SERVICE_80_CHECK_HTTP=/index.html"],
-        well: "httpd -p 80 -h /www",
-        ill: "busybox killall httpd",
+        make_healthy: "httpd -p 80 -h /www",
+        make_unhealthy: "busybox killall httpd",
     },
     // The address and the port are there for the script; the image's own check has to succeed, too.
-    Case {
+    HealthCheckCase {
         name: "both",
         flags: &[
             "-e",
@@ -58,17 +58,17 @@ const CASES: [Case; 6] = [
             "--health-cmd",
             "test -e /well",
         ],
-        well: "httpd -p 80 -h /www; touch /well",
-        ill: "busybox rm /well",
+        make_healthy: "httpd -p 80 -h /www; touch /well",
+        make_unhealthy: "busybox rm /well",
     },
 ];
 
-fn wait_found(bench: &Bench, store: &Store, name: &str, wanted: bool) {
-    until(&format!("{name} found: {wanted}"), PATIENCE, || {
+fn wait_for_registration(bench: &TestBench, store: &Store, name: &str, expected: bool) {
+    until(&format!("{name} found: {expected}"), TIMEOUT, || {
         let found = lookup(store, &format!("/services/{name}/80-tcp")).is_some();
-        (found == wanted).then_some(())
+        (found == expected).then_some(())
     });
-    let status = if wanted { "(healthy)" } else { "(unhealthy)" };
+    let status = if expected { "(healthy)" } else { "(unhealthy)" };
     let filter = format!("name={name}");
     let shown = bench
         .docker
@@ -77,35 +77,41 @@ fn wait_found(bench: &Bench, store: &Store, name: &str, wanted: bool) {
 }
 
 #[test]
-fn only_what_is_well_is_found() {
-    if skipped("registration") {
+fn only_healthy_containers_are_registered() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
     let docker = &bench.docker;
-    let often = ["-l", "berth.check.interval=200ms", "-l", "berth.check.retries=1"];
+    let fast_check_flags = ["-l", "berth.check.interval=200ms", "-l", "berth.check.retries=1"];
     for case in &CASES {
         let name = case.name;
         let line = ["run", "-d", "--name", name, "--expose", "80"];
-        docker.ok(&[&line, &often[..], case.flags, &["app", "sleep", "1000"]].concat());
+        docker.ok(&[
+            &line,
+            &fast_check_flags[..],
+            case.flags,
+            &["app", "sleep", "1000"],
+        ]
+        .concat());
     }
     // A look at each has failed; none has been found for it.
     for name in CASES.iter().map(|case| case.name) {
         let log = ["inspect", "-f", "{{len .State.Health.Log}}", name];
-        until("the first look", PATIENCE, || {
+        until("the first look", TIMEOUT, || {
             (docker.ok(&log) != "0").then_some(())
         });
         assert_eq!(lookup(&store, &format!("/services/{name}")), None, "{name}");
     }
     for case in &CASES {
-        let (name, well, ill) = (case.name, case.well, case.ill);
-        docker.ok(&["exec", name, "sh", "-c", well]);
-        wait_found(&bench, &store, name, true);
-        docker.ok(&["exec", name, "sh", "-c", ill]);
-        wait_found(&bench, &store, name, false);
-        docker.ok(&["exec", name, "sh", "-c", well]);
-        wait_found(&bench, &store, name, true);
+        let (name, make_healthy, make_unhealthy) = (case.name, case.make_healthy, case.make_unhealthy);
+        docker.ok(&["exec", name, "sh", "-c", make_healthy]);
+        wait_for_registration(&bench, &store, name, true);
+        docker.ok(&["exec", name, "sh", "-c", make_unhealthy]);
+        wait_for_registration(&bench, &store, name, false);
+        docker.ok(&["exec", name, "sh", "-c", make_healthy]);
+        wait_for_registration(&bench, &store, name, true);
     }
     let log = docker.ok(&[
         "inspect",
@@ -118,12 +124,12 @@ fn only_what_is_well_is_found() {
 }
 
 #[test]
-fn labels_that_cannot_be_read_are_refused_by_name() {
-    if skipped("registration") {
+fn invalid_check_labels_are_rejected_by_name() {
+    if skip_on_reference("registration") {
         return;
     }
-    let bench = Bench::new();
-    for (label, wanted) in [
+    let bench = TestBench::new();
+    for (label, expected) in [
         (
             "berth.check.tcp=http",
             "invalid berth.check.tcp: \"http\": a port is a number",
@@ -143,16 +149,21 @@ fn labels_that_cannot_be_read_are_refused_by_name() {
     ] {
         let refused = bench.docker.run(&["create", "-l", label, "app", "true"]);
         assert_ne!(refused.code, 0, "{label}");
-        assert!(refused.stderr.contains(wanted), "{}", refused.stderr);
+        assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     }
     // An image of somebody else is not ours to refuse.
     let variable = "SERVICE_CHECK_INTERVAL=often";
     bench.docker.ok(&[
         "run", "-d", "--name", "web", "--expose", "80", "-e", variable, "app", "sleep", "1000",
     ]);
-    let told = "invalid SERVICE_CHECK_INTERVAL: \"often\"";
-    until("a line in the log", PATIENCE, || {
-        bench.engine.log().replace('\\', "").contains(told).then_some(())
+    let message = "invalid SERVICE_CHECK_INTERVAL: \"often\"";
+    until("a line in the log", TIMEOUT, || {
+        bench
+            .engine
+            .log()
+            .replace('\\', "")
+            .contains(message)
+            .then_some(())
     });
     bench.finish();
 }

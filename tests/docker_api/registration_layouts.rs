@@ -5,28 +5,28 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 use serde_json::{Value, json};
 
-use crate::registration::{join, lookup};
+use crate::registration::{lookup, start_registering_engine};
 use crate::registration_services::keys;
-use crate::{berth, skipped};
+use crate::{berth, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The keys below a directory; their values are documents in some layouts.
-fn found(store: &Store, directory: &str) -> Vec<(String, Value)> {
+fn entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
     let found = lookup(store, directory).unwrap_or_default();
     let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
     let keys = keys(&found["node"]).into_iter();
     keys.map(|(key, text)| (key, value(text))).collect()
 }
 
-fn wait_found(store: &Store, directory: &str, wanted: &[(String, Value)]) {
-    until(&format!("{wanted:?}"), PATIENCE, || {
-        (found(store, directory) == wanted).then_some(())
+fn wait_for_entries(store: &Store, directory: &str, expected: &[(String, Value)]) {
+    until(&format!("{expected:?}"), TIMEOUT, || {
+        (entries(store, directory) == expected).then_some(())
     });
 }
 
 /// The keys of the container `one` below each directory.
-fn wanted(id: &str, address: &str, note: &str) -> [(&'static str, Vec<(String, Value)>); 3] {
+fn expected_entries(id: &str, address: &str, note: &str) -> [(&'static str, Vec<(String, Value)>); 3] {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     let document = json!({
         "service": "api", "name": "one", "container": id, "port": 80, "protocol": "tcp",
@@ -48,13 +48,13 @@ fn wanted(id: &str, address: &str, note: &str) -> [(&'static str, Vec<(String, V
 }
 
 #[test]
-fn each_layout_has_its_keys() {
-    if skipped("registration") {
+fn each_registry_layout_writes_its_keys() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let mut bench = join(&store, &["--registry-layout", "json,skydns,registrator"]);
+    let mut bench = start_registering_engine(&store, &["--registry-layout", "json,skydns,registrator"]);
     // Longer than a request's first line, when it is escaped.
     let long = "%".repeat(3000);
     let id = bench.docker.ok(&[
@@ -79,19 +79,19 @@ fn each_layout_has_its_keys() {
         "1000",
     ]);
     let id = &id[..12];
-    let wanted = |address: &str| wanted(id, address, &long);
-    for (directory, keys) in wanted(&bench.address("one")) {
-        wait_found(&store, directory, &keys);
+    let expected = |address: &str| expected_entries(id, address, &long);
+    for (directory, keys) in expected(&bench.address("one")) {
+        wait_for_entries(&store, directory, &keys);
     }
     bench.docker.ok(&["restart", "-t", "0", "one"]);
     bench.engine.stop();
     bench.engine.restart();
-    for (directory, keys) in wanted(&bench.address("one")) {
-        wait_found(&store, directory, &keys);
+    for (directory, keys) in expected(&bench.address("one")) {
+        wait_for_entries(&store, directory, &keys);
     }
     bench.docker.ok(&["stop", "-t", "0", "one"]);
-    for (directory, _) in wanted("") {
-        wait_found(&store, directory, &[]);
+    for (directory, _) in expected("") {
+        wait_for_entries(&store, directory, &[]);
     }
     bench.finish();
 }

@@ -7,13 +7,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::registration::{join, lookup, start};
+use crate::registration::{lookup, start, start_registering_engine};
 use crate::registration_services::keys;
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn run(bench: &Bench, name: &str) -> (String, String) {
+fn run(bench: &TestBench, name: &str) -> (String, String) {
     let id = bench.docker.ok(&[
         "run", "-d", "--name", name, "--expose", "80", "app", "sleep", "1000",
     ]);
@@ -21,61 +21,61 @@ fn run(bench: &Bench, name: &str) -> (String, String) {
 }
 
 /// Waits until these are all keys of the service `web`.
-fn wait_web(store: &Store, wanted: &[(String, &str)]) {
-    let wanted: Vec<(String, String)> = wanted
+fn wait_for_web_keys(store: &Store, expected: &[(String, &str)]) {
+    let expected: Vec<(String, String)> = expected
         .iter()
         .map(|(key, value)| (format!("/services/web/{key}"), (*value).to_owned()))
         .collect();
-    until(&format!("{wanted:?}"), PATIENCE, || {
+    until(&format!("{expected:?}"), TIMEOUT, || {
         let found = lookup(store, "/services/web").unwrap_or_default();
-        (keys(&found["node"]) == wanted).then_some(())
+        (keys(&found["node"]) == expected).then_some(())
     });
 }
 
 #[test]
-fn a_host_that_comes_back_late_stands_beside_its_replacement() {
-    if skipped("registration") {
+fn host_returning_after_lease_expiry_registers_alongside_its_replacement() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, late) = start(&scratch);
     let (id, first) = run(&late, "web");
-    wait_web(&store, &[("80-tcp".to_owned(), &first)]);
+    wait_for_web_keys(&store, &[("80-tcp".to_owned(), &first)]);
     let engine = Pid::from_raw(i32::try_from(late.engine.id()).unwrap());
     // As a host that stands still for longer than its keys live.
     kill(engine, Signal::SIGSTOP).unwrap();
-    wait_web(&store, &[]);
-    let replacement = join(&store, &[]);
+    wait_for_web_keys(&store, &[]);
+    let replacement = start_registering_engine(&store, &[]);
     let (_, second) = run(&replacement, "web");
-    wait_web(&store, &[("80-tcp".to_owned(), &second)]);
+    wait_for_web_keys(&store, &[("80-tcp".to_owned(), &second)]);
     kill(engine, Signal::SIGCONT).unwrap();
-    wait_web(
+    wait_for_web_keys(
         &store,
         &[("80-tcp".to_owned(), &second), (format!("80-tcp.{id}"), &first)],
     );
     replacement.docker.ok(&["rm", "-f", "web"]);
-    wait_web(&store, &[("80-tcp".to_owned(), &first)]);
+    wait_for_web_keys(&store, &[("80-tcp".to_owned(), &first)]);
     late.finish();
     replacement.finish();
 }
 
 #[test]
-fn etcd_has_keys_that_live_by_themselves() {
-    if skipped("registration") {
+fn registration_in_etcd_uses_per_key_ttls() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
-    let mut bench = Bench::start(&["--store", &url, "--ttl", "3"], |clients| {
+    let mut bench = TestBench::start(&["--store", &url, "--ttl", "3"], |clients| {
         clients.into_iter().next().unwrap()
     });
     let get = |path: &str| -> Option<Value> {
-        let answer = request(etcd.address(), "GET", &format!("/v2/keys{path}"), &[], b"").ok()?;
-        (answer.status == 200).then(|| answer.json()["node"].clone())
+        let response = request(etcd.address(), "GET", &format!("/v2/keys{path}"), &[], b"").ok()?;
+        (response.status == 200).then(|| response.json()["node"].clone())
     };
     let wait = |value: Option<&str>| {
-        until(&format!("{value:?}"), PATIENCE, || {
+        until(&format!("{value:?}"), TIMEOUT, || {
             let found = get("/services/web/80-tcp").map(|node| node["value"].clone());
             (found.as_ref().and_then(Value::as_str) == value).then_some(())
         });

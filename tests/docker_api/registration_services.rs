@@ -6,45 +6,45 @@ use berth_harness::{Scratch, Store, until};
 use serde_json::Value;
 
 use crate::registration::{lookup, start};
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All keys below the node with their values, sorted.
 pub(crate) fn keys(node: &Value) -> Vec<(String, String)> {
     let text = |name: &str| Some(node[name].as_str()?.to_owned());
     let own = text("key").zip(text("value"));
-    let below = node["nodes"].as_array().into_iter().flatten().flat_map(keys);
-    own.into_iter().chain(below).collect()
+    let descendants = node["nodes"].as_array().into_iter().flatten().flat_map(keys);
+    own.into_iter().chain(descendants).collect()
 }
 
 /// Waits until these are all keys below `/services`.
-fn wait_keys(store: &Store, wanted: &[(String, String)]) {
-    let mut wanted = wanted.to_vec();
-    wanted.sort();
-    until(&format!("{wanted:?}"), PATIENCE, || {
+fn wait_keys(store: &Store, expected: &[(String, String)]) {
+    let mut expected = expected.to_vec();
+    expected.sort();
+    until(&format!("{expected:?}"), TIMEOUT, || {
         let found = lookup(store, "/services").unwrap_or_default();
-        (keys(&found["node"]) == wanted).then_some(())
+        (keys(&found["node"]) == expected).then_some(())
     });
 }
 
 /// Runs a container with a port, and returns its short id and where it answers.
-fn run(bench: &Bench, name: &str, flags: &[&str]) -> (String, String) {
-    let words = [
+fn run(bench: &TestBench, name: &str, flags: &[&str]) -> (String, String) {
+    let args = [
         &["run", "-d", "--name", name, "--expose", "80"],
         flags,
         &["app", "sleep", "1000"],
     ];
-    let id = bench.docker.ok(&words.concat());
+    let id = bench.docker.ok(&args.concat());
     (id[..12].to_owned(), format!("{}:80", bench.address(name)))
 }
 
 /// Waits until `berth lookup` prints these.
 fn wait_lookup(store: &Store, name: &str, addresses: &[&str]) {
-    let wanted = addresses.join("\n");
-    until(&format!("{name} at {wanted}"), PATIENCE, || {
+    let expected = addresses.join("\n");
+    until(&format!("{name} at {expected}"), TIMEOUT, || {
         let found = berth().run(&["--endpoints", &store.url(), "lookup", name]);
-        (found.code == 0 && found.ok() == wanted).then_some(())
+        (found.code == 0 && found.ok() == expected).then_some(())
     });
 }
 
@@ -53,8 +53,8 @@ fn key(path: &str, value: &str) -> (String, String) {
 }
 
 #[test]
-fn containers_are_found_by_their_service() {
-    if skipped("registration") {
+fn containers_are_registered_under_their_service_name() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -84,37 +84,37 @@ fn containers_are_found_by_their_service() {
 }
 
 #[test]
-fn a_compose_project_tells_its_services_from_others() {
-    if skipped("registration") {
+fn compose_project_tag_distinguishes_same_named_services() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
-    let of = |project: &str| {
+    let run_in_project = |project: &str| {
         let labels = format!("com.docker.compose.project={project}");
         let flags = ["-l", "com.docker.compose.service=db", "-l", &labels];
         run(&bench, &format!("{project}-db-1"), &flags).1
     };
-    let (shop, blog) = (of("shop"), of("blog"));
+    let (shop, blog) = (run_in_project("shop"), run_in_project("blog"));
     wait_lookup(&store, "db", &[&shop, &blog]);
     for (project, address) in [("shop", &shop), ("blog", &blog)] {
-        let words = ["--endpoints", &store.url(), "lookup", "db", "--tag", project];
-        assert_eq!(berth().run(&words).ok(), address);
+        let args = ["--endpoints", &store.url(), "lookup", "db", "--tag", project];
+        assert_eq!(berth().run(&args).ok(), address);
         let host = address.trim_end_matches(":80");
         let name = format!("{project}.db.berth");
         // The resolver hears of the container at its own time.
-        until(&format!("{name} at {host}"), PATIENCE, || {
-            let words = ["exec", "shop-db-1", "busybox", "ping", "-c", "1", &name];
-            bench.docker.run(&words).stdout.contains(host).then_some(())
+        until(&format!("{name} at {host}"), TIMEOUT, || {
+            let args = ["exec", "shop-db-1", "busybox", "ping", "-c", "1", &name];
+            bench.docker.run(&args).stdout.contains(host).then_some(())
         });
     }
-    bench.clear();
+    bench.remove_all_containers();
     bench.finish();
 }
 
 #[test]
-fn what_users_write_stays_in_its_place() {
-    if skipped("registration") {
+fn service_names_cannot_escape_their_key_prefix() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -135,8 +135,10 @@ fn what_users_write_stays_in_its_place() {
             key("two/80-tcp", &two),
         ],
     );
-    let told = || bench.engine.log().matches("../config").count();
-    until("a word about the name", PATIENCE, || (told() > 0).then_some(()));
+    let warning_count = || bench.engine.log().matches("../config").count();
+    until("a word about the name", TIMEOUT, || {
+        (warning_count() > 0).then_some(())
+    });
     bench.docker.ok(&["restart", "-t", "0", "one"]);
     let one = format!("{}:80", bench.address("one"));
     wait_keys(
@@ -148,6 +150,6 @@ fn what_users_write_stays_in_its_place() {
         ],
     );
     wait_lookup(&store, "a?dir=true&b#%2F ", &[&two]);
-    assert_eq!(told(), 1);
+    assert_eq!(warning_count(), 1);
     bench.finish();
 }

@@ -5,56 +5,59 @@ use std::time::{Duration, Instant};
 use berth_harness::{Scratch, busybox_rootfs, until};
 
 use crate::registration::{lookup, start};
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a start waits for the store at most. On a machine that is very busy that may be over before.
-const LONGEST_WAIT: Duration = Duration::from_millis(500);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn run(bench: &Bench, name: &str, words: &[&str]) {
+fn run(bench: &TestBench, name: &str, args: &[&str]) {
     bench
         .docker
-        .ok(&[&["run", "-d", "--name", name, "--expose", "80"], words].concat());
+        .ok(&[&["run", "-d", "--name", name, "--expose", "80"], args].concat());
 }
 
 #[test]
-fn the_key_is_there_when_the_start_has_answered() {
-    if skipped("registration") {
+fn container_is_registered_when_start_returns() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (mut store, bench) = start(&scratch);
-    let in_time = |name: &str, request: &dyn Fn()| {
-        let begun = Instant::now();
+    let assert_registered_after = |name: &str, request: &dyn Fn()| {
+        let started = Instant::now();
         request();
-        let time = begun.elapsed();
+        let time = started.elapsed();
         let key = format!("/services/{name}/80-tcp");
         let value = lookup(&store, &key).map(|found| found["node"]["value"].clone());
-        let wanted = format!("{}:80", bench.address(name));
-        let is_there = value.is_some_and(|value| value == wanted.as_str());
-        assert!(is_there || time >= LONGEST_WAIT, "{name} after {time:?}");
+        let expected = format!("{}:80", bench.address(name));
+        let is_registered = value.is_some_and(|value| value == expected.as_str());
+        assert!(
+            is_registered || time >= REGISTRATION_TIMEOUT,
+            "{name} after {time:?}"
+        );
     };
     for name in ["one", "two", "three"] {
-        in_time(name, &|| run(&bench, name, &["app", "sleep", "1000"]));
+        assert_registered_after(name, &|| run(&bench, name, &["app", "sleep", "1000"]));
     }
-    in_time("one", &|| drop(bench.docker.ok(&["restart", "-t", "0", "one"])));
+    assert_registered_after("one", &|| drop(bench.docker.ok(&["restart", "-t", "0", "one"])));
     bench.docker.ok(&["pause", "two"]);
-    in_time("two", &|| drop(bench.docker.ok(&["unpause", "two"])));
+    assert_registered_after("two", &|| drop(bench.docker.ok(&["unpause", "two"])));
     // What ends at once is not waited for, and neither is a store that is known to be away.
     run(&bench, "short", &["app", "true"]);
     store.kill();
-    until("a word about the store", PATIENCE, || {
+    until("a word about the store", TIMEOUT, || {
         bench.engine.log().contains("the store is away").then_some(())
     });
     run(&bench, "four", &["app", "sleep", "1000"]);
-    bench.clear();
+    bench.remove_all_containers();
     bench.finish();
 }
 
 #[test]
-fn what_ends_again_and_again_is_not_found() {
-    if skipped("registration") {
+fn crash_looping_container_is_not_registered() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -62,33 +65,35 @@ fn what_ends_again_and_again_is_not_found() {
     run(&bench, "web", &["--restart", "always", "app", "sleep", "0.1"]);
     let why = || {
         let host = bench.engine.host();
-        let words = ["--endpoints", &store.url(), "--host", &host, "why", "web"];
-        berth().run(&words).stdout
+        let args = ["--endpoints", &store.url(), "--host", &host, "why", "web"];
+        berth().run(&args).stdout
     };
-    until("an end of the changes", PATIENCE, || {
+    until("an end of the changes", TIMEOUT, || {
         why().contains("it ended 5 times within a minute").then_some(())
     });
     // From here on nothing is written about it, whatever becomes of it.
-    let written = || {
+    let modified_index = || {
         let found = lookup(&store, "/services/_instances/web");
         found.and_then(|found| found["node"]["nodes"][0]["modifiedIndex"].as_u64())
     };
-    let starts = || -> u64 {
+    let restart_count = || -> u64 {
         let count = bench.docker.ok(&["inspect", "-f", "{{.RestartCount}}", "web"]);
         count.parse().unwrap()
     };
-    let (count, before) = (starts(), written());
+    let (count, before) = (restart_count(), modified_index());
     assert!(before.is_some());
-    until("another start", PATIENCE, || (starts() > count).then_some(()));
-    assert_eq!(written(), before);
+    until("another start", TIMEOUT, || {
+        (restart_count() > count).then_some(())
+    });
+    assert_eq!(modified_index(), before);
     assert!(lookup(&store, "/services/web").is_none());
-    bench.clear();
+    bench.remove_all_containers();
     bench.finish();
 }
 
 #[test]
-fn a_container_is_found_in_the_network_of_another_one() {
-    if skipped("registration") {
+fn container_sharing_a_network_namespace_is_registered() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -121,9 +126,9 @@ fn a_container_is_found_in_the_network_of_another_one() {
                 .to_owned(),
         )
     };
-    let wait = |wanted: Option<String>| {
-        until(&format!("{wanted:?}"), PATIENCE, || {
-            (found() == wanted).then_some(())
+    let wait = |expected: Option<String>| {
+        until(&format!("{expected:?}"), TIMEOUT, || {
+            (found() == expected).then_some(())
         });
     };
     wait(Some(format!("{}:9100", bench.address("web"))));
@@ -141,6 +146,6 @@ fn a_container_is_found_in_the_network_of_another_one() {
         "{}",
         why.stdout
     );
-    bench.clear();
+    bench.remove_all_containers();
     bench.finish();
 }

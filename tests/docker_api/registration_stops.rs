@@ -10,60 +10,60 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::registration::{lookup, start};
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the log says of a stop that does not wait for the store any longer.
-const GAVE_UP: &str = "stopping before its keys are known to be gone";
+const DEREGISTRATION_TIMEOUT_LOG: &str = "stopping before its keys are known to be gone";
 
 /// A server that says by its exit code that it was asked to end.
-const SERVER: &str = "trap 'exit 7' TERM; httpd -p 80 -h /www; while :; do sleep 0.1; done";
+const SERVER_SCRIPT: &str = "trap 'exit 7' TERM; httpd -p 80 -h /www; while :; do sleep 0.1; done";
 
-fn serve(bench: &Bench, store: &Store, flags: &[&str]) {
+fn serve(bench: &TestBench, store: &Store, flags: &[&str]) {
     let line = ["run", "-d", "--name", "web", "--expose", "80"];
     bench
         .docker
-        .ok(&[&line, flags, &["app", "sh", "-c", SERVER]].concat());
-    until("the key", PATIENCE, || is_found(store).then_some(()));
+        .ok(&[&line, flags, &["app", "sh", "-c", SERVER_SCRIPT]].concat());
+    until("the key", TIMEOUT, || is_registered(store).then_some(()));
 }
 
-fn is_found(store: &Store) -> bool {
+fn is_registered(store: &Store) -> bool {
     lookup(store, "/services/web/80-tcp").is_some()
 }
 
-fn begin(bench: &Bench, line: &[&str]) -> Child {
-    let mut command = bench.docker.command(line);
+fn spawn_docker(bench: &TestBench, args: &[&str]) -> Child {
+    let mut command = bench.docker.command(args);
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
-fn state(bench: &Bench) -> String {
+fn state(bench: &TestBench) -> String {
     let format = "{{.State.Running}} {{.State.ExitCode}}";
     bench.docker.ok(&["inspect", "-f", format, "web"])
 }
 
 #[test]
-fn an_open_connection_ends_before_the_signal() {
-    if skipped("registration") {
+fn open_connections_drain_before_the_stop_signal() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
     serve(&bench, &store, &["-l", "berth.drain=10m"]);
     let address = format!("{}:80", bench.address("web"));
-    let mut open = until("a connection", PATIENCE, || TcpStream::connect(&address).ok());
-    open.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     for stop in ["stop", "restart"] {
-        let mut stopped = begin(&bench, &[stop, "-t", "5", "web"]);
-        until("the end of the key", PATIENCE, || {
-            (!is_found(&store)).then_some(())
+        let mut stopped = spawn_docker(&bench, &[stop, "-t", "5", "web"]);
+        until("the end of the key", TIMEOUT, || {
+            (!is_registered(&store)).then_some(())
         });
         assert_eq!(state(&bench), "true 0", "it runs on for who is connected");
-        open.write_all(b"GET /index.html HTTP/1.0\r\n\r\n").unwrap();
+        connection.write_all(b"GET /index.html HTTP/1.0\r\n\r\n").unwrap();
         let mut page = String::new();
-        open.read_to_string(&mut page).unwrap();
+        connection.read_to_string(&mut page).unwrap();
         assert!(page.contains("hello"), "{page}");
-        drop(open);
+        drop(connection);
         assert!(
             stopped.wait().unwrap().success(),
             "long before its ten minutes are over"
@@ -72,52 +72,52 @@ fn an_open_connection_ends_before_the_signal() {
             assert_eq!(state(&bench), "false 7");
             bench.docker.ok(&["start", "web"]);
         }
-        until("the key again", PATIENCE, || is_found(&store).then_some(()));
+        until("the key again", TIMEOUT, || is_registered(&store).then_some(()));
         let address = format!("{}:80", bench.address("web"));
-        open = until("a connection", PATIENCE, || TcpStream::connect(&address).ok());
-        open.set_read_timeout(Some(PATIENCE)).unwrap();
+        connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
+        connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
     // Whoever does not want to wait kills it.
-    let mut stopped = begin(&bench, &["stop", "web"]);
-    until("the end of the key", PATIENCE, || {
-        (!is_found(&store)).then_some(())
+    let mut stopped = spawn_docker(&bench, &["stop", "web"]);
+    until("the end of the key", TIMEOUT, || {
+        (!is_registered(&store)).then_some(())
     });
     bench.docker.ok(&["kill", "web"]);
     assert!(stopped.wait().unwrap().success());
     assert_eq!(state(&bench), "false 137");
-    drop(open);
+    drop(connection);
     bench.finish();
 }
 
 #[test]
-fn the_keys_are_gone_when_the_signal_comes() {
-    if skipped("registration") {
+fn container_is_deregistered_before_the_stop_signal() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
     // It lives on after the signal, so whoever looks then sees what there was.
-    let stubborn = "trap 'touch /asked' TERM; while :; do sleep 0.1; done";
+    let script = "trap 'touch /asked' TERM; while :; do sleep 0.1; done";
     let line = [
-        "run", "-d", "--name", "web", "--expose", "80", "app", "sh", "-c", stubborn,
+        "run", "-d", "--name", "web", "--expose", "80", "app", "sh", "-c", script,
     ];
     bench.docker.ok(&line);
-    until("the key", PATIENCE, || is_found(&store).then_some(()));
-    let mut stopped = begin(&bench, &["stop", "-t", "600", "web"]);
-    until("the signal", PATIENCE, || {
-        let asked = bench.docker.run(&["exec", "web", "ls", "/asked"]);
-        (asked.code == 0).then_some(())
+    until("the key", TIMEOUT, || is_registered(&store).then_some(()));
+    let mut stopped = spawn_docker(&bench, &["stop", "-t", "600", "web"]);
+    until("the signal", TIMEOUT, || {
+        let signalled = bench.docker.run(&["exec", "web", "ls", "/asked"]);
+        (signalled.code == 0).then_some(())
     });
     // On a machine that is very busy the wait for the announcer may be over before.
-    assert!(!is_found(&store) || bench.engine.log().contains(GAVE_UP));
+    assert!(!is_registered(&store) || bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
     bench.docker.ok(&["kill", "web"]);
     stopped.wait().unwrap();
     bench.finish();
 }
 
 #[test]
-fn a_store_that_hangs_holds_up_no_stop() {
-    if skipped("registration") {
+fn hung_store_does_not_block_stop() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
@@ -128,10 +128,10 @@ fn a_store_that_hangs_holds_up_no_stop() {
     let stopped = bench.docker.run(&["stop", "-t", "600", "web"]);
     kill(store_process, Signal::SIGCONT).unwrap();
     assert_eq!(stopped.code, 0, "{}", stopped.stderr);
-    assert!(bench.engine.log().contains(GAVE_UP));
+    assert!(bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
     assert_eq!(state(&bench), "false 7");
-    until("the end of the key", PATIENCE, || {
-        (!is_found(&store)).then_some(())
+    until("the end of the key", TIMEOUT, || {
+        (!is_registered(&store)).then_some(())
     });
     bench.finish();
 }

@@ -13,33 +13,33 @@ use base64::engine::general_purpose::STANDARD;
 use berth_harness::{Process, Scratch, Store, free_port, request, until};
 use serde_json::{Value, json};
 
-use crate::registration::join;
-use crate::{Bench, berth, skipped};
+use crate::registration::start_registering_engine;
+use crate::{TestBench, berth, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const RULE: &str = "Host(`web.example`)";
+const TIMEOUT: Duration = Duration::from_secs(30);
+const TRAEFIK_RULE: &str = "Host(`web.example`)";
 
 fn post(store: &Store, path: &str, body: &Value) -> Value {
     let kind = [("Content-Type", "application/json")];
-    let answer = request(store.address(), "POST", path, &kind, body.to_string().as_bytes()).unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()
+    let response = request(store.address(), "POST", path, &kind, body.to_string().as_bytes()).unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.json()
 }
 
 /// The keys below a directory, each with its value and its lease.
-fn below(store: &Store, directory: &str) -> Vec<(String, String, Value)> {
+fn range_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> {
     let [key, end] = ['/', '0'].map(|last| STANDARD.encode(format!("{directory}{last}")));
-    let answer = post(store, "/v3/kv/range", &json!({"key": key, "range_end": end}));
+    let response = post(store, "/v3/kv/range", &json!({"key": key, "range_end": end}));
     let text = |field: &Value| String::from_utf8(STANDARD.decode(field.as_str().unwrap()).unwrap()).unwrap();
-    let kvs = answer["kvs"].as_array().into_iter().flatten();
+    let kvs = response["kvs"].as_array().into_iter().flatten();
     kvs.map(|kv| (text(&kv["key"]), text(&kv["value"]), kv["lease"].clone()))
         .collect()
 }
 
 /// As CoreDNS answers: it lists the name's labels backwards below `/skydns`, and asks each record's lease for its time to live.
-fn coredns(store: &Store, name: &str) -> Vec<Value> {
+fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
     let labels: Vec<&str> = name.split('.').rev().collect();
-    let found = below(store, &format!("/skydns/{}", labels.join("/")));
+    let found = range_prefix(store, &format!("/skydns/{}", labels.join("/")));
     let record = |(_, value, lease): (_, String, Value)| {
         assert!(lease.is_string(), "{value} has no lease");
         post(store, "/v3/lease/timetolive", &json!({"ID": lease}));
@@ -49,9 +49,9 @@ fn coredns(store: &Store, name: &str) -> Vec<Value> {
 }
 
 /// Starts a container of the service `web` that answers with its own name, and returns its short id.
-fn serve(bench: &Bench, name: &str) -> String {
+fn serve(bench: &TestBench, name: &str) -> String {
     let script = format!("mkdir -p /pages; echo {name} > /pages/index.html; exec httpd -f -p 80 -h /pages");
-    let rule = format!("SERVICE_TRAEFIK_RULE={RULE}");
+    let rule = format!("SERVICE_TRAEFIK_RULE={TRAEFIK_RULE}");
     let flags = [
         "--name",
         name,
@@ -69,7 +69,7 @@ fn serve(bench: &Bench, name: &str) -> String {
 }
 
 /// The program that a variable names.
-fn named(variable: &str) -> Option<Command> {
+fn command_from_env(variable: &str) -> Option<Command> {
     let Some(program) = std::env::var_os(variable) else {
         berth_harness::skip(&format!(
             "the part with the real program, since {variable} names none"
@@ -86,7 +86,7 @@ struct CoreDns(Option<(Process, u16)>);
 
 impl CoreDns {
     fn start(store: &Store, scratch: &Scratch) -> Self {
-        Self(named("BERTH_COREDNS").map(|mut coredns| {
+        Self(command_from_env("BERTH_COREDNS").map(|mut coredns| {
             let (port, file, url) = (free_port(), scratch.join("Corefile"), store.url());
             let zone =
                 format!("skydns.local:{port} {{\n bind 127.0.0.1\n etcd {{\n endpoint {url}\n }}\n}}\n");
@@ -99,27 +99,29 @@ impl CoreDns {
     }
 
     /// Waits until the name has the addresses of these records, and as many of the type SRV.
-    fn answers(&self, name: &str, records: &[Value]) {
+    fn wait_for_records(&self, name: &str, records: &[Value]) {
         let Some((_, port)) = &self.0 else {
             return;
         };
         let dig = |kind: &str| {
-            let words = ["@127.0.0.1", "-p", &port.to_string(), "+short", name, kind];
-            let said = Command::new("dig").args(words).output().unwrap();
-            said.status
+            let args = ["@127.0.0.1", "-p", &port.to_string(), "+short", name, kind];
+            let output = Command::new("dig").args(args).output().unwrap();
+            output
+                .status
                 .success()
-                .then(|| String::from_utf8(said.stdout).unwrap())
+                .then(|| String::from_utf8(output.stdout).unwrap())
         };
-        let wanted: BTreeSet<&str> = records
+        let expected: BTreeSet<&str> = records
             .iter()
             .map(|record| record["host"].as_str().unwrap())
             .collect();
-        until(&format!("{wanted:?} from CoreDNS"), PATIENCE, || {
+        until(&format!("{expected:?} from CoreDNS"), TIMEOUT, || {
             let with_port = dig("SRV")?
                 .lines()
                 .filter(|line| line.split(' ').nth(2) == Some("80"))
                 .count();
-            (dig("A")?.lines().collect::<BTreeSet<_>>() == wanted && with_port == wanted.len()).then_some(())
+            (dig("A")?.lines().collect::<BTreeSet<_>>() == expected && with_port == expected.len())
+                .then_some(())
         });
     }
 }
@@ -129,7 +131,7 @@ struct Traefik(Option<(Process, SocketAddr)>);
 
 impl Traefik {
     fn start(store: &Store, scratch: &Scratch) -> Self {
-        let Some(mut traefik) = named("BERTH_TRAEFIK") else {
+        let Some(mut traefik) = command_from_env("BERTH_TRAEFIK") else {
             return Self(None);
         };
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
@@ -148,72 +150,72 @@ impl Traefik {
     }
 
     /// Waits until a few requests in a row get these answers, and no others.
-    fn answers(&self, wanted: &[&str]) {
+    fn expect_responses(&self, expected: &[&str]) {
         let Some((_, address)) = &self.0 else {
             return;
         };
-        until(&format!("{wanted:?} through traefik"), PATIENCE, || {
-            let ask = |_| request(*address, "GET", "/", &[("Host", "web.example")], b"").ok();
-            let answers = (0..6)
-                .map(ask)
-                .map(|answer| Some(answer?.text().trim().to_owned()));
-            let mut answers: Vec<String> = answers.collect::<Option<_>>()?;
-            answers.sort();
-            answers.dedup();
-            (answers == wanted).then_some(())
+        until(&format!("{expected:?} through traefik"), TIMEOUT, || {
+            let fetch = |_| request(*address, "GET", "/", &[("Host", "web.example")], b"").ok();
+            let responses = (0..6)
+                .map(fetch)
+                .map(|response| Some(response?.text().trim().to_owned()));
+            let mut responses: Vec<String> = responses.collect::<Option<_>>()?;
+            responses.sort();
+            responses.dedup();
+            (responses == expected).then_some(())
         });
     }
 }
 
 #[test]
-fn coredns_and_traefik_find_containers_while_their_engine_lives() {
-    if skipped("registration") {
+fn coredns_and_traefik_discover_containers_while_engine_runs() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let mut bench = join(&store, &["--registry-layout", "plain,skydns,traefik"]);
+    let mut bench = start_registering_engine(&store, &["--registry-layout", "plain,skydns,traefik"]);
     let real = CoreDns::start(&store, &scratch);
     let records = |count: usize| {
-        let found = until(&format!("{count} records"), PATIENCE, || {
-            Some(coredns(&store, "web.skydns.local")).filter(|found| found.len() == count)
+        let found = until(&format!("{count} records"), TIMEOUT, || {
+            Some(coredns_lookup(&store, "web.skydns.local")).filter(|found| found.len() == count)
         });
-        real.answers("web.skydns.local", &found);
+        real.wait_for_records("web.skydns.local", &found);
         found
     };
     let id = serve(&bench, "one");
     let address = bench.address("one");
     assert_eq!(records(1), [json!({"host": address, "port": 80})]);
-    let keys = until("the keys for traefik", PATIENCE, || {
-        Some(below(&store, "traefik")).filter(|keys| !keys.is_empty())
+    let keys = until("the keys for traefik", TIMEOUT, || {
+        Some(range_prefix(&store, "traefik")).filter(|keys| !keys.is_empty())
     });
     let keys: Vec<String> = keys
         .iter()
         .map(|(key, value, _)| format!("{key} {value}"))
         .collect();
-    let wanted = [
-        format!("traefik/http/routers/{id}-80-tcp/rule {RULE}"),
+    let expected = [
+        format!("traefik/http/routers/{id}-80-tcp/rule {TRAEFIK_RULE}"),
         format!("traefik/http/routers/{id}-80-tcp/service web"),
         format!("traefik/http/services/web/loadbalancer/servers/{id}-80-tcp/url http://{address}:80"),
     ];
-    assert_eq!(keys, wanted);
+    assert_eq!(keys, expected);
     let traefik = Traefik::start(&store, &scratch);
-    traefik.answers(&["one"]);
+    traefik.expect_responses(&["one"]);
 
     serve(&bench, "two");
     records(2);
-    traefik.answers(&["one", "two"]);
+    traefik.expect_responses(&["one", "two"]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);
     assert_eq!(records(1)[0]["host"], bench.address("two"));
-    traefik.answers(&["two"]);
+    traefik.expect_responses(&["two"]);
 
     bench.engine.kill();
     records(0);
-    assert_eq!(below(&store, "traefik"), []);
-    traefik.answers(&["404 page not found"]);
+    assert_eq!(range_prefix(&store, "traefik"), []);
+    traefik.expect_responses(&["404 page not found"]);
     bench.engine.restart();
     records(1);
-    traefik.answers(&["two"]);
+    traefik.expect_responses(&["two"]);
     bench.docker.ok(&["stop", "-t", "0", "two"]);
     bench.finish();
 }

@@ -5,32 +5,32 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 
 use crate::registration::start;
-use crate::{Bench, berth, skipped};
+use crate::{TestBench, berth, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until `berth why` says this about a name.
-fn wait_why(store: &Store, bench: &Bench, name: &str, words: &str) {
-    let mut said = String::new();
-    until(&format!("{words:?} about {name}"), PATIENCE, || {
+fn wait_why(store: &Store, bench: &TestBench, name: &str, expected: &str) {
+    let mut output = String::new();
+    until(&format!("{expected:?} about {name}"), TIMEOUT, || {
         let host = bench.engine.host();
-        said = berth()
+        output = berth()
             .run(&["--endpoints", &store.url(), "--host", &host, "why", name])
             .stdout;
-        said.contains(words).then_some(())
+        output.contains(expected).then_some(())
     });
 }
 
 #[test]
-fn each_container_has_a_reason() {
-    if skipped("registration") {
+fn why_explains_each_registration_state() {
+    if skip_on_reference("registration") {
         return;
     }
     let scratch = Scratch::new();
     let (store, bench) = start(&scratch);
     let run = |name: &str, flags: &[&str]| {
-        let words = [&["run", "-d", "--name", name], flags, &["app", "sleep", "1000"]];
-        bench.docker.ok(&words.concat());
+        let text = [&["run", "-d", "--name", name], flags, &["app", "sleep", "1000"]];
+        bench.docker.ok(&text.concat());
     };
     let port = ["--expose", "80"];
     run("web", &port);
@@ -45,7 +45,7 @@ fn each_container_has_a_reason() {
     ];
     run("ill", &[&port[..], &check, &["--health-retries", "1"]].concat());
     let found = format!("found at {}:80", bench.address("web"));
-    for (name, words) in [
+    for (name, text) in [
         ("web", found.as_str()),
         ("web", ": healthy"),
         ("ignored", "not found: ignored since"),
@@ -56,7 +56,7 @@ fn each_container_has_a_reason() {
         ("ill", "refused"),
         ("nobody", "no service and no container with a port has this name"),
     ] {
-        wait_why(&store, &bench, name, words);
+        wait_why(&store, &bench, name, text);
     }
     bench.docker.ok(&["pause", "web"]);
     wait_why(&store, &bench, "web", "not found: paused since");

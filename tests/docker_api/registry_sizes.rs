@@ -11,19 +11,20 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Registry, rounds, run};
 
-use crate::registry_formats::Layout;
-use crate::{Bench, skipped};
+use crate::registry_formats::OciLayout;
+use crate::{TestBench, skip_on_reference};
 
 /// Longest a pull may take; a million files are written to the disk.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// What the engine may need for two layers in work, in KiB.
-const MEMORY: u64 = 2 * (4 << 10);
+const MAX_MEMORY_GROWTH_KIB: u64 = 2 * (4 << 10);
 
 /// The head of a file in an archive.
-fn head(name: &str, size: u64) -> [u8; 512] {
+fn tar_header(name: &str, size: u64) -> [u8; 512] {
     let mut head = [0; 512];
-    let mut put = |at: usize, text: &str| head[at..at + text.len()].copy_from_slice(text.as_bytes());
+    let mut put =
+        |offset: usize, text: &str| head[offset..offset + text.len()].copy_from_slice(text.as_bytes());
     put(0, name);
     put(100, "0000644");
     put(108, "0000000");
@@ -40,14 +41,16 @@ fn head(name: &str, size: u64) -> [u8; 512] {
 }
 
 /// An archive of many short files, a thousand in a directory. Most are empty: some disks take a while to free each block.
-fn many(archive: &Path, count: usize) {
+fn write_many_files_tar(archive: &Path, count: usize) {
     let mut archive = BufWriter::new(File::create(archive).unwrap());
     let mut content = [0; 512];
     content[0] = b'x';
     for number in 0..count {
         let name = format!("large/{}/{number}", number / 1000);
         let is_empty = number % 100 > 0;
-        archive.write_all(&head(&name, u64::from(!is_empty))).unwrap();
+        archive
+            .write_all(&tar_header(&name, u64::from(!is_empty)))
+            .unwrap();
         if !is_empty {
             archive.write_all(&content).unwrap();
         }
@@ -57,69 +60,77 @@ fn many(archive: &Path, count: usize) {
 }
 
 /// An archive of one long file of zeros; it takes no room itself.
-fn long(archive: &Path, mebibytes: usize) {
+fn write_large_file_tar(archive: &Path, mebibytes: usize) {
     let size = (mebibytes as u64) << 20;
     let mut archive = File::create(archive).unwrap();
-    archive.write_all(&head("large/zeros", size)).unwrap();
+    archive.write_all(&tar_header("large/zeros", size)).unwrap();
     let end = archive.seek(SeekFrom::Current(size.cast_signed())).unwrap();
     archive.set_len(end + 1024).unwrap();
 }
 
 /// A line of what the kernel says about the engine's memory, in KiB.
-fn memory(bench: &Bench, line: &str) -> u64 {
+fn memory_kib(bench: &TestBench, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", bench.engine.id())).unwrap();
-    let found = status.lines().find_map(|text| text.strip_prefix(line)).unwrap();
+    let found = status.lines().find_map(|text| text.strip_prefix(field)).unwrap();
     found.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 /// Pulls an image, and looks how much more memory the engine has had than before.
-fn pull(bench: &Bench, name: &str) -> u64 {
+fn pull(bench: &TestBench, name: &str) -> u64 {
     // From now on the kernel keeps a new peak.
     std::fs::write(format!("/proc/{}/clear_refs", bench.engine.id()), "5").unwrap();
-    let (before, begun) = (memory(bench, "VmRSS"), Instant::now());
-    run(&mut bench.docker.command(&["pull", "-q", name]), PATIENCE).ok();
-    let more = memory(bench, "VmHWM").saturating_sub(before);
-    println!("{name}: {:.1} s, {more} KiB", begun.elapsed().as_secs_f64());
-    more
+    let (before, started) = (memory_kib(bench, "VmRSS"), Instant::now());
+    run(&mut bench.docker.command(&["pull", "-q", name]), TIMEOUT).ok();
+    let growth = memory_kib(bench, "VmHWM").saturating_sub(before);
+    println!("{name}: {:.1} s, {growth} KiB", started.elapsed().as_secs_f64());
+    growth
 }
 
 /// Sends an image with an archive as its second layer on a journey. Returns what a look into it says, and the memory that the
 /// engine has needed.
-fn travel(bench: &Bench, registry: &Registry, (kind, archive): (&str, &Path), look: &str) -> (String, u64) {
-    let layout = Layout::new(bench, kind);
-    layout.add(&bench.scratch.join("rootfs.tar"));
-    layout.add(archive);
+fn push_pull_and_run(
+    bench: &TestBench,
+    registry: &Registry,
+    (kind, archive): (&str, &Path),
+    script: &str,
+) -> (String, u64) {
+    let layout = OciLayout::new(bench, kind);
+    layout.add_layer(&bench.scratch.join("rootfs.tar"));
+    layout.add_layer(archive);
     std::fs::remove_file(archive).unwrap();
     let name = format!("{}/{kind}:1", registry.address());
     layout.push(&name);
-    let more = pull(bench, &name);
-    let mut looking = bench.docker.command(&["run", "--rm", &name, "sh", "-c", look]);
-    let found = run(&mut looking, PATIENCE).ok().to_owned();
-    run(&mut bench.docker.command(&["rmi", &name]), PATIENCE).ok();
-    (found, more)
+    let growth = pull(bench, &name);
+    let mut command = bench.docker.command(&["run", "--rm", &name, "sh", "-c", script]);
+    let found = run(&mut command, TIMEOUT).ok().to_owned();
+    run(&mut bench.docker.command(&["rmi", &name]), TIMEOUT).ok();
+    (found, growth)
 }
 
 #[test]
-fn large_layers_come_whole_and_take_no_more_memory() {
-    if skipped("it is about the memory of Berth's engine") {
+fn large_layers_are_pulled_intact_in_constant_memory() {
+    if skip_on_reference("it is about the memory of Berth's engine") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
     let archive = bench.scratch.join("large.tar");
     let (files, mebibytes) = (rounds(20_000, 1_000_000), rounds(100, 5 << 10));
     let count = "find /large -type f | wc -l";
     // Whatever the engine needs once, it has after this one.
-    many(&archive, 1000);
-    travel(&bench, &registry, ("small", &archive), count);
-    many(&archive, files);
-    let (found, more) = travel(&bench, &registry, ("many", &archive), count);
+    write_many_files_tar(&archive, 1000);
+    push_pull_and_run(&bench, &registry, ("small", &archive), count);
+    write_many_files_tar(&archive, files);
+    let (found, growth) = push_pull_and_run(&bench, &registry, ("many", &archive), count);
     assert_eq!(found, files.to_string());
-    assert!(more < MEMORY, "{more} KiB more for many files");
-    long(&archive, mebibytes);
-    let (found, more) = travel(&bench, &registry, ("long", &archive), "stat -c %s /large/zeros");
+    assert!(growth < MAX_MEMORY_GROWTH_KIB, "{growth} KiB more for many files");
+    write_large_file_tar(&archive, mebibytes);
+    let (found, growth) = push_pull_and_run(&bench, &registry, ("long", &archive), "stat -c %s /large/zeros");
     assert_eq!(found, (mebibytes << 20).to_string());
-    assert!(more < MEMORY, "{more} KiB more for a long file");
+    assert!(
+        growth < MAX_MEMORY_GROWTH_KIB,
+        "{growth} KiB more for a long file"
+    );
     drop(registry);
     bench.finish();
 }

@@ -8,52 +8,53 @@ use std::time::Duration;
 use berth_harness::{run, until};
 
 use crate::kills::Api;
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
 /// Longest wait for what a busy machine does.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Erasing so many takes much longer than to make a container.
-const FILES: u32 = 60_000;
+const FILE_COUNT: u32 = 60_000;
 
-fn ip(words: &[&str]) -> String {
-    run(Command::new("ip").args(words), PATIENCE).ok().to_owned()
+fn ip(args: &[&str]) -> String {
+    run(Command::new("ip").args(args), TIMEOUT).ok().to_owned()
 }
 
 /// Keeps a directory busy, made if need be.
 fn mount_over(directory: &Path) {
     std::fs::create_dir_all(directory).unwrap();
     let mut mount = Command::new("mount");
-    run(mount.args(["-t", "tmpfs", "none"]).arg(directory), PATIENCE).ok();
+    run(mount.args(["-t", "tmpfs", "none"]).arg(directory), TIMEOUT).ok();
 }
 
 #[test]
-fn a_prune_of_many_files_keeps_nobody_waiting() {
-    if skipped("the files are put where Berth keeps them") {
+fn pruning_large_volume_does_not_block_container_creation() {
+    if skip_on_reference("the files are put where Berth keeps them") {
         return;
     }
-    let bench = Bench::new();
-    let api = Api::of(&bench);
+    let bench = TestBench::new();
+    let api = Api::new(&bench);
     let names = || bench.docker.ok(&["volume", "ls", "-q"]);
     bench.docker.ok(&["volume", "create", "full"]);
     let data = bench.data_dir().join("volumes/full/_data");
-    for number in 0..FILES {
+    for number in 0..FILE_COUNT {
         std::fs::write(data.join(number.to_string()), "").unwrap();
     }
-    let over = AtomicBool::new(false);
+    let prune_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let prune = scope.spawn(|| {
-            let answer = api.must("POST", "/volumes/prune?filters={%22all%22:[%22true%22]}", "", 200);
-            over.store(true, Ordering::SeqCst);
-            answer.json()["VolumesDeleted"].to_string()
+            let response =
+                api.expect_status("POST", "/volumes/prune?filters={%22all%22:[%22true%22]}", "", 200);
+            prune_done.store(true, Ordering::SeqCst);
+            response.json()["VolumesDeleted"].to_string()
         });
-        until("the volume to be out of sight", PATIENCE, || {
+        until("the volume to be out of sight", TIMEOUT, || {
             names().is_empty().then_some(())
         });
-        let wish = r#"{"Image":"app","Cmd":["true"]}"#;
-        api.must("POST", "/containers/create?name=quick", wish, 201);
+        let config = r#"{"Image":"app","Cmd":["true"]}"#;
+        api.expect_status("POST", "/containers/create?name=quick", config, 201);
         assert!(
-            !over.load(Ordering::SeqCst),
+            !prune_done.load(Ordering::SeqCst),
             "the container was made only after the prune"
         );
         assert_eq!(prune.join().unwrap(), r#"["full"]"#);
@@ -65,11 +66,11 @@ fn a_prune_of_many_files_keeps_nobody_waiting() {
 }
 
 #[test]
-fn an_interrupted_removal_takes_the_volumes_along_later() {
-    if skipped("kills Berth's own process") {
+fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
+    if skip_on_reference("kills Berth's own process") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     for name in ["box", "kept"] {
         bench
             .docker
@@ -79,24 +80,24 @@ fn an_interrupted_removal_takes_the_volumes_along_later() {
     // What is mounted there keeps it in its place for as long as the removal tries.
     let busy = bench.data_dir().join("containers").join(id);
     mount_over(&busy);
-    let api = Api::of(&bench);
+    let api = Api::new(&bench);
     let target = "/containers/box?v=1".to_owned();
-    let removal = std::thread::spawn(move || api.ask("DELETE", &target, ""));
+    let removal = std::thread::spawn(move || api.request("DELETE", &target, ""));
     let state = || {
         bench
             .docker
             .run(&["inspect", "-f", "{{.State.Status}}", "box"])
             .stdout
     };
-    until("the removal to be under way", PATIENCE, || {
+    until("the removal to be under way", TIMEOUT, || {
         (state().trim() == "removing").then_some(())
     });
     bench.engine.kill();
     drop(removal.join().unwrap());
-    run(Command::new("umount").arg(&busy), PATIENCE).ok();
+    run(Command::new("umount").arg(&busy), TIMEOUT).ok();
     bench.engine.restart();
     let names = || bench.docker.ok(&["ps", "-a", "--format", "{{.Names}}"]);
-    until("the removal to be over", PATIENCE, || {
+    until("the removal to be over", TIMEOUT, || {
         (names() == "kept").then_some(())
     });
     // The other one still has its own.
@@ -114,11 +115,11 @@ fn an_interrupted_removal_takes_the_volumes_along_later() {
 }
 
 #[test]
-fn a_removal_keeps_nobody_waiting_and_the_next_engine_ends_it() {
-    if skipped("files are moved where Berth keeps them") {
+fn file_deletion_is_asynchronous_and_resumes_after_restart() {
+    if skip_on_reference("files are moved where Berth keeps them") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let containers = bench.data_dir().join("containers");
     let left = || std::fs::read_dir(&containers).unwrap().count();
     let ids = ["full", "half"].map(|name| {
@@ -132,12 +133,12 @@ fn a_removal_keeps_nobody_waiting_and_the_next_engine_ends_it() {
     assert_eq!(left(), 2, "nobody waited for its files to go");
     bench.engine.kill();
     let busy = containers.join(format!(".{}/upper/busy", ids[0]));
-    run(Command::new("umount").arg(&busy), PATIENCE).ok();
+    run(Command::new("umount").arg(&busy), TIMEOUT).ok();
     // An end between the two halves of a removal: the files are out of sight, the record is there.
     let half = &ids[1];
     std::fs::rename(containers.join(half), containers.join(format!(".{half}"))).unwrap();
     bench.engine.restart();
-    until("both to be gone", PATIENCE, || {
+    until("both to be gone", TIMEOUT, || {
         let names = bench.docker.ok(&["ps", "-a", "--format", "{{.Names}}"]);
         (names.is_empty() && left() == 0).then_some(())
     });
@@ -154,18 +155,18 @@ impl Drop for Bridge {
 }
 
 #[test]
-fn a_bridge_of_the_operators_own_outlives_its_network() {
-    if skipped("what is left of Berth's on the host is looked for") {
+fn preexisting_bridge_survives_network_removal() {
+    if skip_on_reference("what is left of Berth's on the host is looked for") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     let bridge = Bridge(format!("op{}", bench.scratch.name().trim_start_matches('b')));
     let name = &bridge.0;
     ip(&["link", "add", name, "type", "bridge"]);
     let option = format!("com.docker.network.bridge.name={name}");
     let subnet = crate::networks::subnet(&bench, 1);
-    let make = ["network", "create", "--subnet", &subnet, "-o", &option, "lent"];
-    bench.docker.ok(&make);
+    let create = ["network", "create", "--subnet", &subnet, "-o", &option, "lent"];
+    bench.docker.ok(&create);
     let echo = ["run", "--rm", "--network", "lent", "app", "echo", "there"];
     assert_eq!(bench.docker.ok(&echo), "there");
     // The next engine knows it too.
@@ -175,7 +176,7 @@ fn a_bridge_of_the_operators_own_outlives_its_network() {
     let left = ip(&["-4", "-o", "addr", "show", "dev", name]);
     assert_eq!(left, "", "it is there, without the address that it was lent");
     // At the end of the engine it stays as well.
-    bench.docker.ok(&make);
+    bench.docker.ok(&create);
     bench.engine.teardown();
     ip(&["link", "show", "dev", name]);
     drop(bridge);

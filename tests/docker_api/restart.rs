@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use berth_harness::until;
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest wait for a restart.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn state(bench: &Bench, name: &str) -> String {
+fn state(bench: &TestBench, name: &str) -> String {
     let format = "{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}";
     bench.docker.ok(&["inspect", "--format", format, name])
 }
 
-fn reaches(bench: &Bench, name: &str, wanted: &str) {
-    until(&format!("{name} to be {wanted}"), PATIENCE, || {
-        (state(bench, name) == wanted).then_some(())
+fn wait_for_state(bench: &TestBench, name: &str, expected: &str) {
+    until(&format!("{name} to be {expected}"), TIMEOUT, || {
+        (state(bench, name) == expected).then_some(())
     });
 }
 
 #[test]
-fn policies_start_containers_again() {
+fn restart_policies_restart_exited_containers() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let run = |name: &str, policy: &str, script: &str| {
@@ -40,24 +40,24 @@ fn policies_start_containers_again() {
         };
         // The third start is the second restart.
         run("tries", "on-failure:2", "exit 4");
-        reaches(bench, "tries", "exited 4 2");
+        wait_for_state(bench, "tries", "exited 4 2");
         run("content", "on-failure", "exit 0");
-        reaches(bench, "content", "exited 0 0");
+        wait_for_state(bench, "content", "exited 0 0");
         run(
             "again",
             "always",
             "touch /ran; test -e /second || { touch /second; exit 1; }; sleep 1000",
         );
-        reaches(bench, "again", "running 0 1");
+        wait_for_state(bench, "again", "running 0 1");
         assert!(docker.ok(&["ps"]).contains("again"));
         docker.ok(&["kill", "again"]);
-        reaches(bench, "again", "exited 137 1");
+        wait_for_state(bench, "again", "exited 137 1");
         docker.ok(&["start", "again"]);
-        reaches(bench, "again", "running 0 0");
+        wait_for_state(bench, "again", "running 0 0");
         docker.ok(&["stop", "-t", "0", "again"]);
-        reaches(bench, "again", "exited 137 0");
+        wait_for_state(bench, "again", "exited 137 0");
         run("loop", "unless-stopped", "exit 1");
-        until("the wait for a restart", PATIENCE, || {
+        until("the wait for a restart", TIMEOUT, || {
             state(bench, "loop").starts_with("restarting 1").then_some(())
         });
         docker.ok(&["stop", "loop"]);
@@ -80,11 +80,11 @@ fn policies_start_containers_again() {
 
 /// What kept it from starting is over some time later.
 #[test]
-fn a_failed_start_is_tried_again_and_says_why() {
-    if skipped("Berth's data directory") {
+fn failed_restart_is_retried_and_reports_the_error() {
+    if skip_on_reference("Berth's data directory") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let run = |name: &str, policy: &str| {
         docker.ok(&[
@@ -109,25 +109,25 @@ fn a_failed_start_is_tried_again_and_says_why() {
         "app",
     ]);
     let layers = bench.scratch.join("engine").join("images").join("layers");
-    let (there, away) = (
+    let (layer_dir, moved) = (
         layers.join(&layer["sha256:".len()..]),
         bench.scratch.join("engine").join("away"),
     );
-    std::fs::rename(&there, &away).unwrap();
+    std::fs::rename(&layer_dir, &moved).unwrap();
     for name in ["always", "no"] {
         let pid = docker.inspect(name, "/State/Pid");
         let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     }
-    until("a second try", PATIENCE, || {
+    until("a second try", TIMEOUT, || {
         let tries = state(&bench, "always");
         (tries.starts_with("restarting 128 ") && !tries.ends_with(" 1")).then_some(())
     });
     let error = docker.ok(&["inspect", "--format", "{{.State.Error}}", "always"]);
     assert!(error.contains("missing"), "{error}");
     assert_eq!(state(&bench, "no"), "exited 137 0");
-    std::fs::rename(away, there).unwrap();
-    until("the container to run again", PATIENCE, || {
+    std::fs::rename(moved, layer_dir).unwrap();
+    until("the container to run again", TIMEOUT, || {
         state(&bench, "always").starts_with("running 0 ").then_some(())
     });
     docker.ok(&["rm", "-f", "always", "no"]);
@@ -135,11 +135,11 @@ fn a_failed_start_is_tried_again_and_says_why() {
 }
 
 #[test]
-fn policies_hold_when_the_engine_starts() {
-    if skipped("a killed engine") {
+fn restart_policies_apply_at_engine_startup() {
+    if skip_on_reference("a killed engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     for (name, policy) in [
         ("always", "always"),
         ("unless", "unless-stopped"),
@@ -166,10 +166,10 @@ fn policies_hold_when_the_engine_starts() {
     let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     bench.engine.restart();
-    reaches(&bench, "always", "running 0 0");
-    reaches(&bench, "unless", "running 0 0");
-    reaches(&bench, "stopped", "exited 137 0");
-    reaches(&bench, "no", "running 0 0");
+    wait_for_state(&bench, "always", "running 0 0");
+    wait_for_state(&bench, "unless", "running 0 0");
+    wait_for_state(&bench, "stopped", "exited 137 0");
+    wait_for_state(&bench, "no", "running 0 0");
     for name in ["always", "unless", "stopped", "no"] {
         bench.docker.ok(&["rm", "-f", name]);
     }
@@ -177,7 +177,7 @@ fn policies_hold_when_the_engine_starts() {
 }
 
 #[test]
-fn a_kill_ends_a_loop_of_restarts() {
+fn kill_stops_a_restart_loop() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&[
@@ -191,7 +191,7 @@ fn a_kill_ends_a_loop_of_restarts() {
             "false",
         ]);
         // From here on it mostly waits.
-        until("some restarts", PATIENCE, || {
+        until("some restarts", TIMEOUT, || {
             let state = state(bench, "loop");
             let (_, count) = state.rsplit_once(' ')?;
             (count.parse::<u32>().ok()? > 4 && state.starts_with("restarting")).then_some(())
@@ -207,11 +207,11 @@ fn a_kill_ends_a_loop_of_restarts() {
 }
 
 #[test]
-fn after_a_reboot_a_container_starts_behind_the_one_that_it_uses() {
-    if skipped("it restarts the engine") {
+fn containers_start_in_dependency_order_after_reboot() {
+    if skip_on_reference("it restarts the engine") {
         return;
     }
-    let mut bench = Bench::start(&["--stop-containers"], |mut clients| clients.remove(0));
+    let mut bench = TestBench::start(&["--stop-containers"], |mut clients| clients.remove(0));
     let names = ["c0", "c1", "c2", "c3", "c4"];
     let uses = [
         "--ipc=shareable",
@@ -236,7 +236,7 @@ fn after_a_reboot_a_container_starts_behind_the_one_that_it_uses() {
     bench.engine.restart();
     for name in names {
         // A start that failed would count as a restart.
-        reaches(&bench, name, "running 0 0");
+        wait_for_state(&bench, name, "running 0 0");
     }
     for name in names.into_iter().rev() {
         bench.docker.ok(&["rm", "-f", name]);

@@ -1,30 +1,30 @@
 //! Searching in registries, one that can and one that cannot; both are on this machine.
 
-use berth_harness::{Gate, Registry, Rules};
+use berth_harness::{ProxyRules, Registry, RegistryProxy};
 
-use crate::registry::own;
-use crate::{Bench, skipped, with_each_client};
+use crate::registry::run_berth;
+use crate::{TestBench, skip_on_reference, with_each_client};
 
-const FOUND: &str = r#"{"num_results": 3, "results": [
+const SEARCH_RESULTS: &str = r#"{"num_results": 3, "results": [
     {"name": "team/app", "description": "All that\nan app needs", "star_count": 12, "is_official": false, "is_automated": true},
     {"name": "app", "description": "", "star_count": 7, "is_official": true},
     {"name": "other/app", "description": null, "star_count": 0}
 ]}"#;
 
 /// A gate that finds something.
-fn finder(registry: &Registry) -> Gate {
-    let rules = Rules {
-        finds: Some(FOUND.to_owned()),
-        ..Rules::default()
+fn search_proxy(registry: &Registry) -> RegistryProxy {
+    let rules = ProxyRules {
+        search_response: Some(SEARCH_RESULTS.to_owned()),
+        ..ProxyRules::default()
     };
-    Gate::open(registry.address(), rules)
+    RegistryProxy::open(registry.address(), rules)
 }
 
 #[test]
-fn docker_searches_the_registry_that_the_term_names() {
+fn docker_search_queries_the_registry_in_the_search_term() {
     with_each_client(&[], |bench| {
         let registry = Registry::start(&bench.scratch);
-        let gate = finder(&registry);
+        let gate = search_proxy(&registry);
         let docker = &bench.docker;
         let names = |flags: &[&str], term: &str| {
             let term = format!("{}/{term}", gate.address());
@@ -32,12 +32,12 @@ fn docker_searches_the_registry_that_the_term_names() {
             docker.ok(&all).replace('\n', " ")
         };
         assert_eq!(names(&[], "team/app"), "team/app app other/app");
-        let asked = gate.requests();
+        let requests = gate.requests();
         assert!(
-            asked
+            requests
                 .iter()
                 .any(|line| line == "GET /v1/search?q=team%2Fapp&n=25"),
-            "{asked:?}"
+            "{requests:?}"
         );
         assert_eq!(names(&["--filter", "stars=7"], "app"), "team/app app");
         assert_eq!(names(&["--filter", "is-official=true"], "app"), "app");
@@ -46,27 +46,27 @@ fn docker_searches_the_registry_that_the_term_names() {
         let term = format!("{}/app", gate.address());
         docker
             .run(&["search", "--limit", "101", &term])
-            .refused("Limit 101 is outside the range of [1, 100]");
+            .assert_fails("Limit 101 is outside the range of [1, 100]");
         docker
             .run(&["search", "--filter", "stars=many", &term])
-            .refused("Invalid filter 'stars=many'");
+            .assert_fails("Invalid filter 'stars=many'");
         let other = format!("{}/app", registry.address());
         docker
             .run(&["search", &other])
-            .refused("Unexpected status code 404");
+            .assert_fails("Unexpected status code 404");
     });
 }
 
 #[test]
-fn berth_searches_too() {
-    if skipped("it is about berth's own commands") {
+fn berth_search_lists_results() {
+    if skip_on_reference("it is about berth's own commands") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
-    let gate = finder(&registry);
+    let gate = search_proxy(&registry);
     let term = format!("{}/app", gate.address());
-    let found = own(&bench, &["search", "-f", "stars=1", &term]);
+    let found = run_berth(&bench, &["search", "-f", "stars=1", &term]);
     let lines: Vec<Vec<&str>> = found
         .ok()
         .lines()
@@ -76,7 +76,7 @@ fn berth_searches_too() {
     assert_eq!(lines[1], ["team/app", "All", "that", "an", "app", "needs", "12"]);
     assert_eq!(lines[2], ["app", "7", "[OK]"]);
     let other = format!("{}/app", registry.address());
-    own(&bench, &["search", &other]).refused("has no search");
+    run_berth(&bench, &["search", &other]).assert_fails("has no search");
     drop(registry);
     bench.finish();
 }

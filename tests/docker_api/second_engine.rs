@@ -2,32 +2,34 @@
 
 use berth_harness::{Process, Scratch, until};
 
-use crate::ports::PATIENCE;
-use crate::{Bench, berth, skipped};
+use crate::ports::TIMEOUT;
+use crate::{TestBench, berth, skip_on_reference};
 
 /// A second engine with directories and a socket of its own.
-struct Second {
+struct SecondEngine {
     scratch: Scratch,
 }
 
-impl Second {
-    fn words(&self, more: &[(&str, &str)]) -> Vec<String> {
+impl SecondEngine {
+    fn args(&self, extra: &[(&str, &str)]) -> Vec<String> {
         let at = |part: &str| self.scratch.join(part).to_string_lossy().into_owned();
-        let own = [
+        let paths = [
             ("--data-dir", at("engine")),
             ("--run-dir", at("run")),
             ("--socket", at("berth.sock")),
         ];
-        let own = own.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-        let more = more.iter().flat_map(|(flag, value)| [*flag, *value]);
-        let all = ["engine".to_owned()].into_iter().chain(own);
-        all.chain(more.map(str::to_owned)).collect()
+        let paths = paths
+            .into_iter()
+            .flat_map(|(flag, value)| [flag.to_owned(), value]);
+        let extra = extra.iter().flat_map(|(flag, value)| [*flag, *value]);
+        let all = ["engine".to_owned()].into_iter().chain(paths);
+        all.chain(extra.map(str::to_owned)).collect()
     }
 
     /// It does not start; what it says.
-    fn refused(&self, more: &[(&str, &str)]) -> String {
-        let words = self.words(more);
-        let finished = berth().run(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    fn start_error(&self, extra: &[(&str, &str)]) -> String {
+        let args = self.args(extra);
+        let finished = berth().run(&args.iter().map(String::as_str).collect::<Vec<_>>());
         assert_ne!(finished.code, 0, "{}", finished.stderr);
         finished.stderr
     }
@@ -35,79 +37,83 @@ impl Second {
 
 type Flag<'a> = (&'static str, &'a str);
 
-fn names<'a>(bridge: &'a str, table: &'a str, group: &'a str) -> [Flag<'a>; 3] {
+fn resource_flags<'a>(bridge: &'a str, table: &'a str, cgroup: &'a str) -> [Flag<'a>; 3] {
     [
         ("--bridge", bridge),
         ("--table", table),
-        ("--cgroup-parent", group),
+        ("--cgroup-parent", cgroup),
     ]
 }
 
 #[test]
-fn what_the_first_engine_has_is_refused_by_name() {
-    if skipped("a second engine") {
+fn second_engine_cannot_use_resources_of_the_first() {
+    if skip_on_reference("a second engine") {
         return;
     }
-    let mut bench = Bench::new();
+    let mut bench = TestBench::new();
     bench
         .docker
         .ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);
-    let pid = |bench: &Bench| {
+    let pid = |bench: &TestBench| {
         let format = ["inspect", "--format", "{{.State.Pid}}", "stays"];
         bench.docker.ok(&format)
     };
     let before = pid(&bench);
-    let second = Second {
+    let second = SecondEngine {
         scratch: Scratch::new(),
     };
-    let (first, own) = (bench.scratch.name(), second.scratch.name());
+    let (first, unique) = (bench.scratch.name(), second.scratch.name());
     let data_dir = bench.scratch.join("engine").display().to_string();
     let cases = [
-        (names(&first, &first, &first), "bridge"),
-        (names(&first, &own, &own), "bridge"),
-        (names(&own, &first, &own), "nftables table"),
-        (names(&own, &own, &first), "cgroup"),
+        (resource_flags(&first, &first, &first), "bridge"),
+        (resource_flags(&first, &unique, &unique), "bridge"),
+        (resource_flags(&unique, &first, &unique), "nftables table"),
+        (resource_flags(&unique, &unique, &first), "cgroup"),
     ];
-    let all = |second: &Second, holder: &str| {
-        for (names, thing) in &cases {
-            let said = second.refused(names);
-            for words in [
+    let assert_all_rejected = |second: &SecondEngine, holder: &str| {
+        for (names, resource) in &cases {
+            let stderr = second.start_error(names);
+            for expected in [
                 &format!(
-                    "{thing} \"{first}\" belongs to the engine with the data directory {data_dir}{holder}"
+                    "{resource} \"{first}\" belongs to the engine with the data directory {data_dir}{holder}"
                 ),
                 "--data-dir, --run-dir, --socket, --bridge, --table and --cgroup-parent",
             ] {
-                assert!(said.contains(words), "{words}: {said}");
+                assert!(stderr.contains(expected), "{expected}: {stderr}");
             }
         }
     };
-    all(&second, &format!(" (process {})", bench.engine.id()));
+    assert_all_rejected(&second, &format!(" (process {})", bench.engine.id()));
     let subnet = bench.scratch.subnet();
-    let flags = [&names(&own, &own, &own)[..], &[("--subnet", subnet.as_str())]].concat();
-    let said = second.refused(&flags);
+    let flags = [
+        &resource_flags(&unique, &unique, &unique)[..],
+        &[("--subnet", subnet.as_str())],
+    ]
+    .concat();
+    let stderr = second.start_error(&flags);
     assert!(
-        said.contains(&subnet) && said.contains("--subnet") && said.contains(&data_dir),
-        "{said}"
+        stderr.contains(&subnet) && stderr.contains("--subnet") && stderr.contains(&data_dir),
+        "{stderr}"
     );
     assert_eq!(pid(&bench), before);
     // Its containers are its own also after its end, and nobody is in the way of its next start.
     bench.engine.kill();
-    all(&second, ", which has ended");
+    assert_all_rejected(&second, ", which has ended");
     bench.engine.restart();
     assert_eq!(pid(&bench), before);
-    follow_the_advice(&second, &names(&own, &own, &own));
+    start_and_stop_second_engine(&second, &resource_flags(&unique, &unique, &unique));
     assert_eq!(pid(&bench), before);
     bench.docker.ok(&["rm", "-f", "stays"]);
     bench.finish();
 }
 
 /// It chooses a subnet by itself, starts, and takes only its own away.
-fn follow_the_advice(second: &Second, names: &[(&str, &str)]) {
-    let words = second.words(names);
-    let mut command = berth().command(&words.iter().map(String::as_str).collect::<Vec<_>>());
+fn start_and_stop_second_engine(second: &SecondEngine, names: &[(&str, &str)]) {
+    let args = second.args(names);
+    let mut command = berth().command(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let mut engine = Process::start(&mut command, &second.scratch.join("log"));
-    until("the second engine", PATIENCE, || {
-        assert!(engine.ended().is_none(), "{}", engine.output());
+    until("the second engine", TIMEOUT, || {
+        assert!(engine.exit_status().is_none(), "{}", engine.output());
         engine.output().contains("engine ready").then_some(())
     });
     assert!(engine.stop().success(), "{}", engine.output());

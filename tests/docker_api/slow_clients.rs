@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use berth_harness::{request_unix, until};
 
-use crate::Bench;
+use crate::TestBench;
 use crate::kills::Api;
 
 /// Uploads and downloads that stand still, each; together more than there are threads for what may block.
-const STALLED: usize = 300;
+const STALLED_TRANSFERS: usize = 300;
 
 /// Longest wait for what a busy machine does.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Of these a download cannot fit into the buffers on the way.
-const BYTES: usize = 16 * 1024 * 1024;
+const LARGE_FILE_BYTES: usize = 16 * 1024 * 1024;
 
 /// A connection with a request on it that is not complete, or whose answer nobody reads.
-fn begin(bench: &Bench, head: &str) -> UnixStream {
+fn start_request(bench: &TestBench, request_line: &str) -> UnixStream {
     let mut connection = UnixStream::connect(bench.engine.socket()).unwrap();
-    write!(connection, "{head} HTTP/1.1\r\nHost: test\r\n").unwrap();
+    write!(connection, "{request_line} HTTP/1.1\r\nHost: test\r\n").unwrap();
     connection
 }
 
@@ -32,20 +32,20 @@ fn send_chunk(connection: &mut UnixStream, bytes: &[u8]) {
 }
 
 /// An upload to a container that has begun.
-fn upload(bench: &Bench, name: &str, begin_with: &[u8]) -> UnixStream {
-    let mut connection = begin(bench, &format!("PUT /containers/{name}/archive?path=/tmp"));
+fn start_upload(bench: &TestBench, name: &str, first_chunk: &[u8]) -> UnixStream {
+    let mut connection = start_request(bench, &format!("PUT /containers/{name}/archive?path=/tmp"));
     connection
         .write_all(b"Content-Type: application/x-tar\r\nTransfer-Encoding: chunked\r\n\r\n")
         .unwrap();
-    send_chunk(&mut connection, begin_with);
+    send_chunk(&mut connection, first_chunk);
     connection
 }
 
 /// One file of an archive, as POSIX writes it.
-fn archived(name: &str, content: &[u8]) -> Vec<u8> {
+fn tar_entry(name: &str, content: &[u8]) -> Vec<u8> {
     let mut blocks = vec![0; 1024];
     let size = format!("{:011o}", content.len());
-    for (place, text) in [
+    for (offset, text) in [
         (0, name),
         (100, "0000644"),
         (108, "0000000"),
@@ -57,7 +57,7 @@ fn archived(name: &str, content: &[u8]) -> Vec<u8> {
         (156, "0"),
         (257, "ustar\x0000"),
     ] {
-        blocks[place..place + text.len()].copy_from_slice(text.as_bytes());
+        blocks[offset..offset + text.len()].copy_from_slice(text.as_bytes());
     }
     let sum: u32 = blocks.iter().map(|byte| u32::from(*byte)).sum();
     blocks[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
@@ -66,23 +66,23 @@ fn archived(name: &str, content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn hundreds_of_stalled_archives_shut_nobody_out() {
-    if crate::skipped("the bounds are Berth's own") {
+fn stalled_archive_transfers_do_not_starve_other_clients() {
+    if crate::skip_on_reference("the bounds are Berth's own") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     docker.ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
     let big = bench.scratch.join("big");
-    std::fs::write(&big, vec![7; BYTES]).unwrap();
+    std::fs::write(&big, vec![7; LARGE_FILE_BYTES]).unwrap();
     docker.ok(&["cp", &big.to_string_lossy(), "box:/big"]);
     let mut stalled = Vec::new();
-    for _ in 0..STALLED {
-        stalled.push(upload(&bench, "box", &archived("a", b"b")[..512]));
-        let mut download = begin(&bench, "GET /containers/box/archive?path=/big");
+    for _ in 0..STALLED_TRANSFERS {
+        stalled.push(start_upload(&bench, "box", &tar_entry("a", b"b")[..512]));
+        let mut download = start_request(&bench, "GET /containers/box/archive?path=/big");
         download.write_all(b"\r\n").unwrap();
         stalled.push(download);
-        let mut import = begin(&bench, "POST /images/create?fromSrc=-&repo=slow");
+        let mut import = start_request(&bench, "POST /images/create?fromSrc=-&repo=slow");
         import
             .write_all(b"Content-Type: application/x-tar\r\nTransfer-Encoding: chunked\r\n\r\n")
             .unwrap();
@@ -98,38 +98,38 @@ fn hundreds_of_stalled_archives_shut_nobody_out() {
     drop(stalled);
     let copied = bench.scratch.join("copied");
     docker.ok(&["cp", "box:/big", &copied.to_string_lossy()]);
-    assert_eq!(std::fs::metadata(&copied).unwrap().len(), BYTES as u64);
+    assert_eq!(std::fs::metadata(&copied).unwrap().len(), LARGE_FILE_BYTES as u64);
     docker.ok(&["rm", "-f", "box"]);
     bench.finish();
 }
 
 #[test]
-fn a_start_waits_for_a_copy_into_the_same_layers() {
-    if crate::skipped("the files are looked for where Berth keeps them") {
+fn start_waits_for_upload_into_the_container() {
+    if crate::skip_on_reference("the files are looked for where Berth keeps them") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let id = docker.ok(&["create", "--name", "box", "app", "sleep", "1000"]);
-    let mut copy = upload(&bench, "box", &archived("first", b"1"));
+    let mut copy = start_upload(&bench, "box", &tar_entry("first", b"1"));
     let upper = bench.data_dir().join("containers").join(id).join("upper/tmp");
-    until("the first file to be there", PATIENCE, || {
+    until("the first file to be there", TIMEOUT, || {
         upper.join("first").exists().then_some(())
     });
-    let api = Api::of(&bench);
+    let api = Api::new(&bench);
     std::thread::scope(|scope| {
-        let start = scope.spawn(|| api.must("POST", "/containers/box/start", "", 204));
+        let start = scope.spawn(|| api.expect_status("POST", "/containers/box/start", "", 204));
         // Long enough for three others: whoever does not wait has started by then.
         for _ in 0..3 {
             docker.ok(&["run", "--rm", "app", "true"]);
         }
         assert!(!start.is_finished(), "it runs on layers that are mounted twice");
         // Somebody else who looks meanwhile waits for nobody but the start.
-        send_chunk(&mut copy, &[archived("second", b"2"), vec![0; 1024]].concat());
+        send_chunk(&mut copy, &[tar_entry("second", b"2"), vec![0; 1024]].concat());
         copy.write_all(b"0\r\n\r\n").unwrap();
-        let mut answer = [0; 15];
-        copy.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"HTTP/1.1 200 OK");
+        let mut response = [0; 15];
+        copy.read_exact(&mut response).unwrap();
+        assert_eq!(&response, b"HTTP/1.1 200 OK");
         start.join().unwrap();
     });
     assert_eq!(

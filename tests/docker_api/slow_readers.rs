@@ -4,30 +4,30 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::{full, until};
+use berth_harness::{is_full_run, until};
 
 use crate::kills::Api;
-use crate::{Bench, skipped};
+use crate::{TestBench, skip_on_reference};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// More than fits into all buffers on the way, in bytes.
-const MUCH: usize = 20_000_000;
+const LARGE_OUTPUT_BYTES: usize = 20_000_000;
 
 /// A process ends with so much on its way to somebody who reads nothing.
-const TAIL: usize = 600_000;
+const BUFFERED_OUTPUT_BYTES: usize = 600_000;
 
 /// More than the buffers on the way hold.
-const EVENTS: usize = 3_000;
+const EVENT_COUNT: usize = 3_000;
 
 /// A docker client whose output is read when the test wants it.
-struct Client {
+struct SlowClient {
     child: Child,
     output: BufReader<std::process::ChildStdout>,
 }
 
-impl Client {
-    fn start(bench: &Bench, arguments: &[&str]) -> Self {
+impl SlowClient {
+    fn start(bench: &TestBench, arguments: &[&str]) -> Self {
         let mut command = bench.docker.command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
@@ -36,22 +36,22 @@ impl Client {
     }
 
     /// Its output has begun, and nobody reads on.
-    fn begins(mut self) -> Self {
+    fn read_first_byte(mut self) -> Self {
         self.output.read_exact(&mut [0]).unwrap();
         self
     }
 
     /// How much there is after the beginning, the exit code, and what went wrong.
     fn read_all(mut self) -> (usize, Option<i32>, String) {
-        let (mut all, mut words) = (Vec::new(), String::new());
+        let (mut all, mut stderr) = (Vec::new(), String::new());
         self.output.read_to_end(&mut all).unwrap();
         let mut errors = self.child.stderr.take().unwrap();
-        errors.read_to_string(&mut words).unwrap();
-        (all.len() + 1, self.child.wait().unwrap().code(), words)
+        errors.read_to_string(&mut stderr).unwrap();
+        (all.len() + 1, self.child.wait().unwrap().code(), stderr)
     }
 }
 
-impl Drop for Client {
+impl Drop for SlowClient {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -59,18 +59,18 @@ impl Drop for Client {
 }
 
 /// Others do their work meanwhile.
-fn others_go_on(bench: &Bench) {
-    let began = Instant::now();
-    let pause = Duration::from_secs(if full() { 15 } else { 1 });
-    until("the pause to be over", PATIENCE, || {
+fn assert_other_clients_served(bench: &TestBench) {
+    let started = Instant::now();
+    let pause = Duration::from_secs(if is_full_run() { 15 } else { 1 });
+    until("the pause to be over", TIMEOUT, || {
         assert_eq!(bench.docker.ok(&["exec", "box", "echo", "served"]), "served");
         assert_eq!(bench.docker.ok(&["logs", "box"]), "up");
-        (began.elapsed() > pause).then_some(())
+        (started.elapsed() > pause).then_some(())
     });
 }
 
-fn boxed() -> Bench {
-    let bench = Bench::new();
+fn start_with_container() -> TestBench {
+    let bench = TestBench::new();
     let script = "echo up; exec sleep 1000";
     bench
         .docker
@@ -79,31 +79,32 @@ fn boxed() -> Bench {
 }
 
 #[test]
-fn a_reader_that_pauses_gets_all_and_only_its_process_waits() {
-    let bench = boxed();
-    let much = MUCH.to_string();
-    let dump = Client::start(&bench, &["exec", "box", "head", "-c", &much, "/dev/zero"]).begins();
+fn slow_reader_gets_all_output_and_blocks_only_its_process() {
+    let bench = start_with_container();
+    let size = LARGE_OUTPUT_BYTES.to_string();
+    let dump =
+        SlowClient::start(&bench, &["exec", "box", "head", "-c", &size, "/dev/zero"]).read_first_byte();
     // Input goes on whoever reads the output.
-    let mut echo = Client::start(&bench, &["exec", "-i", "box", "busybox", "tee", "/tmp/kept"]);
+    let mut echo = SlowClient::start(&bench, &["exec", "-i", "box", "busybox", "tee", "/tmp/kept"]);
     let mut input = echo.child.stdin.take().unwrap();
-    let typing = std::thread::spawn(move || input.write_all(&vec![b'a'; MUCH / 5]).unwrap());
-    let echo = echo.begins();
-    others_go_on(&bench);
-    assert_eq!(dump.read_all(), (MUCH, Some(0), String::new()));
-    assert_eq!(echo.read_all(), (MUCH / 5, Some(0), String::new()));
-    typing.join().unwrap();
+    let writer = std::thread::spawn(move || input.write_all(&vec![b'a'; LARGE_OUTPUT_BYTES / 5]).unwrap());
+    let echo = echo.read_first_byte();
+    assert_other_clients_served(&bench);
+    assert_eq!(dump.read_all(), (LARGE_OUTPUT_BYTES, Some(0), String::new()));
+    assert_eq!(echo.read_all(), (LARGE_OUTPUT_BYTES / 5, Some(0), String::new()));
+    writer.join().unwrap();
     let kept = bench
         .docker
         .ok(&["exec", "box", "busybox", "stat", "-c", "%s", "/tmp/kept"]);
-    assert_eq!(kept, (MUCH / 5).to_string());
+    assert_eq!(kept, (LARGE_OUTPUT_BYTES / 5).to_string());
     bench.docker.ok(&["rm", "-f", "box"]);
     bench.finish();
 }
 
 #[test]
-fn the_end_of_a_container_takes_nothing_from_its_reader() {
-    let bench = Bench::new();
-    let tail = TAIL.to_string();
+fn buffered_output_survives_container_removal() {
+    let bench = TestBench::new();
+    let tail = BUFFERED_OUTPUT_BYTES.to_string();
     let run = [
         "run",
         "--rm",
@@ -115,40 +116,43 @@ fn the_end_of_a_container_takes_nothing_from_its_reader() {
         &tail,
         "/dev/zero",
     ];
-    let run = Client::start(&bench, &run).begins();
-    until("the container to be gone", PATIENCE, || {
+    let run = SlowClient::start(&bench, &run).read_first_byte();
+    until("the container to be gone", TIMEOUT, || {
         (bench.docker.run(&["inspect", "brief"]).code != 0).then_some(())
     });
-    assert_eq!(run.read_all(), (TAIL, Some(0), String::new()));
+    assert_eq!(run.read_all(), (BUFFERED_OUTPUT_BYTES, Some(0), String::new()));
     bench.finish();
 }
 
 #[test]
-fn the_end_of_the_engine_is_no_end_of_the_output() {
-    if skipped("dockerd's containers end with it") {
+fn engine_shutdown_flushes_output_or_reports_truncation() {
+    if skip_on_reference("dockerd's containers end with it") {
         return;
     }
-    let mut bench = Bench::new();
-    let tail = TAIL.to_string();
-    let over = ["run", "--name", "over", "app", "head", "-c", &tail, "/dev/zero"];
-    let over = Client::start(&bench, &over).begins();
+    let mut bench = TestBench::new();
+    let tail = BUFFERED_OUTPUT_BYTES.to_string();
+    let exited = ["run", "--name", "over", "app", "head", "-c", &tail, "/dev/zero"];
+    let exited = SlowClient::start(&bench, &exited).read_first_byte();
     let state = ["inspect", "--format", "{{.State.Status}}", "over"];
-    until("the end of a container", PATIENCE, || {
+    until("the end of a container", TIMEOUT, || {
         (bench.docker.ok(&state) == "exited").then_some(())
     });
-    let script = format!("head -c {MUCH} /dev/zero; exec sleep 1000");
-    let goes_on = ["run", "--name", "on", "app", "sh", "-c", &script];
-    let goes_on = Client::start(&bench, &goes_on).begins();
+    let script = format!("head -c {LARGE_OUTPUT_BYTES} /dev/zero; exec sleep 1000");
+    let running = ["run", "--name", "on", "app", "sh", "-c", &script];
+    let running = SlowClient::start(&bench, &running).read_first_byte();
     bench.engine.stop();
-    let (length, code, words) = goes_on.read_all();
-    assert!(length < MUCH && code != Some(0), "{length} {code:?} {words}");
+    let (length, code, stderr) = running.read_all();
+    assert!(
+        length < LARGE_OUTPUT_BYTES && code != Some(0),
+        "{length} {code:?} {stderr}"
+    );
     // The client waits for the container, too, and tells what it hears first.
     let reasons = ["the engine stops", "the engine is shutting down"];
-    assert!(reasons.iter().any(|reason| words.contains(reason)), "{words}");
-    let over = over.read_all();
+    assert!(reasons.iter().any(|reason| stderr.contains(reason)), "{stderr}");
+    let exited = exited.read_all();
     // A front has no right to leave the rest to the kernel.
     if std::env::var_os("BERTH_TEST_FRONT").is_none() {
-        assert_eq!(over, (TAIL, Some(0), String::new()));
+        assert_eq!(exited, (BUFFERED_OUTPUT_BYTES, Some(0), String::new()));
     }
     bench.engine.restart();
     bench.docker.ok(&["rm", "-f", "over", "on"]);
@@ -156,27 +160,27 @@ fn the_end_of_the_engine_is_no_end_of_the_output() {
 }
 
 #[test]
-fn events_wait_for_their_reader() {
-    let bench = boxed();
+fn slow_events_reader_loses_no_events() {
+    let bench = start_with_container();
     let events = ["events", "--filter", "container=box", "--format", "{{.Action}}"];
-    let mut events = Client::start(&bench, &events);
-    let api = Api::of(&bench);
-    let resize = || api.must("POST", "/containers/box/resize?h=1&w=1", "", 200);
-    until("the client to listen", PATIENCE, || {
-        (api.must("GET", "/info", "", 200).json()["NEventsListener"] == 1).then_some(())
+    let mut events = SlowClient::start(&bench, &events);
+    let api = Api::new(&bench);
+    let resize = || api.expect_status("POST", "/containers/box/resize?h=1&w=1", "", 200);
+    until("the client to listen", TIMEOUT, || {
+        (api.expect_status("GET", "/info", "", 200).json()["NEventsListener"] == 1).then_some(())
     });
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| (0..EVENTS / 4).for_each(|_| drop(resize())));
+            scope.spawn(|| (0..EVENT_COUNT / 4).for_each(|_| drop(resize())));
         }
     });
-    let lines = (&mut events.output).lines().take(EVENTS);
+    let lines = (&mut events.output).lines().take(EVENT_COUNT);
     assert_eq!(
         lines
             .map_while(Result::ok)
             .filter(|line| line == "resize")
             .count(),
-        EVENTS
+        EVENT_COUNT
     );
     bench.docker.ok(&["rm", "-f", "box"]);
     bench.finish();

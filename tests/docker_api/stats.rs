@@ -7,19 +7,19 @@ use std::time::Duration;
 use berth_harness::{request_unix, until};
 use serde_json::Value;
 
-use crate::{Bench, skipped, with_each_client};
+use crate::{TestBench, skip_on_reference, with_each_client};
 
 /// Longest wait for something that a container does.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn get(bench: &Bench, target: &str) -> Value {
-    let answer = request_unix(&bench.engine.socket(), "GET", target, &[], b"").unwrap();
-    assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-    serde_json::from_str(&answer.text()).unwrap()
+fn get(bench: &TestBench, target: &str) -> Value {
+    let response = request_unix(&bench.engine.socket(), "GET", target, &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{target}: {}", response.text());
+    serde_json::from_str(&response.text()).unwrap()
 }
 
 #[test]
-fn what_a_container_uses() {
+fn stats_report_resource_usage() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let busy =
@@ -50,29 +50,29 @@ fn what_a_container_uses() {
             "1000",
         ]);
         docker.ok(&["create", "--name", "never", "app", "true"]);
-        let used = until("CPU time", PATIENCE, || {
-            let used = get(bench, "/containers/busy/stats?stream=0");
-            let total = used["cpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
-            let before = used["precpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
-            (total > before && before > 0).then_some(used)
+        let stats = until("CPU time", TIMEOUT, || {
+            let stats = get(bench, "/containers/busy/stats?stream=0");
+            let total = stats["cpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
+            let before = stats["precpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
+            (total > before && before > 0).then_some(stats)
         });
-        assert_eq!(used["name"], "/busy");
-        assert_eq!(used["memory_stats"]["limit"], 64 * 1024 * 1024);
-        assert!(used["memory_stats"]["usage"].as_u64().unwrap() > 4096, "{used}");
-        assert_eq!(used["pids_stats"]["limit"], 50);
-        assert!(used["pids_stats"]["current"].as_u64().unwrap() >= 2, "{used}");
-        assert!(used["cpu_stats"]["online_cpus"].as_u64().unwrap() > 0);
-        let host = |key: &str| used[key]["system_cpu_usage"].as_u64().unwrap();
-        assert!(host("cpu_stats") > host("precpu_stats"), "{used}");
-        assert!(used["networks"]["eth0"]["rx_bytes"].is_u64(), "{used}");
-        let one = get(bench, "/containers/idle/stats?stream=0&one-shot=1");
+        assert_eq!(stats["name"], "/busy");
+        assert_eq!(stats["memory_stats"]["limit"], 64 * 1024 * 1024);
+        assert!(stats["memory_stats"]["usage"].as_u64().unwrap() > 4096, "{stats}");
+        assert_eq!(stats["pids_stats"]["limit"], 50);
+        assert!(stats["pids_stats"]["current"].as_u64().unwrap() >= 2, "{stats}");
+        assert!(stats["cpu_stats"]["online_cpus"].as_u64().unwrap() > 0);
+        let host = |key: &str| stats[key]["system_cpu_usage"].as_u64().unwrap();
+        assert!(host("cpu_stats") > host("precpu_stats"), "{stats}");
+        assert!(stats["networks"]["eth0"]["rx_bytes"].is_u64(), "{stats}");
+        let one_shot = get(bench, "/containers/idle/stats?stream=0&one-shot=1");
         assert!(
-            one["networks"].is_null() && one["precpu_stats"]["system_cpu_usage"].is_null(),
-            "{one}"
+            one_shot["networks"].is_null() && one_shot["precpu_stats"]["system_cpu_usage"].is_null(),
+            "{one_shot}"
         );
-        let nothing = get(bench, "/containers/never/stats?stream=0");
-        assert_eq!(nothing["read"], "0001-01-01T00:00:00Z");
-        assert_eq!(nothing["pids_stats"], serde_json::json!({}));
+        let never_started = get(bench, "/containers/never/stats?stream=0");
+        assert_eq!(never_started["read"], "0001-01-01T00:00:00Z");
+        assert_eq!(never_started["pids_stats"], serde_json::json!({}));
         let format = "{{.Name}} {{.MemUsage}} {{.PIDs}}";
         let shown = docker.ok(&["stats", "--no-stream", "--format", format, "busy"]);
         assert!(shown.starts_with("busy ") && shown.contains("/ 64MiB"), "{shown}");
@@ -85,13 +85,13 @@ fn what_a_container_uses() {
             missing.stderr.contains("No such container: nobody"),
             "{missing:?}"
         );
-        paused_is_counted(bench, "busy");
-        stream_of(bench, "idle");
+        check_stats_while_paused(bench, "busy");
+        check_stats_stream(bench, "idle");
         docker.ok(&["rm", "-f", "busy", "idle", "never"]);
     });
 }
 
-fn paused_is_counted(bench: &Bench, name: &str) {
+fn check_stats_while_paused(bench: &TestBench, name: &str) {
     bench.docker.ok(&["pause", name]);
     let paused = get(bench, &format!("/containers/{name}/stats?stream=0&one-shot=1"));
     let used = &paused["cpu_stats"]["cpu_usage"]["total_usage"];
@@ -99,7 +99,7 @@ fn paused_is_counted(bench: &Bench, name: &str) {
 }
 
 /// One document a second until the container is gone.
-fn stream_of(bench: &Bench, name: &str) {
+fn check_stats_stream(bench: &TestBench, name: &str) {
     let mut command = std::process::Command::new("curl");
     command
         .args(["-sN", "--max-time", "60", "--unix-socket"])
@@ -112,7 +112,7 @@ fn stream_of(bench: &Bench, name: &str) {
     assert!(first["precpu_stats"]["system_cpu_usage"].is_null(), "{first}");
     assert_eq!(first["read"], second["preread"]);
     bench.docker.ok(&["kill", name]);
-    until("an empty document", PATIENCE, || {
+    until("an empty document", TIMEOUT, || {
         (next()["read"] == "0001-01-01T00:00:00Z").then_some(())
     });
     bench.docker.ok(&["rm", "-f", name]);
@@ -124,7 +124,7 @@ fn stream_of(bench: &Bench, name: &str) {
 }
 
 #[test]
-fn what_a_container_runs() {
+fn top_lists_container_processes() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&[
@@ -139,7 +139,7 @@ fn what_a_container_runs() {
             "-c",
             "sleep 999 & sleep 1000; true",
         ]);
-        let shown = until("three processes", PATIENCE, || {
+        let shown = until("three processes", TIMEOUT, || {
             let shown = docker.ok(&["top", "box"]);
             (shown.lines().count() == 4).then_some(shown)
         });
@@ -164,7 +164,7 @@ fn what_a_container_runs() {
             ["PID", "COMMAND"]
         );
         assert!(docker.ok(&["top", "box", "aux"]).contains("%MEM"));
-        for (arguments, words) in [
+        for (arguments, expected) in [
             (vec!["top", "box", "-o", "pid,nonsense"], "nonsense"),
             (
                 vec!["top", "box", "-o", "comm"],
@@ -174,12 +174,12 @@ fn what_a_container_runs() {
         ] {
             let refused = docker.run(&arguments);
             assert!(
-                refused.code == 1 && refused.stderr.contains(words),
+                refused.code == 1 && refused.stderr.contains(expected),
                 "{arguments:?} {refused:?}"
             );
         }
         docker.ok(&["kill", "box"]);
-        let refused = until("the end", PATIENCE, || {
+        let refused = until("the end", TIMEOUT, || {
             let refused = docker.run(&["top", "box"]);
             (refused.code != 0).then_some(refused)
         });
@@ -189,7 +189,7 @@ fn what_a_container_runs() {
 }
 
 #[test]
-fn limits_and_policies_change() {
+fn update_changes_limits_and_restart_policy() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&["run", "-d", "--name", "box", "-m", "64m", "app", "sleep", "1000"]);
@@ -238,14 +238,14 @@ fn limits_and_policies_change() {
             (32 * 1024 * 1024).to_string(),
             "the rest stays"
         );
-        for (flags, words) in [
+        for (flags, expected) in [
             (vec!["--memory", "1m"], "Minimum memory limit allowed is 6MB"),
             (vec!["--memory", "64m"], "update the memoryswap at the same time"),
             (vec!["--cpu-quota", "5000"], "NanoCPUs has already been set"),
         ] {
             let refused = docker.run(&[&["update"], flags.as_slice(), &["box"]].concat());
             assert!(
-                refused.code == 1 && refused.stderr.contains(words),
+                refused.code == 1 && refused.stderr.contains(expected),
                 "{flags:?} {refused:?}"
             );
         }
@@ -264,8 +264,8 @@ fn limits_and_policies_change() {
 }
 
 #[test]
-fn a_changed_policy_restarts() {
-    let bench = Bench::new();
+fn updated_restart_policy_takes_effect() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     docker.ok(&[
         "run",
@@ -279,7 +279,7 @@ fn a_changed_policy_restarts() {
     ]);
     docker.ok(&["update", "--restart", "on-failure:1", "box"]);
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
-    until("the restart", PATIENCE, || {
+    until("the restart", TIMEOUT, || {
         let state = docker.ok(&[
             "inspect",
             "--format",
@@ -293,16 +293,16 @@ fn a_changed_policy_restarts() {
 }
 
 #[test]
-fn figures_for_prometheus() {
-    if skipped("Berth's figures for Prometheus") {
+fn engine_exposes_prometheus_metrics() {
+    if skip_on_reference("Berth's figures for Prometheus") {
         return;
     }
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench
         .docker
         .ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
-    let answer = request_unix(&bench.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
-    let text = answer.text();
+    let response = request_unix(&bench.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
+    let text = response.text();
     for line in [
         "berth_engine_containers{state=\"running\"} 1",
         "berth_engine_containers{state=\"paused\"} 0",

@@ -11,49 +11,49 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{request, rounds, run, until};
 
-use crate::Bench;
+use crate::TestBench;
 use crate::kills::Api;
 
 /// Containers at once when `BERTH_STRESS_CONTAINERS` does not say it.
 const CONTAINERS: usize = 40;
-const CONTAINERS_IN_FULL: usize = 200;
+const FULL_RUN_CONTAINERS: usize = 200;
 
 /// Longest wait for a state, of all of them.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Characters of an interface's name.
-const INTERFACE_NAME: usize = 15;
+const MAX_INTERFACE_NAME_LEN: usize = 15;
 
 /// Files in the layer that has many, a hundred in each folder.
-fn files() -> usize {
+fn file_count() -> usize {
     rounds(1_000, 10_000)
 }
 
-fn count() -> usize {
+fn container_count() -> usize {
     let text = std::env::var("BERTH_STRESS_CONTAINERS");
-    text.map_or(rounds(CONTAINERS, CONTAINERS_IN_FULL), |text| {
+    text.map_or(rounds(CONTAINERS, FULL_RUN_CONTAINERS), |text| {
         text.parse().expect("BERTH_STRESS_CONTAINERS is a number")
     })
 }
 
 /// Everything of an engine on the host that must be the same before and after.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Host {
+pub(crate) struct HostResources {
     /// Mounts, cgroups and interfaces that carry its name.
-    named: BTreeSet<String>,
+    named_resources: BTreeSet<String>,
     /// Interfaces on its bridges.
-    pub(crate) ports: BTreeSet<String>,
+    pub(crate) bridge_ports: BTreeSet<String>,
     /// Its nftables table with all elements.
     table: String,
     /// What its processes have open, by kind: pipes, sockets, namespaces.
-    open: BTreeMap<String, usize>,
+    open_fds: BTreeMap<String, usize>,
 }
 
-impl Host {
-    pub(crate) fn of(bench: &Bench) -> Self {
-        let named = bench.engine.leftovers().0;
-        let mut open = BTreeMap::new();
-        for process in children_and(bench.engine.id()) {
+impl HostResources {
+    pub(crate) fn capture(bench: &TestBench) -> Self {
+        let named_resources = bench.engine.leftovers().0;
+        let mut open_fds = BTreeMap::new();
+        for process in process_and_children(bench.engine.id()) {
             for entry in std::fs::read_dir(format!("/proc/{process}/fd"))
                 .into_iter()
                 .flatten()
@@ -64,32 +64,32 @@ impl Host {
                 let kind = target.split([':', ' ']).next().unwrap_or_default();
                 // The engine's database and its connections come and go.
                 if ["pipe", "net", "mnt", "pid", "anon_inode"].contains(&kind) {
-                    *open.entry(kind.to_owned()).or_insert(0) += 1;
+                    *open_fds.entry(kind.to_owned()).or_insert(0) += 1;
                 }
             }
         }
         let bridge = bench.scratch.name();
         let listed = run(
             Command::new("nft").args(["list", "table", "inet", &bridge]),
-            PATIENCE,
+            TIMEOUT,
         );
         Self {
-            named,
-            ports: ports(bench),
+            named_resources,
+            bridge_ports: bridge_ports(bench),
             table: listed.ok().to_owned(),
-            open,
+            open_fds,
         }
     }
 
     /// For an engine that is another process afterwards.
     pub(crate) fn without_descriptors(mut self) -> Self {
-        self.open.clear();
+        self.open_fds.clear();
         self
     }
 }
 
 /// The interfaces on the bridges of this engine's networks.
-fn ports(bench: &Bench) -> BTreeSet<String> {
+fn bridge_ports(bench: &TestBench) -> BTreeSet<String> {
     let format = "{{.Name}} {{.Id}}";
     let listed = bench
         .docker
@@ -104,10 +104,10 @@ fn ports(bench: &Bench) -> BTreeSet<String> {
         let mut bridge = bench.scratch.name();
         if name != "bridge" {
             // One of a user's has as much of its own id as there is room for.
-            bridge += &id[..INTERFACE_NAME - bridge.len()];
+            bridge += &id[..MAX_INTERFACE_NAME_LEN - bridge.len()];
         }
-        let place = Path::new("/sys/class/net").join(bridge).join("brif");
-        let ports = std::fs::read_dir(&place).unwrap_or_else(|error| panic!("{place:?}: {error}"));
+        let path = Path::new("/sys/class/net").join(bridge).join("brif");
+        let ports = std::fs::read_dir(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         let ports = ports.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());
         // The engine's own, by which it answers names, is there as long as the bridge.
         found.extend(ports.filter(|port| !port.starts_with("vethdns")));
@@ -116,7 +116,7 @@ fn ports(bench: &Bench) -> BTreeSet<String> {
 }
 
 /// A process and the keeper that it started.
-fn children_and(process: u32) -> Vec<u32> {
+fn process_and_children(process: u32) -> Vec<u32> {
     let mut found = vec![process];
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let status = std::fs::read_to_string(entry.path().join("status")).unwrap_or_default();
@@ -129,26 +129,26 @@ fn children_and(process: u32) -> Vec<u32> {
 }
 
 /// Asks for all of them at the same time, and waits for the last answer.
-fn at_once(names: &[String], ask: impl Fn(&str) + Sync) -> Duration {
-    let begun = Instant::now();
-    let gate = std::sync::Barrier::new(names.len());
+fn run_concurrently(names: &[String], action: impl Fn(&str) + Sync) -> Duration {
+    let started = Instant::now();
+    let barrier = std::sync::Barrier::new(names.len());
     std::thread::scope(|scope| {
         for name in names {
-            let (ask, gate) = (&ask, &gate);
+            let (action, barrier) = (&action, &barrier);
             scope.spawn(move || {
-                gate.wait();
-                ask(name);
+                barrier.wait();
+                action(name);
             });
         }
     });
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// The host port and the address of each.
-fn places(api: &Api, names: &[String]) -> Vec<(u16, String)> {
-    let of = |name: &String| {
+fn endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
+    let endpoint = |name: &String| {
         let found = api
-            .must("GET", &format!("/containers/{name}/json"), "", 200)
+            .expect_status("GET", &format!("/containers/{name}/json"), "", 200)
             .json();
         let network = &found["NetworkSettings"];
         let port = network["Ports"]["80/tcp"][0]["HostPort"]
@@ -159,7 +159,7 @@ fn places(api: &Api, names: &[String]) -> Vec<(u16, String)> {
         let address = network["Networks"].as_object().unwrap().values().next().unwrap();
         (port, address["IPAddress"].as_str().unwrap().to_owned())
     };
-    names.iter().map(of).collect()
+    names.iter().map(endpoint).collect()
 }
 
 /// What these processes live in.
@@ -167,12 +167,12 @@ fn namespaces(api: &Api, names: &[String]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for name in names {
         let document = api
-            .must("GET", &format!("/containers/{name}/json"), "", 200)
+            .expect_status("GET", &format!("/containers/{name}/json"), "", 200)
             .json();
         let pid = document["State"]["Pid"].as_u64().unwrap();
         for kind in ["net", "mnt", "pid", "uts", "ipc"] {
-            let place = std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap();
-            found.insert(place.to_string_lossy().into_owned());
+            let path = std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap();
+            found.insert(path.to_string_lossy().into_owned());
         }
     }
     found
@@ -180,17 +180,17 @@ fn namespaces(api: &Api, names: &[String]) -> BTreeSet<String> {
 
 /// Those of these namespaces in which a process of the machine still is that was there at a moment, in seconds since the
 /// start of the machine. Numbers of namespaces come again: a later process may be in a new one.
-fn inhabited(spaces: &BTreeSet<String>, moment: f64) -> BTreeSet<String> {
+fn namespaces_in_use(namespace_ids: &BTreeSet<String>, cutoff: f64) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
-        if !began(&entry.path()).is_some_and(|began| began <= moment) {
+        if !process_start_time(&entry.path()).is_some_and(|started| started <= cutoff) {
             continue;
         }
         for kind in ["net", "mnt", "pid", "uts", "ipc"] {
-            let place = std::fs::read_link(entry.path().join("ns").join(kind)).unwrap_or_default();
-            let place = place.to_string_lossy().into_owned();
-            if spaces.contains(&place) {
-                found.insert(place);
+            let path = std::fs::read_link(entry.path().join("ns").join(kind)).unwrap_or_default();
+            let path = path.to_string_lossy().into_owned();
+            if namespace_ids.contains(&path) {
+                found.insert(path);
             }
         }
     }
@@ -198,7 +198,7 @@ fn inhabited(spaces: &BTreeSet<String>, moment: f64) -> BTreeSet<String> {
 }
 
 /// When a process began, in seconds since the start of the machine.
-fn began(process: &Path) -> Option<f64> {
+fn process_start_time(process: &Path) -> Option<f64> {
     let stat = std::fs::read_to_string(process.join("stat")).ok()?;
     let ticks: f64 = stat
         .rsplit_once(')')?
@@ -217,110 +217,118 @@ fn uptime() -> f64 {
 
 /// Creates all, half of them on the default network, half on a user's.
 fn create_all(api: &Api, names: &[String]) -> Duration {
-    at_once(names, |name| {
+    run_concurrently(names, |name| {
         let even = name.ends_with(['0', '2', '4', '6', '8']);
         let network = if even { "bridge" } else { "many" };
-        let wish = format!(
+        let config = format!(
             r#"{{"Image":"app","Cmd":["httpd","-f","-p","80","-h","/www"],"ExposedPorts":{{"80/tcp":{{}}}},
             "HostConfig":{{"NetworkMode":"{network}",
             "PortBindings":{{"80/tcp":[{{"HostIp":"127.0.0.1","HostPort":"0"}}]}}}}}}"#
         );
-        api.must("POST", &format!("/containers/create?name={name}"), &wish, 201);
+        api.expect_status("POST", &format!("/containers/create?name={name}"), &config, 201);
     })
 }
 
 /// Each has an address of its own, and serves at its port.
-fn all_answer(api: &Api, names: &[String]) {
-    let places = places(api, names);
-    let distinct: BTreeSet<_> = places.iter().map(|(_, address)| address).collect();
+fn assert_all_serving(api: &Api, names: &[String]) {
+    let endpoints = endpoints(api, names);
+    let distinct: BTreeSet<_> = endpoints.iter().map(|(_, address)| address).collect();
     assert_eq!(
         distinct.len(),
         names.len(),
-        "each has an address of its own: {places:?}"
+        "each has an address of its own: {endpoints:?}"
     );
-    for (port, address) in &places {
-        let answer = until("an answer of a container", PATIENCE, || {
+    for (port, address) in &endpoints {
+        let response = until("an answer of a container", TIMEOUT, || {
             request(([127, 0, 0, 1], *port).into(), "GET", "/index.html", &[], b"").ok()
         });
-        assert_eq!(answer.text(), "hello from the container\n", "{address}");
+        assert_eq!(response.text(), "hello from the container\n", "{address}");
     }
 }
 
 /// Waits until the host is as before; fails when it does not become so.
-pub(crate) fn becomes(before: &Host, look: impl Fn() -> Host) {
-    let mut after = look();
-    let end = Instant::now() + PATIENCE;
+pub(crate) fn wait_for_baseline(before: &HostResources, capture: impl Fn() -> HostResources) {
+    let mut after = capture();
+    let deadline = Instant::now() + TIMEOUT;
     // The kernel takes networks away a little later.
-    until("the host to be as before", 2 * PATIENCE, || {
-        after = look();
-        (after == *before || Instant::now() > end).then_some(())
+    until("the host to be as before", 2 * TIMEOUT, || {
+        after = capture();
+        (after == *before || Instant::now() > deadline).then_some(())
     });
     assert_eq!(after, *before);
 }
 
 #[test]
-fn many_containers_at_once_leave_nothing() {
-    if crate::skipped("what Berth's own process holds") {
+fn many_concurrent_containers_leak_nothing() {
+    if crate::skip_on_reference("what Berth's own process holds") {
         return;
     }
-    let bench = Bench::new();
-    let api = Api::of(&bench);
+    let bench = TestBench::new();
+    let api = Api::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
     // The first one has the keeper started, and pages of the database made.
     bench
         .docker
         .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
-    let before = until("the first container to be gone", PATIENCE, || {
-        let host = Host::of(&bench);
-        host.ports.is_empty().then_some(host)
+    let before = until("the first container to be gone", TIMEOUT, || {
+        let host = HostResources::capture(&bench);
+        host.bridge_ports.is_empty().then_some(host)
     });
-    let count = count();
+    let count = container_count();
     let names: Vec<String> = (0..count).map(|number| format!("box{number}")).collect();
     let created = create_all(&api, &names);
-    let started = at_once(&names, |name| {
-        drop(api.must("POST", &format!("/containers/{name}/start"), "", 204))
+    let started = run_concurrently(&names, |name| {
+        drop(api.expect_status("POST", &format!("/containers/{name}/start"), "", 204))
     });
-    all_answer(&api, &names);
-    let during = Host::of(&bench);
-    assert_eq!(during.ports.len(), count, "each has an interface on a bridge");
-    let groups = |host: &Host| {
-        host.named
+    assert_all_serving(&api, &names);
+    let during = HostResources::capture(&bench);
+    assert_eq!(
+        during.bridge_ports.len(),
+        count,
+        "each has an interface on a bridge"
+    );
+    let groups = |host: &HostResources| {
+        host.named_resources
             .iter()
             .filter(|line| line.starts_with("cgroup"))
             .count()
     };
     assert!(groups(&during) >= groups(&before) + count, "each has a group");
-    let elements = |host: &Host| host.table.matches("127.0.0.1").count();
+    let elements = |host: &HostResources| host.table.matches("127.0.0.1").count();
     assert!(
         elements(&during) >= elements(&before) + count,
         "each has a port published"
     );
-    let spaces = namespaces(&api, &names);
-    assert_eq!(spaces.len(), count * 5, "each has namespaces of its own");
-    let listed = api.must("GET", "/containers/json", "", 200).json();
+    let namespace_ids = namespaces(&api, &names);
+    assert_eq!(namespace_ids.len(), count * 5, "each has namespaces of its own");
+    let listed = api.expect_status("GET", "/containers/json", "", 200).json();
     assert_eq!(listed.as_array().unwrap().len(), count);
     let last = uptime();
-    assert_eq!(inhabited(&spaces, last), spaces);
-    let removed = at_once(&names, |name| {
-        api.must("DELETE", &format!("/containers/{name}?force=1"), "", 204);
+    assert_eq!(namespaces_in_use(&namespace_ids, last), namespace_ids);
+    let removed = run_concurrently(&names, |name| {
+        api.expect_status("DELETE", &format!("/containers/{name}?force=1"), "", 204);
     });
     println!(
         "{count} containers: {} interfaces, {} groups, {} elements, {} namespaces",
-        during.ports.len(),
+        during.bridge_ports.len(),
         groups(&during),
         elements(&during),
-        spaces.len()
+        namespace_ids.len()
     );
     println!("{count} containers: created in {created:?}, started in {started:?}, removed in {removed:?}");
-    becomes(&before, || Host::of(&bench));
-    assert_eq!(inhabited(&spaces, last), BTreeSet::new(), "namespaces are left");
+    wait_for_baseline(&before, || HostResources::capture(&bench));
+    assert_eq!(
+        namespaces_in_use(&namespace_ids, last),
+        BTreeSet::new(),
+        "namespaces are left"
+    );
     bench.docker.ok(&["network", "rm", "many"]);
     bench.finish();
 }
 
 #[test]
 fn a_fork_bomb_stays_within_its_limit() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let bomb = "b() { b & b & wait; }; b";
     bench.docker.ok(&[
         "run",
@@ -337,7 +345,7 @@ fn a_fork_bomb_stays_within_its_limit() {
         bomb,
     ]);
     let top = || bench.docker.run(&["top", "bomb"]).stdout.lines().count();
-    until("the bomb to go off", PATIENCE, || {
+    until("the bomb to go off", TIMEOUT, || {
         let state = bench
             .docker
             .ok(&["inspect", "--format", "{{.State.Status}}", "bomb"]);
@@ -353,8 +361,8 @@ fn a_fork_bomb_stays_within_its_limit() {
 }
 
 #[test]
-fn a_memory_hog_is_killed_and_said_so() {
-    let bench = Bench::new();
+fn oom_kill_is_reported() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     docker.ok(&["run", "-d", "--name", "beside", "app", "sleep", "1000"]);
     // The first process itself is the hog here.
@@ -381,27 +389,27 @@ fn a_memory_hog_is_killed_and_said_so() {
 }
 
 #[test]
-fn a_flood_of_logs_stays_within_its_bound() {
-    let bench = Bench::new();
+fn log_flood_stays_within_size_limit() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let flood = "while true; do seq 1 1000; done";
-    let bound = ["--log-opt", "max-size=100k", "--log-opt", "max-file=2"];
+    let limits = ["--log-opt", "max-size=100k", "--log-opt", "max-file=2"];
     docker.ok(&[
         &["run", "-d", "--name", "flood"],
-        &bound[..],
+        &limits[..],
         &["app", "sh", "-c", flood],
     ]
     .concat());
     let path = docker.ok(&["inspect", "--format", "{{.LogPath}}", "flood"]);
-    let folder = Path::new(&path).parent().unwrap().to_owned();
+    let dir = Path::new(&path).parent().unwrap().to_owned();
     let size = || -> u64 {
-        let entries = std::fs::read_dir(&folder).unwrap().flatten();
+        let entries = std::fs::read_dir(&dir).unwrap().flatten();
         let logs = entries.filter(|entry| entry.file_name().to_string_lossy().contains("-json.log"));
         // A file may be renamed between the listing and the look.
         logs.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
     };
     let mut renamed = BTreeSet::new();
-    until("ten full files", PATIENCE, || {
+    until("ten full files", TIMEOUT, || {
         use std::os::unix::fs::MetadataExt;
         assert!(size() < 250_000, "{} bytes of logs", size());
         renamed.extend(std::fs::metadata(format!("{path}.1")).map(|file| (file.ino(), file.mtime_nsec())));
@@ -420,18 +428,18 @@ fn a_flood_of_logs_stays_within_its_bound() {
 }
 
 #[test]
-fn who_ignores_the_wish_to_stop_is_killed() {
-    let bench = Bench::new();
+fn container_ignoring_sigterm_is_killed_after_timeout() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let deaf = "trap '' TERM; echo ready; while true; do sleep 1; done";
-    docker.ok(&["run", "-d", "--name", "deaf", "app", "sh", "-c", deaf]);
-    until("it to be deaf", PATIENCE, || {
+    let script = "trap '' TERM; echo ready; while true; do sleep 1; done";
+    docker.ok(&["run", "-d", "--name", "deaf", "app", "sh", "-c", script]);
+    until("it to be deaf", TIMEOUT, || {
         (docker.ok(&["logs", "deaf"]) == "ready").then_some(())
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     docker.ok(&["stop", "-t", "2", "deaf"]);
     assert!(
-        begun.elapsed() >= Duration::from_secs(2),
+        started.elapsed() >= Duration::from_secs(2),
         "it got the time that it was given"
     );
     assert_eq!(
@@ -443,19 +451,21 @@ fn who_ignores_the_wish_to_stop_is_killed() {
 }
 
 #[test]
-fn a_layer_of_many_files_is_whole() {
-    let bench = Bench::new();
+fn layer_with_many_files_is_imported_intact() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let imported = run(
-        docker.command(&["import", "-", "crowd"]).stdin(crowd(&bench)),
-        PATIENCE,
+        docker
+            .command(&["import", "-", "crowd"])
+            .stdin(many_files_rootfs(&bench)),
+        TIMEOUT,
     );
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
-    let (count, last) = (files(), files() / 100 - 1);
+    let (count, last) = (file_count(), file_count() / 100 - 1);
     let script =
         format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
-    let seen = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
-    assert_eq!(seen, format!("{count}\nfile {}\nnew", count - 1));
+    let output = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
+    assert_eq!(output, format!("{count}\nfile {}\nnew", count - 1));
     // The next container has the image's own files.
     assert_eq!(
         docker.ok(&["run", "--rm", "crowd", "cat", "/crowd/5/f5"]),
@@ -470,7 +480,7 @@ fn a_layer_of_many_files_is_whole() {
     assert_eq!(listed, "");
     let names = run(
         Command::new("tar").arg("-tf").arg(bench.scratch.join("out.tar")),
-        PATIENCE,
+        TIMEOUT,
     );
     let files = names
         .ok()
@@ -483,26 +493,22 @@ fn a_layer_of_many_files_is_whole() {
 }
 
 /// The test's root file system with many files more, as an archive.
-fn crowd(bench: &Bench) -> std::fs::File {
+fn many_files_rootfs(bench: &TestBench) -> std::fs::File {
     let (root, archive) = (bench.scratch.join("crowd"), bench.scratch.join("crowd.tar"));
     std::fs::create_dir(&root).unwrap();
-    let tar = |what: &str, file: &Path, more: &[&str]| {
+    let tar = |mode: &str, file: &Path, extra: &[&str]| {
         let mut command = Command::new("tar");
-        command.arg(what).arg(file).arg("-C").arg(&root).args(more);
-        let done = run(&mut command, PATIENCE);
+        command.arg(mode).arg(file).arg("-C").arg(&root).args(extra);
+        let done = run(&mut command, TIMEOUT);
         assert_eq!(done.code, 0, "tar: {}", done.stderr);
     };
     tar("-xf", &bench.scratch.join("rootfs.tar"), &[]);
-    for number in 0..files() {
-        let folder = root.join("crowd").join((number / 100).to_string());
+    for number in 0..file_count() {
+        let dir = root.join("crowd").join((number / 100).to_string());
         if number % 100 == 0 {
-            std::fs::create_dir_all(&folder).unwrap();
+            std::fs::create_dir_all(&dir).unwrap();
         }
-        std::fs::write(
-            folder.join(format!("f{}", number % 100)),
-            format!("file {number}\n"),
-        )
-        .unwrap();
+        std::fs::write(dir.join(format!("f{}", number % 100)), format!("file {number}\n")).unwrap();
     }
     tar("-cf", &archive, &["."]);
     std::fs::File::open(archive).unwrap()

@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use berth_harness::{
-    Engine, Finished, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until,
+    CommandOutput, Engine, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until,
 };
 
-use crate::typed::{PATIENCE, Typed};
-use crate::{berth, skipped};
+use crate::terminal::{PtyClient, TIMEOUT};
+use crate::{berth, skip_on_reference};
 
 /// Longer than the engine waits for a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(40);
+const STALLED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Certificates as `berth cert` makes them.
 struct Certificates {
@@ -47,14 +47,14 @@ impl Certificates {
     }
 }
 
-struct World {
+struct TlsFixture {
     scratch: Scratch,
     certificates: Certificates,
     engine: Engine,
     address: SocketAddr,
 }
 
-impl World {
+impl TlsFixture {
     fn new() -> Self {
         need_root();
         let scratch = Scratch::new();
@@ -64,11 +64,11 @@ impl World {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let engine = Engine::start(&berth(), &scratch, &flags);
         let log = engine.log();
-        let place = log
+        let log_tail = log
             .split("tcp=")
             .nth(1)
             .unwrap_or_else(|| panic!("no TCP port:\n{log}"));
-        let address = place.split_whitespace().next().unwrap().trim_matches('"');
+        let address = log_tail.split_whitespace().next().unwrap().trim_matches('"');
         let address = address.parse().unwrap();
         let rootfs = busybox_rootfs(scratch.path());
         let local = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
@@ -86,7 +86,7 @@ impl World {
     }
 
     /// A client of docker with these flags, and none of the caller's settings.
-    fn docker(&self, program: &Path, flags: &[String], words: &[&str]) -> Command {
+    fn docker(&self, program: &Path, flags: &[String], args: &[&str]) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("DOCKER_")) {
             command.env_remove(name);
@@ -94,7 +94,7 @@ impl World {
         command
             .arg(format!("--host={}", self.host()))
             .args(flags)
-            .args(words)
+            .args(args)
             .env("DOCKER_CONFIG", self.scratch.join("docker-config"))
             .stdin(Stdio::null());
         command
@@ -107,8 +107,8 @@ impl World {
 }
 
 /// Every docker client on this machine.
-fn programs(world: &World) -> Vec<PathBuf> {
-    let found = clients(&world.engine.socket(), &world.scratch.join("docker-config"));
+fn docker_binaries(fixture: &TlsFixture) -> Vec<PathBuf> {
+    let found = clients(&fixture.engine.socket(), &fixture.scratch.join("docker-config"));
     found
         .iter()
         .map(|client| PathBuf::from(client.command(&[]).get_program()))
@@ -117,13 +117,13 @@ fn programs(world: &World) -> Vec<PathBuf> {
 
 #[test]
 fn the_docker_client_works_over_tcp_with_certificates() {
-    if skipped("the TCP ports of Berth") {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
-    let world = World::new();
-    let flags = world.certificates.flags("client");
-    for program in programs(&world) {
-        let docker = |words: &[&str]| run(&mut world.docker(&program, &flags, words), PATIENCE);
+    let fixture = TlsFixture::new();
+    let flags = fixture.certificates.flags("client");
+    for program in docker_binaries(&fixture) {
+        let docker = |args: &[&str]| run(&mut fixture.docker(&program, &flags, args), TIMEOUT);
         let version = docker(&["version", "--format", "{{.Server.Version}}"]);
         assert!(!version.ok().is_empty(), "{version:?}");
         assert_eq!(docker(&["run", "--rm", "app", "echo", "hi"]).ok(), "hi");
@@ -131,44 +131,44 @@ fn the_docker_client_works_over_tcp_with_certificates() {
         let both = docker(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2"]);
         assert_eq!((both.stdout.as_str(), both.stderr.as_str()), ("out\n", "err\n"));
         // The end of the input is a close_notify; the output goes on behind it.
-        let line = world.docker(
+        let line = fixture.docker(
             &program,
             &flags,
             &["run", "--rm", "-i", "app", "sh", "-c", "cat; echo after"],
         );
         let mut piped = Command::new("sh");
         piped.arg("-c").arg(format!("printf 'one\\ntwo\\n' | {line:?}"));
-        assert_eq!(run(&mut piped, PATIENCE).ok(), "one\ntwo\nafter");
+        assert_eq!(run(&mut piped, TIMEOUT).ok(), "one\ntwo\nafter");
         let slow = "for i in 1 2 3; do echo $i; sleep 0.1; done; exec sleep 1000";
         docker(&["run", "-d", "--name", "box", "app", "sh", "-c", slow]).ok();
-        until("the log", PATIENCE, || {
+        until("the log", TIMEOUT, || {
             (docker(&["logs", "box"]).ok() == "1\n2\n3").then_some(())
         });
         let many = docker(&["exec", "box", "seq", "1", "20000"]);
         assert_eq!(many.ok().lines().count(), 20_000);
-        let mut shell = Typed::start(&world.docker(&program, &flags, &["exec", "-it", "box", "sh"]));
-        shell.shows("#");
-        shell.types("echo $((40+2)); busybox stty size\r");
-        shell.shows("\r\n42\r\n31 97\r");
-        shell.types("exit 7\r");
-        assert_eq!(shell.code(), 7);
+        let mut shell = PtyClient::start(&fixture.docker(&program, &flags, &["exec", "-it", "box", "sh"]));
+        shell.expect_output("#");
+        shell.send_keys("echo $((40+2)); busybox stty size\r");
+        shell.expect_output("\r\n42\r\n31 97\r");
+        shell.send_keys("exit 7\r");
+        assert_eq!(shell.exit_code(), 7);
         docker(&["rm", "-f", "box"]).ok();
-        from_variables(&world, &program);
+        check_tls_from_environment(&fixture, &program);
     }
-    world.finish();
+    fixture.finish();
 }
 
 #[test]
 fn a_browser_with_a_certificate_reads_a_log_as_text() {
-    if skipped("the TCP ports of Berth") {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
-    let world = World::new();
-    let docker = clients(&world.engine.socket(), &world.scratch.join("docker-config")).remove(0);
+    let fixture = TlsFixture::new();
+    let docker = clients(&fixture.engine.socket(), &fixture.scratch.join("docker-config")).remove(0);
     let script = "echo '<script>out</script>'; echo err >&2";
     docker.ok(&["run", "--name", "web", "app", "sh", "-c", script]);
-    let certificates = &world.certificates;
-    let ask = |accept: &str, words: &[String]| {
+    let certificates = &fixture.certificates;
+    let get_logs = |accept: &str, args: &[String]| {
         let mut curl = Command::new("curl");
         curl.args([
             "-sS",
@@ -178,57 +178,67 @@ fn a_browser_with_a_certificate_reads_a_log_as_text() {
             "--cacert",
             &certificates.path("ca.pem"),
         ])
-        .args(words)
+        .args(args)
         .arg(format!(
             "https://{}/containers/web/logs?stdout=1&stderr=1",
-            world.address
+            fixture.address
         ));
-        run(&mut curl, PATIENCE)
+        run(&mut curl, TIMEOUT)
     };
-    let own = [
+    let client_cert = [
         "--cert",
         &certificates.path("client.pem"),
         "--key",
         &certificates.path("client-key.pem"),
     ];
-    let own = own.map(ToOwned::to_owned);
-    let page = "Accept: text/html,application/xhtml+xml,*/*;q=0.8";
-    let answer = ask(page, &own).ok().to_lowercase().replace('\r', "");
-    let (head, log) = answer.split_once("\n\n").unwrap();
-    assert!(head.contains("content-type: text/plain; charset=utf-8"), "{head}");
-    assert!(head.contains("x-content-type-options: nosniff"), "{head}");
+    let client_cert = client_cert.map(ToOwned::to_owned);
+    let accept_html = "Accept: text/html,application/xhtml+xml,*/*;q=0.8";
+    let response = get_logs(accept_html, &client_cert)
+        .ok()
+        .to_lowercase()
+        .replace('\r', "");
+    let (headers, log) = response.split_once("\n\n").unwrap();
+    assert!(
+        headers.contains("content-type: text/plain; charset=utf-8"),
+        "{headers}"
+    );
+    assert!(headers.contains("x-content-type-options: nosniff"), "{headers}");
     let mut lines: Vec<&str> = log.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["<script>out</script>", "err"]);
     // Programs get the frames of the API, and strangers nothing.
-    assert!(ask("Accept: */*", &own).stdout.contains("\u{1}\0\0\0"));
-    assert_ne!(ask(page, &[]).code, 0);
+    assert!(
+        get_logs("Accept: */*", &client_cert)
+            .stdout
+            .contains("\u{1}\0\0\0")
+    );
+    assert_ne!(get_logs(accept_html, &[]).code, 0);
     // The browser shows the certificate for pages of others, too.
     let mut curl = Command::new("curl");
     curl.args(["-sS", "-X", "POST", "-H", "Origin: https://elsewhere.example"])
         .args(["--cacert", &certificates.path("ca.pem")])
-        .args(&own)
-        .arg(format!("https://{}/containers/web/start", world.address));
-    let refused = run(&mut curl, PATIENCE);
+        .args(&client_cert)
+        .arg(format!("https://{}/containers/web/start", fixture.address));
+    let refused = run(&mut curl, TIMEOUT);
     assert!(refused.ok().contains("pages of other hosts"), "{refused:?}");
-    world.finish();
+    fixture.finish();
 }
 
 #[test]
-fn our_own_commands_work_over_tcp_with_certificates() {
-    if skipped("the TCP ports of Berth") {
+fn berth_cli_works_over_mutual_tls() {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
-    let world = World::new();
-    let host = world.host();
-    let flags = world.certificates.flags("client");
+    let fixture = TlsFixture::new();
+    let host = fixture.host();
+    let flags = fixture.certificates.flags("client");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let own = |words: &[&str]| berth().run(&[&["--host", &host][..], &flags, words].concat());
-    let metrics = request_unix(&world.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
+    let run_berth = |args: &[&str]| berth().run(&[&["--host", &host][..], &flags, args].concat());
+    let metrics = request_unix(&fixture.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
     let name = "berth_certificate_end_seconds{port=\"engine\"} ";
     assert!(metrics.text().contains(name), "{}", metrics.text());
-    assert_eq!(own(&["run", "--rm", "app", "echo", "hi"]).ok(), "hi");
-    own(&[
+    assert_eq!(run_berth(&["run", "--rm", "app", "echo", "hi"]).ok(), "hi");
+    run_berth(&[
         "run",
         "-d",
         "--name",
@@ -239,25 +249,25 @@ fn our_own_commands_work_over_tcp_with_certificates() {
         "echo up; exec sleep 1000",
     ])
     .ok();
-    assert!(own(&["ps"]).ok().contains("box"));
-    assert_eq!(own(&["logs", "box"]).ok(), "up");
-    assert_eq!(own(&["exec", "box", "sh", "-c", "exit 5"]).code, 5);
+    assert!(run_berth(&["ps"]).ok().contains("box"));
+    assert_eq!(run_berth(&["logs", "box"]).ok(), "up");
+    assert_eq!(run_berth(&["exec", "box", "sh", "-c", "exit 5"]).code, 5);
     let line = berth().command(&[&["--host", &host][..], &flags, &["exec", "-i", "box", "cat"]].concat());
     let mut piped = Command::new("sh");
     piped.arg("-c").arg(format!("printf 'one\\ntwo\\n' | {line:?}"));
-    assert_eq!(run(&mut piped, PATIENCE).ok(), "one\ntwo");
+    assert_eq!(run(&mut piped, TIMEOUT).ok(), "one\ntwo");
     // Files by their usual names in a directory, and everything from variables.
-    let usual = usual_names(&world);
+    let cert_dir = default_cert_dir(&fixture);
     let mut command = berth().command(&["exec", "box", "echo", "there"]);
     command
         .env("BERTH_HOST", &host)
         .env("BERTH_TLS_VERIFY", "1")
-        .env("BERTH_CERT_PATH", &usual)
+        .env("BERTH_CERT_PATH", &cert_dir)
         .stdin(Stdio::null());
-    assert_eq!(run(&mut command, PATIENCE).ok(), "there");
-    own(&["rm", "-f", "box"]).ok();
-    let ca = format!("--tlscacert={}", world.certificates.path("ca.pem"));
-    for (words, said) in [
+    assert_eq!(run(&mut command, TIMEOUT).ok(), "there");
+    run_berth(&["rm", "-f", "box"]).ok();
+    let ca = format!("--tlscacert={}", fixture.certificates.path("ca.pem"));
+    for (args, expected) in [
         (&["--tlsverify", &ca, "ps"][..], "it demands a client certificate"),
         (
             &["--tlsverify", "--tlscacert=/nonexistent", "ps"],
@@ -265,81 +275,81 @@ fn our_own_commands_work_over_tcp_with_certificates() {
         ),
         (&["ps"], "Client sent an HTTP request to an HTTPS server"),
     ] {
-        let refused = berth().run(&[&["--host", &host][..], words].concat());
+        let refused = berth().run(&[&["--host", &host][..], args].concat());
         assert!(
-            refused.code == 1 && refused.stderr.contains(said),
-            "{words:?}: {refused:?}"
+            refused.code == 1 && refused.stderr.contains(expected),
+            "{args:?}: {refused:?}"
         );
     }
-    world.finish();
+    fixture.finish();
 }
 
 /// A client's files by the names that docker gives them.
-fn usual_names(world: &World) -> PathBuf {
-    let usual = world.scratch.join("usual");
-    std::fs::create_dir_all(&usual).unwrap();
+fn default_cert_dir(fixture: &TlsFixture) -> PathBuf {
+    let cert_dir = fixture.scratch.join("usual");
+    std::fs::create_dir_all(&cert_dir).unwrap();
     for (from, to) in [
         ("ca.pem", "ca.pem"),
         ("client.pem", "cert.pem"),
         ("client-key.pem", "key.pem"),
     ] {
-        std::fs::copy(world.certificates.path(from), usual.join(to)).unwrap();
+        std::fs::copy(fixture.certificates.path(from), cert_dir.join(to)).unwrap();
     }
-    usual
+    cert_dir
 }
 
 /// The names that docker gives the files of a client.
-fn from_variables(world: &World, program: &Path) {
-    let usual = usual_names(world);
+fn check_tls_from_environment(fixture: &TlsFixture, program: &Path) {
+    let cert_dir = default_cert_dir(fixture);
     let mut command = Command::new(program);
     command
         .args(["version", "--format", "{{.Server.Os}}"])
-        .env("DOCKER_CONFIG", world.scratch.join("docker-config"))
-        .env("DOCKER_HOST", world.host())
+        .env("DOCKER_CONFIG", fixture.scratch.join("docker-config"))
+        .env("DOCKER_HOST", fixture.host())
         .env("DOCKER_TLS_VERIFY", "1")
-        .env("DOCKER_CERT_PATH", &usual)
+        .env("DOCKER_CERT_PATH", &cert_dir)
         .stdin(Stdio::null());
-    assert_eq!(run(&mut command, PATIENCE).ok(), "linux");
+    assert_eq!(run(&mut command, TIMEOUT).ok(), "linux");
 }
 
 #[test]
-fn nobody_gets_in_without_a_certificate_of_the_authority() {
-    if skipped("the TCP ports of Berth") {
+fn client_without_ca_signed_certificate_is_rejected() {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
-    let world = World::new();
-    let foreign = Certificates::new(world.scratch.join("foreign"));
-    let ours = |name: &str| world.certificates.path(name);
+    let fixture = TlsFixture::new();
+    let foreign = Certificates::new(fixture.scratch.join("foreign"));
+    let ours = |name: &str| fixture.certificates.path(name);
     let ca = format!("--tlscacert={}", ours("ca.pem"));
-    let of_another = vec![
+    let foreign_flags = vec![
         "--tlsverify".to_owned(),
         ca.clone(),
         format!("--tlscert={}", foreign.path("client.pem")),
         format!("--tlskey={}", foreign.path("client-key.pem")),
     ];
-    for program in programs(&world) {
-        let version = |flags: &[String]| run(&mut world.docker(&program, flags, &["version"]), PATIENCE);
-        for (flags, said) in [
+    for program in docker_binaries(&fixture) {
+        let version = |flags: &[String]| run(&mut fixture.docker(&program, flags, &["version"]), TIMEOUT);
+        for (flags, expected) in [
             (vec!["--tlsverify".to_owned(), ca.clone()], "certificate"),
-            (of_another.clone(), "remote error: tls: "),
+            (foreign_flags.clone(), "remote error: tls: "),
             (Vec::new(), "Client sent an HTTP request to an HTTPS server"),
         ] {
             let refused = version(&flags);
             assert!(
-                refused.code != 0 && refused.stderr.contains(said),
+                refused.code != 0 && refused.stderr.contains(expected),
                 "{flags:?}: {refused:?}"
             );
         }
         // The client, too, knows whom it speaks to.
-        let mut flags = world.certificates.flags("client");
+        let mut flags = fixture.certificates.flags("client");
         flags[1] = format!("--tlscacert={}", foreign.path("ca.pem"));
-        let stranger = version(&flags);
+        let untrusted = version(&flags);
         assert!(
-            stranger.code != 0 && stranger.stderr.contains("certificate"),
-            "{stranger:?}"
+            untrusted.code != 0 && untrusted.stderr.contains("certificate"),
+            "{untrusted:?}"
         );
     }
-    let plain = curl(&[&format!("http://{}/_ping", world.address)]);
+    let plain = curl(&[&format!("http://{}/_ping", fixture.address)]);
     assert_eq!(
         plain.stdout,
         "Client sent an HTTP request to an HTTPS server.\n400"
@@ -352,28 +362,28 @@ fn nobody_gets_in_without_a_certificate_of_the_authority() {
         "--key",
         &ours("client-key.pem"),
     ];
-    let url = format!("https://{}/_ping", world.address);
+    let url = format!("https://{}/_ping", fixture.address);
     for (version, works) in [("1.2", true), ("1.3", true), ("1.1", false)] {
-        let words = [&good[..], &["--tls-max", version, "--http2", &url]].concat();
-        let answer = curl(&words);
-        assert_eq!(answer.stdout == "OK200", works, "TLS {version}: {answer:?}");
+        let args = [&good[..], &["--tls-max", version, "--http2", &url]].concat();
+        let response = curl(&args);
+        assert_eq!(response.stdout == "OK200", works, "TLS {version}: {response:?}");
     }
-    let log = world.engine.log();
+    let log = fixture.engine.log();
     assert!(log.contains("a client was turned away"), "{log}");
-    world.finish();
+    fixture.finish();
 }
 
 /// The body and the status.
-fn curl(words: &[&str]) -> Finished {
+fn curl(args: &[&str]) -> CommandOutput {
     let mut command = Command::new("curl");
     command
         .args(["-sS", "--max-time", "20", "-w", "%{http_code}"])
-        .args(words);
-    run(command.stdin(Stdio::null()), PATIENCE)
+        .args(args);
+    run(command.stdin(Stdio::null()), TIMEOUT)
 }
 
 /// What is no handshake, or only the beginning of one.
-const NOISE: [&[u8]; 9] = [
+const INVALID_HANDSHAKES: [&[u8]; 9] = [
     b"",
     b"\0",
     b"\x16",
@@ -386,47 +396,47 @@ const NOISE: [&[u8]; 9] = [
 ];
 
 #[test]
-fn noise_and_silence_end_and_shut_nobody_out() {
-    if skipped("the TCP ports of Berth") {
+fn invalid_and_stalled_handshakes_are_closed_without_blocking_others() {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
-    let world = World::new();
-    let silent: Vec<TcpStream> = NOISE
+    let fixture = TlsFixture::new();
+    let stalled: Vec<TcpStream> = INVALID_HANDSHAKES
         .iter()
-        .map(|noise| {
-            let mut stream = TcpStream::connect(world.address).unwrap();
-            stream.set_read_timeout(Some(HANDSHAKE)).unwrap();
-            let _ = stream.write_all(noise);
+        .map(|input| {
+            let mut stream = TcpStream::connect(fixture.address).unwrap();
+            stream.set_read_timeout(Some(STALLED_HANDSHAKE_TIMEOUT)).unwrap();
+            let _ = stream.write_all(input);
             stream
         })
         .collect();
-    let flags = world.certificates.flags("client");
-    let program = programs(&world).remove(0);
+    let flags = fixture.certificates.flags("client");
+    let program = docker_binaries(&fixture).remove(0);
     let version = ["version", "--format", "{{.Server.Os}}"];
     assert_eq!(
-        run(&mut world.docker(&program, &flags, &version), PATIENCE).ok(),
+        run(&mut fixture.docker(&program, &flags, &version), TIMEOUT).ok(),
         "linux"
     );
-    for (mut stream, noise) in silent.into_iter().zip(NOISE) {
-        let mut heard = Vec::new();
+    for (mut stream, input) in stalled.into_iter().zip(INVALID_HANDSHAKES) {
+        let mut received = Vec::new();
         // A connection that is reset has ended, too.
-        match stream.read_to_end(&mut heard) {
+        match stream.read_to_end(&mut received) {
             Ok(_) => {}
-            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{noise:?}"),
+            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{input:?}"),
         }
-        let heard = String::from_utf8_lossy(&heard);
+        let received = String::from_utf8_lossy(&received);
         assert_eq!(
-            heard.contains("400 Bad Request"),
-            noise.starts_with(b"GET"),
-            "{noise:?}: {heard}"
+            received.contains("400 Bad Request"),
+            input.starts_with(b"GET"),
+            "{input:?}: {received}"
         );
     }
-    world.finish();
+    fixture.finish();
 }
 
 #[test]
 fn an_engine_without_certificates_listens_on_no_tcp_port() {
-    if skipped("the TCP ports of Berth") {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
     need_root();
@@ -434,10 +444,10 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
     let certificates = Certificates::new(scratch.join("certs"));
     // Whoever tried to bind it would say that it is in use.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let place = format!("tcp://{}", taken.local_addr().unwrap());
+    let url = format!("tcp://{}", taken.local_addr().unwrap());
     let (socket, data) = (scratch.join("berth.sock"), scratch.join("engine"));
     let run_dir = scratch.join("run");
-    let refused = |words: &[&str]| {
+    let refused = |args: &[&str]| {
         let mut command = berth().command(&["engine", "--socket"]);
         command
             .arg(&socket)
@@ -445,10 +455,10 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
             .arg(&data)
             .arg("--run-dir")
             .arg(&run_dir)
-            .args(words);
-        let refused = run(command.stdin(Stdio::null()), PATIENCE);
-        assert!(!socket.exists() && !data.exists(), "{words:?} left something");
-        assert_eq!(refused.code, 1, "{words:?}: {refused:?}");
+            .args(args);
+        let refused = run(command.stdin(Stdio::null()), TIMEOUT);
+        assert!(!socket.exists() && !data.exists(), "{args:?} left something");
+        assert_eq!(refused.code, 1, "{args:?}: {refused:?}");
         refused.stderr
     };
     let file = |flag: &str, name: &str| format!("{flag}={}", certificates.path(name));
@@ -459,8 +469,8 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
     );
     let wrong = file("--tlscert", "server-key.pem");
     let [ca, cert, key, other, wrong] = [&ca, &cert, &key, &other, &wrong].map(String::as_str);
-    let listen = ["--listen", place.as_str()];
-    for (words, said) in [
+    let listen = ["--listen", url.as_str()];
+    for (args, expected) in [
         (vec![], "it needs --tlsverify"),
         (vec![ca, cert, key], "it needs --tlsverify"),
         (vec!["--tlsverify"], "--tlscacert: it is needed with --tlsverify"),
@@ -478,27 +488,27 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
             "cannot read /nonexistent/ca.pem",
         ),
     ] {
-        let words = [&listen[..], &words].concat();
-        let text = refused(&words);
-        assert!(text.contains(said), "{words:?}: {text}");
+        let args = [&listen[..], &args].concat();
+        let text = refused(&args);
+        assert!(text.contains(expected), "{args:?}: {text}");
     }
     // docker's daemon takes the place from -H.
-    assert!(refused(&["-H", &place]).contains("it needs --tlsverify"));
+    assert!(refused(&["-H", &url]).contains("it needs --tlsverify"));
     assert!(refused(&["--listen", "0.0.0.0:2376"]).contains("it must be tcp://HOST:PORT"));
-    let in_use = refused(&["-H", &place, "--tlsverify", ca, cert, key]);
-    assert!(in_use.contains(&format!("cannot listen on {place}")), "{in_use}");
+    let in_use = refused(&["-H", &url, "--tlsverify", ca, cert, key]);
+    assert!(in_use.contains(&format!("cannot listen on {url}")), "{in_use}");
 }
 
 #[test]
-fn the_unix_socket_is_for_its_group_alone() {
-    if skipped("the TCP ports of Berth") {
+fn unix_socket_is_restricted_to_its_group() {
+    if skip_on_reference("the TCP ports of Berth") {
         return;
     }
     need_root();
     use std::os::unix::fs::MetadataExt;
     let group = nix::unistd::Group::from_name("docker").unwrap();
-    let usual = group.map_or(0, |group| group.gid.as_raw());
-    for (flags, gid) in [(&[][..], usual), (&["--socket-group=daemon"], 1)] {
+    let default_gid = group.map_or(0, |group| group.gid.as_raw());
+    for (flags, gid) in [(&[][..], default_gid), (&["--socket-group=daemon"], 1)] {
         let scratch = Scratch::new();
         let mut engine = Engine::start(&berth(), &scratch, flags);
         let found = std::fs::metadata(engine.socket()).unwrap();

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use berth_harness::{free_port, request, run, until};
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
-fn page(address: &str) -> Option<String> {
+fn fetch_page(address: &str) -> Option<String> {
     let address: SocketAddr = address.parse().unwrap();
     Some(request(address, "GET", "/", &[], b"").ok()?.text())
 }
 
 #[test]
-fn the_daily_commands_work() {
+fn basic_docker_commands_work() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let version = docker.ok(&["version", "--format", "{{.Server.APIVersion}} {{.Server.Os}}"]);
@@ -38,7 +38,7 @@ fn the_daily_commands_work() {
             "{images}"
         );
         assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "hi"]), "hi");
-        web_server(bench);
+        check_web_server_lifecycle(bench);
         let docker = &bench.docker;
         assert_eq!(
             docker.ok(&["rmi", "app"]).lines().next(),
@@ -48,7 +48,7 @@ fn the_daily_commands_work() {
     });
 }
 
-fn web_server(bench: &Bench) {
+fn check_web_server_lifecycle(bench: &TestBench) {
     let docker = &bench.docker;
     let port = free_port();
     let published = format!("127.0.0.1:{port}");
@@ -76,12 +76,12 @@ fn web_server(bench: &Bench) {
         "{listed}"
     );
     let text = until("the page", Duration::from_secs(5), || {
-        page(&published).filter(|text| !text.is_empty())
+        fetch_page(&published).filter(|text| !text.is_empty())
     });
     assert_eq!(text, "hello from the container\n");
     let first = bench.address("web");
     assert_eq!(
-        page(&format!("{first}:80")).as_deref(),
+        fetch_page(&format!("{first}:80")).as_deref(),
         Some("hello from the container\n")
     );
     until("the log", Duration::from_secs(5), || {
@@ -96,7 +96,7 @@ fn web_server(bench: &Bench) {
         assert_ne!(first, second, "a restart gives another address");
     }
     until("the page after the restart", Duration::from_secs(5), || {
-        page(&published).filter(|text| !text.is_empty())
+        fetch_page(&published).filter(|text| !text.is_empty())
     });
     assert_eq!(docker.ok(&["stop", "-t", "1", "web"]), "web");
     assert_eq!(docker.ok(&["ps", "-q"]), "");
@@ -128,8 +128,8 @@ fn exit_codes_reach_the_caller() {
             "{}",
             missing.stderr
         );
-        let folder = docker.run(&["run", "--rm", "app", "/www"]);
-        assert_eq!(folder.code, 126, "{}", folder.stderr);
+        let dir = docker.run(&["run", "--rm", "app", "/www"]);
+        assert_eq!(dir.code, 126, "{}", dir.stderr);
         assert_eq!(
             docker.ok(&["ps", "-aq"]),
             "",
@@ -139,7 +139,7 @@ fn exit_codes_reach_the_caller() {
 }
 
 #[test]
-fn both_streams_arrive_whole_and_apart() {
+fn stdout_and_stderr_are_complete_and_separate() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let out = docker.run(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2; exit 5"]);
@@ -170,7 +170,7 @@ fn standard_input_reaches_the_process() {
 }
 
 #[test]
-fn logs_follow_until_the_end() {
+fn logs_follow_until_container_exits() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&[
@@ -191,7 +191,7 @@ fn logs_follow_until_the_end() {
 }
 
 #[test]
-fn ps_shows_the_state_in_words_and_filters_by_it() {
+fn ps_shows_status_and_supports_filters() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         docker.ok(&["create", "--name", "made", "--label", "tier=web", "app", "true"]);

@@ -7,20 +7,20 @@ use std::time::Duration;
 use berth_harness::{Scratch, clients, run};
 
 use crate::reference::Daemon;
-use crate::skipped;
+use crate::skip_on_reference;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn the_data_of_an_earlier_engine_open_whole() {
-    if skipped("they are Berth's") {
+fn data_directory_of_older_engine_loads_intact() {
+    if skip_on_reference("they are Berth's") {
         return;
     }
     let scratch = Scratch::new();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/docker_api/data/engine-1.tar.gz");
     let mut tar = Command::new("tar");
     tar.args(["--xattrs", "--xattrs-include=*", "--numeric-owner", "-xzpf"]);
-    run(tar.arg(archive).arg("-C").arg(scratch.path()), PATIENCE).ok();
+    run(tar.arg(archive).arg("-C").arg(scratch.path()), TIMEOUT).ok();
     let mut engine = Daemon::start(&scratch, &[]);
     let docker = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
     let format = "{{.Names}} {{.Image}} {{.Status}} {{.Labels}}";

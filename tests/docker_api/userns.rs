@@ -11,73 +11,73 @@ use berth_harness::{Scratch, free_port, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::ports::get;
-use crate::{Bench, skipped};
+use crate::ports::wait_for_http;
+use crate::{TestBench, skip_on_reference};
 
-pub(crate) const FIRST: u32 = 1_000_000;
-const RANGE: &str = "1000000+65536";
+pub(crate) const FIRST_HOST_ID: u32 = 1_000_000;
+const ID_RANGE: &str = "1000000+65536";
 
 /// Where images, containers and volumes of the range are, below the data directory.
-const DIRECTORY: &str = "1000000.1000000";
+const REMAPPED_DATA_DIR: &str = "1000000.1000000";
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Nothing of this can be done on a dockerd, which was not told of any users.
-pub(crate) const OWN: &str = "the users of containers are a setting of the daemon";
+pub(crate) const SKIP_REASON: &str = "the users of containers are a setting of the daemon";
 
-pub(crate) fn bench() -> Bench {
-    Bench::start(&["--userns-range", RANGE], |clients| {
+pub(crate) fn start_with_userns() -> TestBench {
+    TestBench::start(&["--userns-range", ID_RANGE], |clients| {
         clients.into_iter().next().unwrap()
     })
 }
 
 /// What docker says to words with blanks between them, and a script for the shell unless it is empty.
-pub(crate) fn docker(bench: &Bench, words: &str, script: &str) -> String {
-    let mut words: Vec<&str> = words.split_whitespace().collect();
+pub(crate) fn docker(bench: &TestBench, args: &str, script: &str) -> String {
+    let mut args: Vec<&str> = args.split_whitespace().collect();
     if !script.is_empty() {
-        words.extend(["sh", "-c", script]);
+        args.extend(["sh", "-c", script]);
     }
-    bench.docker.ok(&words)
+    bench.docker.ok(&args)
 }
 
-fn refused(bench: &Bench, flags: &str, words: &str) {
+fn assert_run_fails(bench: &TestBench, flags: &str, expected: &str) {
     let line = format!("run --rm {flags} app true");
     let finished = bench.docker.run(&line.split_whitespace().collect::<Vec<_>>());
     assert_ne!(finished.code, 0, "{flags:?}");
     assert!(
-        finished.stderr.contains(words),
-        "{words} is missing in {}",
+        finished.stderr.contains(expected),
+        "{expected} is missing in {}",
         finished.stderr
     );
 }
 
 pub(crate) fn owner(path: &Path) -> (u32, u32) {
-    let found = fs::symlink_metadata(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    (found.uid(), found.gid())
+    let metadata = fs::symlink_metadata(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    (metadata.uid(), metadata.gid())
 }
 
-fn pid(bench: &Bench, name: &str) -> String {
+fn pid(bench: &TestBench, name: &str) -> String {
     docker(bench, &format!("inspect -f {{{{.State.Pid}}}} {name}"), "")
 }
 
 /// What a container has written, on disk.
-pub(crate) fn upper(bench: &Bench, name: &str) -> PathBuf {
+pub(crate) fn upper_dir(bench: &TestBench, name: &str) -> PathBuf {
     let format = "{{.GraphDriver.Data.UpperDir}}";
     PathBuf::from(bench.docker.ok(&["inspect", "-f", format, name]))
 }
 
 /// Waits until a container has written a file.
-pub(crate) fn written(bench: &Bench, name: &str, file: &str) -> PathBuf {
-    let path = upper(bench, name).join(file);
-    until(file, PATIENCE, || path.exists().then_some(()));
+pub(crate) fn wait_for_file(bench: &TestBench, name: &str, file: &str) -> PathBuf {
+    let path = upper_dir(bench, name).join(file);
+    until(file, TIMEOUT, || path.exists().then_some(()));
     path
 }
 
-fn is_mapped(pid: &str) {
-    for which in ["uid_map", "gid_map"] {
-        let text = fs::read_to_string(format!("/proc/{pid}/{which}")).unwrap();
-        let words: Vec<&str> = text.split_whitespace().collect();
-        assert_eq!(words, ["0", "1000000", "65536"], "{which}");
+fn assert_ids_mapped(pid: &str) {
+    for map in ["uid_map", "gid_map"] {
+        let text = fs::read_to_string(format!("/proc/{pid}/{map}")).unwrap();
+        let fields: Vec<&str> = text.split_whitespace().collect();
+        assert_eq!(fields, ["0", "1000000", "65536"], "{map}");
     }
 }
 
@@ -85,7 +85,7 @@ fn namespace(pid: &str, kind: &str) -> PathBuf {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap()
 }
 
-fn status(pid: &str, field: &str) -> String {
+fn status_field(pid: &str, field: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
     line.unwrap_or_else(|| panic!("{field} in {text}"))
@@ -94,54 +94,64 @@ fn status(pid: &str, field: &str) -> String {
 }
 
 /// Owner and mode of everything below a directory.
-fn owners(place: &Path, found: &mut BTreeMap<PathBuf, (u32, u32, u32)>) {
-    for entry in fs::read_dir(place).unwrap() {
+fn collect_owners(dir: &Path, owners: &mut BTreeMap<PathBuf, (u32, u32, u32)>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let metadata = fs::symlink_metadata(&path).unwrap();
-        found.insert(path.clone(), (metadata.uid(), metadata.gid(), metadata.mode()));
+        owners.insert(path.clone(), (metadata.uid(), metadata.gid(), metadata.mode()));
         if metadata.is_dir() {
-            owners(&path, found);
+            collect_owners(&path, owners);
         }
     }
 }
 
 #[test]
-fn root_of_a_container_is_somebody_else_outside() {
-    if skipped(OWN) {
+fn container_root_maps_to_unprivileged_host_user() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
-    let home = bench.data_dir();
-    assert_eq!(home, bench.scratch.join("engine").join(DIRECTORY));
+    let bench = start_with_userns();
+    let data_dir = bench.data_dir();
+    assert_eq!(data_dir, bench.scratch.join("engine").join(REMAPPED_DATA_DIR));
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
-    owners(&home.join("images"), &mut before);
+    collect_owners(&data_dir.join("images"), &mut before);
     assert!(
         before.keys().any(|path| path.ends_with("bin/busybox")),
         "{before:?}"
     );
     let id = docker(&bench, "run -d --name box app", "echo x > /written; sleep 1000");
     let process = pid(&bench, "box");
-    is_mapped(&process);
+    assert_ids_mapped(&process);
     for field in ["Uid:", "Gid:"] {
-        assert_eq!(status(&process, field), "1000000\t1000000\t1000000\t1000000");
+        assert_eq!(
+            status_field(&process, field),
+            "1000000\t1000000\t1000000\t1000000"
+        );
     }
-    assert_eq!(status(&process, "Groups:"), "1000000");
-    assert_eq!(status(&process, "CapEff:"), "00000000a80425fb");
+    assert_eq!(status_field(&process, "Groups:"), "1000000");
+    assert_eq!(status_field(&process, "CapEff:"), "00000000a80425fb");
     let setgroups = fs::read_to_string(format!("/proc/{process}/setgroups")).unwrap();
     assert_eq!(setgroups.trim(), "allow");
     for kind in ["user", "mnt", "pid", "net", "ipc", "uts", "cgroup"] {
         assert_ne!(namespace(&process, kind), namespace("self", kind), "{kind}");
     }
-    assert_eq!(owner(&written(&bench, "box", "written")), (FIRST, FIRST));
-    assert_eq!(owner(&upper(&bench, "box")), (FIRST, FIRST));
+    assert_eq!(
+        owner(&wait_for_file(&bench, "box", "written")),
+        (FIRST_HOST_ID, FIRST_HOST_ID)
+    );
+    assert_eq!(owner(&upper_dir(&bench, "box")), (FIRST_HOST_ID, FIRST_HOST_ID));
     // Inside it is all as ever.
-    let inside = "ls -ln /written /bin/busybox /etc/hosts | busybox awk '{print $3\":\"$4}'";
-    assert_eq!(docker(&bench, "exec box", inside), "0:0\n0:0\n0:0");
-    let own = home.join("containers").join(&id);
+    let script = "ls -ln /written /bin/busybox /etc/hosts | busybox awk '{print $3\":\"$4}'";
+    assert_eq!(docker(&bench, "exec box", script), "0:0\n0:0\n0:0");
+    let container_dir = data_dir.join("containers").join(&id);
     for name in ["hosts", "hostname", "resolv.conf"] {
-        assert_eq!(owner(&own.join(name)), (FIRST, FIRST), "{name}");
+        assert_eq!(
+            owner(&container_dir.join(name)),
+            (FIRST_HOST_ID, FIRST_HOST_ID),
+            "{name}"
+        );
     }
-    assert_eq!(owner(&own.join(format!("{id}-json.log"))), (0, 0));
+    assert_eq!(owner(&container_dir.join(format!("{id}-json.log"))), (0, 0));
     // A second one has users of the same numbers, and a namespace of its own.
     docker(&bench, "run -d --name next app sleep 1000", "");
     assert_ne!(
@@ -149,15 +159,15 @@ fn root_of_a_container_is_somebody_else_outside() {
         namespace(&pid(&bench, "next"), "user")
     );
     docker(&bench, "rm -f box next", "");
-    owners(&home.join("images"), &mut after);
+    collect_owners(&data_dir.join("images"), &mut after);
     assert_eq!(before, after, "layers stay as they are");
-    let told = docker(&bench, "info -f {{.SecurityOptions}}", "");
-    assert!(told.contains("name=userns"), "{told}");
+    let security_options = docker(&bench, "info -f {{.SecurityOptions}}", "");
+    assert!(security_options.contains("name=userns"), "{security_options}");
     bench.finish();
 }
 
 /// Tries of somebody with every capability and without a filter: what is left are the users.
-const TRIES: &str = "cat /host/open; \
+const PRIVILEGED_OPERATIONS_SCRIPT: &str = "cat /host/open; \
     try() { if \"$@\" > /tmp/out 2>&1; then echo DONE \"$@\"; fi; }; \
     try cat /host/secret; \
     try sh -c 'echo x > /host/new'; \
@@ -176,11 +186,11 @@ const TRIES: &str = "cat /host/open; \
     touch /host/shared/file && echo made";
 
 #[test]
-fn rights_of_a_container_do_not_reach_the_host() {
-    if skipped(OWN) {
+fn container_capabilities_do_not_apply_to_the_host() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     let host = bench.scratch.join("of-the-host");
     fs::create_dir(&host).unwrap();
     let mode = |name: &str, mode| {
@@ -194,33 +204,33 @@ fn rights_of_a_container_do_not_reach_the_host() {
     let panic = fs::read_to_string("/proc/sys/kernel/panic").unwrap();
     let bind = format!("run --rm -v {}:/host", host.display());
     let all = format!("{bind} --cap-add ALL --security-opt seccomp=unconfined app");
-    assert_eq!(docker(&bench, &all, TRIES), "of allmade");
+    assert_eq!(docker(&bench, &all, PRIVILEGED_OPERATIONS_SCRIPT), "of allmade");
     assert_eq!(fs::read_to_string("/proc/sys/kernel/panic").unwrap(), panic);
     assert_eq!(fs::read_to_string(host.join("secret")).unwrap(), "of root");
     assert_eq!(owner(&host.join("open")), (0, 0));
     assert_eq!(owner(&host), (0, 0), "what is mounted stays the host's");
-    assert_eq!(owner(&host.join("shared/file")), (FIRST, FIRST));
+    assert_eq!(owner(&host.join("shared/file")), (FIRST_HOST_ID, FIRST_HOST_ID));
     // With the host's users two of them do something, so they mean something.
     let script = "cat /host/secret && mknod /tmp/null c 1 3 && echo ' made'";
-    let seen = docker(&bench, &format!("{bind} --userns host app"), script);
-    assert_eq!(seen, "of root made");
+    let output = docker(&bench, &format!("{bind} --userns host app"), script);
+    assert_eq!(output, "of root made");
     bench.finish();
 }
 
 #[test]
-fn processes_are_added_with_the_same_users() {
-    if skipped(OWN) {
+fn exec_joins_the_user_namespace() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     let limits = "--ulimit nofile=1234:2345 --oom-score-adj 321";
     docker(&bench, &format!("run -d --name box {limits} app sleep 1000"), "");
     let script = "id -u; cat /proc/self/uid_map; ulimit -n; cat /proc/self/oom_score_adj; echo out > /dev/stdout; \
         users() { busybox readlink /proc/$1/ns/user; }; [ $(users self) = $(users 1) ] && echo same";
-    let seen = docker(&bench, "exec box", script);
-    let words: Vec<&str> = seen.split_whitespace().collect();
+    let output = docker(&bench, "exec box", script);
+    let fields: Vec<&str> = output.split_whitespace().collect();
     assert_eq!(
-        words,
+        fields,
         ["0", "0", "1000000", "65536", "1234", "321", "out", "same"]
     );
     let script = "id; echo out > /dev/stdout; touch /tmp/file";
@@ -228,17 +238,17 @@ fn processes_are_added_with_the_same_users() {
         docker(&bench, "exec -u app box", script),
         "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\nout"
     );
-    let file = upper(&bench, "box").join("tmp/file");
-    assert_eq!(owner(&file), (FIRST + 1000, FIRST + 1000));
+    let file = upper_dir(&bench, "box").join("tmp/file");
+    assert_eq!(owner(&file), (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 1000));
     let script = "mknod /tmp/n c 1 3 2>/dev/null; ls /tmp";
     assert_eq!(docker(&bench, "exec --privileged box", script), "file");
     // Terminals, of the container's and of an added process.
     for user in ["0", "1000"] {
         let script = "busybox tty; ls -ln /dev/pts/0 | busybox awk '{print $3\":\"$4}'; echo x > /dev/tty";
         let expected = format!("/dev/pts/0\n{user}:5\nx");
-        for words in ["run --rm -t -u USER app", "exec -t -u USER box"] {
-            let seen = docker(&bench, &words.replace("USER", user), script);
-            assert_eq!(seen.replace('\r', ""), expected, "{words}");
+        for args in ["run --rm -t -u USER app", "exec -t -u USER box"] {
+            let output = docker(&bench, &args.replace("USER", user), script);
+            assert_eq!(output.replace('\r', ""), expected, "{args}");
         }
     }
     let mut child = bench
@@ -259,49 +269,49 @@ fn processes_are_added_with_the_same_users() {
 }
 
 #[test]
-fn some_containers_have_the_hosts_users() {
-    if skipped(OWN) {
+fn userns_host_disables_remapping() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     docker(
         &bench,
         "run -d --name host --userns host app",
         "echo x > /written; sleep 1000",
     );
     assert_eq!(namespace(&pid(&bench, "host"), "user"), namespace("self", "user"));
-    assert_eq!(owner(&written(&bench, "host", "written")), (0, 0));
+    assert_eq!(owner(&wait_for_file(&bench, "host", "written")), (0, 0));
     let mode = docker(&bench, "inspect -f {{.HostConfig.UsernsMode}} host", "");
     assert_eq!(mode, "host");
     let script = "busybox awk '{print $2, $3}' /proc/self/uid_map";
     assert_eq!(docker(&bench, "exec host", script), "0 4294967295");
     for flags in ["--privileged", "--network host", "--pid host", "--ipc host"] {
-        refused(&bench, flags, "user namespaces");
+        assert_run_fails(&bench, flags, "user namespaces");
         let with = format!("run --rm --userns host {flags} app id -u");
         assert_eq!(docker(&bench, &with, ""), "0", "{flags:?}");
     }
-    refused(&bench, "--network container:host", "users of the host");
+    assert_run_fails(&bench, "--network container:host", "users of the host");
     docker(&bench, "run -d --name own app sleep 1000", "");
-    refused(&bench, "--pid container:own", "without its network");
+    assert_run_fails(&bench, "--pid container:own", "without its network");
     docker(&bench, "rm -f host own", "");
     bench.finish();
 }
 
 /// Whoever starts the engine with other users, or none, is told of what runs; nothing is done to it.
-fn other_users_are_refused(bench: &Bench) {
-    let place = |name: &str| bench.scratch.join(name).to_string_lossy().into_owned();
-    let (data, run, socket) = (place("engine"), place("run"), place("other.sock"));
+fn assert_other_id_ranges_rejected(bench: &TestBench) {
+    let path = |name: &str| bench.scratch.join(name).to_string_lossy().into_owned();
+    let (data, run, socket) = (path("engine"), path("run"), path("other.sock"));
     let (name, subnet) = (bench.scratch.name(), bench.scratch.subnet());
     let line = format!(
         "engine --data-dir {data} --run-dir {run} --socket {socket} --bridge {name} --table {name} \
          --cgroup-parent {name} --subnet {subnet}"
     );
-    for users in [&[][..], &["--userns-range", "2000000+65536"]] {
-        let words = line.split_whitespace().chain(users.iter().copied());
-        let finished = crate::berth().run(&words.collect::<Vec<_>>());
-        assert_ne!(finished.code, 0, "{users:?}");
+    for userns_flags in [&[][..], &["--userns-range", "2000000+65536"]] {
+        let args = line.split_whitespace().chain(userns_flags.iter().copied());
+        let finished = crate::berth().run(&args.collect::<Vec<_>>());
+        assert_ne!(finished.code, 0, "{userns_flags:?}");
         assert!(
-            finished.stderr.contains("still runs") && finished.stderr.contains(DIRECTORY),
+            finished.stderr.contains("still runs") && finished.stderr.contains(REMAPPED_DATA_DIR),
             "{}",
             finished.stderr
         );
@@ -309,11 +319,11 @@ fn other_users_are_refused(bench: &Bench) {
 }
 
 #[test]
-fn containers_outlive_their_engine_and_no_other_users_take_them() {
-    if skipped(OWN) {
+fn containers_survive_restart_and_id_range_change_is_rejected() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let mut bench = bench();
+    let mut bench = start_with_userns();
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
     let server = format!("run -d --name web -p {address}:80 app httpd -f -p 80 -h /www");
@@ -322,23 +332,26 @@ fn containers_outlive_their_engine_and_no_other_users_take_them() {
     docker(&bench, "run -d --name again --restart always app", script);
     let process = pid(&bench, "web");
     bench.engine.kill();
-    other_users_are_refused(&bench);
+    assert_other_id_ranges_rejected(&bench);
     bench.engine.restart();
     assert_eq!(pid(&bench, "web"), process);
-    get(&address);
+    wait_for_http(&address);
     let script = "id -u; busybox awk '{print $2}' /proc/self/uid_map";
     assert_eq!(docker(&bench, "exec web", script), "0\n1000000");
     docker(&bench, "restart -t 0 web again", "");
-    get(&address);
-    is_mapped(&pid(&bench, "web"));
-    until("the second line", PATIENCE, || {
+    wait_for_http(&address);
+    assert_ids_mapped(&pid(&bench, "web"));
+    until("the second line", TIMEOUT, || {
         (docker(&bench, "exec again cat /times", "") == "x\nx").then_some(())
     });
-    assert_eq!(owner(&upper(&bench, "again").join("times")), (FIRST, FIRST));
+    assert_eq!(
+        owner(&upper_dir(&bench, "again").join("times")),
+        (FIRST_HOST_ID, FIRST_HOST_ID)
+    );
     // Its first process is killed: the policy starts it again.
     let before = pid(&bench, "again");
     kill(Pid::from_raw(before.parse().unwrap()), Signal::SIGKILL).unwrap();
-    until("another process", PATIENCE, || {
+    until("another process", TIMEOUT, || {
         let now = pid(&bench, "again");
         (now != before && now != "0").then_some(())
     });
@@ -347,32 +360,36 @@ fn containers_outlive_their_engine_and_no_other_users_take_them() {
 }
 
 #[test]
-fn users_that_cannot_be_had_are_told_before_anything_is_done() {
-    if skipped("the command `berth`") {
+fn invalid_userns_flags_fail_before_any_change() {
+    if skip_on_reference("the command `berth`") {
         return;
     }
     let scratch = Scratch::new();
     let data = scratch.join("data");
-    let nobody = (u32::MAX - 7).to_string();
+    let unknown_uid = (u32::MAX - 7).to_string();
     let remap = |user: &str| format!("--userns-remap {user}");
     let missing = |user: &str| vec![user.to_owned(), "/etc/subuid".to_owned()];
-    let words = |words: &str| vec![words.to_owned()];
-    for (flags, told) in [
+    let message = |message: &str| vec![message.to_owned()];
+    for (flags, expected) in [
         (remap("there-is-no-such-user"), missing("there-is-no-such-user")),
-        (remap(&nobody), missing(&nobody)),
-        ("--userns-range 0+65536".to_owned(), words("root of the host")),
-        ("--userns-range 100000+10".to_owned(), words("65536")),
-        ("--userns-range 100000:65536".to_owned(), words("FIRST+COUNT")),
+        (remap(&unknown_uid), missing(&unknown_uid)),
+        ("--userns-range 0+65536".to_owned(), message("root of the host")),
+        ("--userns-range 100000+10".to_owned(), message("65536")),
+        ("--userns-range 100000:65536".to_owned(), message("FIRST+COUNT")),
         (
             "--userns-range 1+65536 --userns-remap x".to_owned(),
-            words("cannot be used with"),
+            message("cannot be used with"),
         ),
     ] {
         let line = format!("engine --data-dir {} {flags}", data.display());
         let finished = crate::berth().run(&line.split_whitespace().collect::<Vec<_>>());
         assert_ne!(finished.code, 0, "{flags}");
-        for word in told {
-            assert!(finished.stderr.contains(&word), "{word}: {}", finished.stderr);
+        for fragment in expected {
+            assert!(
+                finished.stderr.contains(&fragment),
+                "{fragment}: {}",
+                finished.stderr
+            );
         }
     }
     assert!(!data.exists(), "nothing was made");

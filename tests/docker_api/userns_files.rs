@@ -6,41 +6,57 @@ use std::process::Command;
 
 use berth_harness::free_port;
 
-use crate::ports::get;
-use crate::userns::{FIRST, OWN, bench, docker, owner, upper, written};
-use crate::{Bench, skipped};
+use crate::ports::wait_for_http;
+use crate::userns::{FIRST_HOST_ID, SKIP_REASON, docker, owner, start_with_userns, upper_dir, wait_for_file};
+use crate::{TestBench, skip_on_reference};
 
 /// `owner/group name` of every entry of an archive that docker writes to its output.
-fn listed(bench: &Bench, words: &str) -> Vec<String> {
-    let words: Vec<&str> = words.split_whitespace().collect();
-    let made = bench.docker.command(&words).output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+fn tar_listing(bench: &TestBench, tokens: &str) -> Vec<String> {
+    let tokens: Vec<&str> = tokens.split_whitespace().collect();
+    let output = bench.docker.command(&tokens).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let path = bench.scratch.join("listed.tar");
-    fs::write(&path, made.stdout).unwrap();
+    fs::write(&path, output.stdout).unwrap();
     let mut tar = Command::new("tar");
     let listed = tar.args(["--numeric-owner", "-tvf"]).arg(&path).output().unwrap();
     let text = String::from_utf8(listed.stdout).unwrap();
     let line = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        format!("{} {}", words[1], words[5])
+        let tokens: Vec<&str> = line.split_whitespace().collect();
+        format!("{} {}", tokens[1], tokens[5])
     };
     text.lines().map(line).collect()
 }
 
 /// What is copied out of and into a container, exported, listed as changed and committed.
-fn is_seen_from_inside(bench: &Bench, name: &str, here: &Path) {
-    let owners = listed(bench, &format!("cp {name}:/own -"));
+fn assert_container_side_owners(bench: &TestBench, name: &str, host_dir: &Path) {
+    let owners = tar_listing(bench, &format!("cp {name}:/own -"));
     assert_eq!(
         owners,
         ["0/0 own/", "1000/2000 own/app", "0/0 own/root"],
         "{name}"
     );
-    docker(bench, &format!("cp -a {}/tree {name}:/in", here.display()), "");
-    docker(bench, &format!("cp {}/tree/. {name}:/data", here.display()), "");
-    let copied = upper(bench, name).join("in/file");
-    assert_eq!(owner(&copied), (FIRST + 1000, FIRST + 2000), "{name}");
+    docker(
+        bench,
+        &format!("cp -a {}/tree {name}:/in", host_dir.display()),
+        "",
+    );
+    docker(
+        bench,
+        &format!("cp {}/tree/. {name}:/data", host_dir.display()),
+        "",
+    );
+    let copied = upper_dir(bench, name).join("in/file");
+    assert_eq!(
+        owner(&copied),
+        (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 2000),
+        "{name}"
+    );
     assert_eq!(fs::read_to_string(copied).unwrap(), "content");
-    let exported = listed(bench, &format!("export {name}"));
+    let exported = tar_listing(bench, &format!("export {name}"));
     assert!(exported.contains(&"1000/2000 own/app".to_owned()), "{exported:?}");
     let foreign = exported
         .iter()
@@ -52,22 +68,22 @@ fn is_seen_from_inside(bench: &Bench, name: &str, here: &Path) {
     }
     docker(bench, &format!("commit {name} made-{name}"), "");
     let script = "ls -ln /own/app /own/root /in/file | busybox awk '{print $3\":\"$4}'; ls /www";
-    for users in ["", "--userns host"] {
-        let seen = docker(bench, &format!("run --rm {users} made-{name}"), script);
-        assert_eq!(seen, "1000:2000\n1000:2000\n0:0", "{users:?}");
+    for userns_flag in ["", "--userns host"] {
+        let output = docker(bench, &format!("run --rm {userns_flag} made-{name}"), script);
+        assert_eq!(output, "1000:2000\n1000:2000\n0:0", "{userns_flag:?}");
     }
 }
 
 #[test]
 fn files_have_the_owners_that_the_container_sees() {
-    if skipped(OWN) {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
-    let here = bench.scratch.join("here");
-    fs::create_dir_all(here.join("tree")).unwrap();
-    fs::write(here.join("tree/file"), "content").unwrap();
-    std::os::unix::fs::chown(here.join("tree/file"), Some(1000), Some(2000)).unwrap();
+    let bench = start_with_userns();
+    let host_dir = bench.scratch.join("here");
+    fs::create_dir_all(host_dir.join("tree")).unwrap();
+    fs::write(host_dir.join("tree/file"), "content").unwrap();
+    std::os::unix::fs::chown(host_dir.join("tree/file"), Some(1000), Some(2000)).unwrap();
     let setup = "mkdir /own; echo x > /own/root; echo x > /own/app; busybox chown 1000:2000 /own/app; \
         busybox rm /www/index.html; touch /ready; sleep 1000";
     for name in ["runs", "still"] {
@@ -76,22 +92,22 @@ fn files_have_the_owners_that_the_container_sees() {
             &format!("run -d --name {name} -v {name}:/data app"),
             setup,
         );
-        written(&bench, name, "ready");
+        wait_for_file(&bench, name, "ready");
     }
     docker(&bench, "kill still", "");
     docker(&bench, "wait still", "");
     for name in ["runs", "still"] {
-        is_seen_from_inside(&bench, name, &here);
+        assert_container_side_owners(&bench, name, &host_dir);
     }
     docker(&bench, "start still", "");
     let script = "cat /in/file /data/file; ls -ln /in/file | busybox awk '{print $3\":\"$4}'";
     assert_eq!(docker(&bench, "exec still", script), "contentcontent1000:2000");
     // The other way round.
     docker(&bench, "run -d --name host --userns host app", setup);
-    assert_eq!(owner(&written(&bench, "host", "own/app")), (1000, 2000));
-    written(&bench, "host", "ready");
+    assert_eq!(owner(&wait_for_file(&bench, "host", "own/app")), (1000, 2000));
+    wait_for_file(&bench, "host", "ready");
     assert_eq!(
-        listed(&bench, "cp host:/own -"),
+        tar_listing(&bench, "cp host:/own -"),
         ["0/0 own/", "1000/2000 own/app", "0/0 own/root"]
     );
     docker(&bench, "rm -f runs still host", "");
@@ -100,11 +116,11 @@ fn files_have_the_owners_that_the_container_sees() {
 
 /// Whoever has a capability by a file has it inside only, and every copy of the file gives it.
 #[test]
-fn rights_of_programs_are_copied() {
-    if skipped(OWN) {
+fn file_capabilities_survive_copy_and_commit() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     let tree = bench.scratch.join("tree");
     fs::create_dir(&tree).unwrap();
     fs::copy("/bin/busybox", tree.join("busybox")).unwrap();
@@ -129,80 +145,83 @@ fn rights_of_programs_are_copied() {
     let input = fs::File::open(&archive).unwrap();
     assert!(command.stdin(input).status().unwrap().success());
     let script = "/root/busybox grep CapEff /proc/self/status";
-    let with = "CapEff:\t0000000000002000";
-    assert_eq!(docker(&bench, "exec -u app box", script), with);
+    let expected = "CapEff:\t0000000000002000";
+    assert_eq!(docker(&bench, "exec -u app box", script), expected);
     docker(&bench, "commit box made", "");
-    for users in ["", "--userns host"] {
-        let seen = docker(&bench, &format!("run --rm -u app {users} made"), script);
-        assert_eq!(seen, with, "{users:?}");
+    for userns_flag in ["", "--userns host"] {
+        let output = docker(&bench, &format!("run --rm -u app {userns_flag} made"), script);
+        assert_eq!(output, expected, "{userns_flag:?}");
     }
     docker(&bench, "rm -f box", "");
     bench.finish();
 }
 
 #[test]
-fn volumes_and_devices_are_as_ever() {
-    if skipped(OWN) {
+fn volumes_and_devices_work_with_userns() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     let data = |name: &str| {
         let format = "volume inspect -f {{.Mountpoint}}";
         PathBuf::from(docker(&bench, &format!("{format} {name}"), ""))
     };
     docker(&bench, "volume create empty", "");
-    assert_eq!(owner(&data("empty")), (FIRST, FIRST));
+    assert_eq!(owner(&data("empty")), (FIRST_HOST_ID, FIRST_HOST_ID));
     let script = "echo x > /v/x && cat /www/index.html";
-    let seen = docker(&bench, "run --rm -v empty:/v -v filled:/www app", script);
-    assert_eq!(seen, "hello from the container");
-    for place in [
+    let output = docker(&bench, "run --rm -v empty:/v -v filled:/www app", script);
+    assert_eq!(output, "hello from the container");
+    for path in [
         data("empty").join("x"),
         data("filled"),
         data("filled").join("index.html"),
     ] {
-        assert_eq!(owner(&place), (FIRST, FIRST), "{}", place.display());
+        assert_eq!(owner(&path), (FIRST_HOST_ID, FIRST_HOST_ID), "{}", path.display());
     }
     let script = "ls -ln /w/index.html | busybox awk '{print $3}'; touch /w/x 2>/dev/null || echo no";
     assert_eq!(docker(&bench, "run --rm -v filled:/w:ro app", script), "0\nno");
     let script = "head -c 3 /dev/deep/nought | busybox wc -c; echo x > /dev/null; ls -l /dev/void | busybox cut -c1; \
         (mknod /tmp/x c 1 3 || echo refused) 2>/dev/null";
     let devices = "--device /dev/zero:/dev/deep/nought --device /dev/null:/dev/void:r";
-    let seen = docker(&bench, &format!("run --rm {devices} app"), script);
-    assert_eq!(seen, "3\nc\nrefused");
+    let output = docker(&bench, &format!("run --rm {devices} app"), script);
+    assert_eq!(output, "3\nc\nrefused");
     let flags = "--init --read-only --tmpfs /t:uid=1000,mode=700 --sysctl kernel.shmmax=10000 \
         --sysctl net.ipv4.ip_forward=1 --shm-size 1m -h name -w /tmp";
     let script = "hostname; cat /proc/sys/kernel/shmmax /proc/sys/net/ipv4/ip_forward; \
         ls -ldn /t | busybox awk '{print $3}'; (touch /x || echo no) 2>/dev/null; \
         (cat /proc/kcore || echo hidden) 2>/dev/null; cat /proc/keys | busybox wc -c";
-    let seen = docker(&bench, &format!("run --rm {flags} app"), script);
-    assert_eq!(seen, "name\n10000\n1\n1000\nno\nhidden\n0");
+    let output = docker(&bench, &format!("run --rm {flags} app"), script);
+    assert_eq!(output, "name\n10000\n1\n1000\nno\nhidden\n0");
     // A directory of the host that is made for the container.
-    let made = bench.scratch.join("made/for/it");
-    let bind = format!("run --rm -v {}:/v app touch /v/x", made.display());
+    let created = bench.scratch.join("made/for/it");
+    let bind = format!("run --rm -v {}:/v app touch /v/x", created.display());
     docker(&bench, &bind, "");
-    for place in [&made, &bench.scratch.join("made"), &made.join("x")] {
-        assert_eq!(owner(place), (FIRST, FIRST), "{}", place.display());
+    for path in [&created, &bench.scratch.join("made"), &created.join("x")] {
+        assert_eq!(owner(path), (FIRST_HOST_ID, FIRST_HOST_ID), "{}", path.display());
     }
     // A part of procfs that is the user's own.
-    let own = bench.scratch.join("uptime");
-    fs::write(&own, "made up\n").unwrap();
-    let bind = format!("run --rm -v {}:/proc/uptime app cat /proc/uptime", own.display());
+    let fake_uptime = bench.scratch.join("uptime");
+    fs::write(&fake_uptime, "made up\n").unwrap();
+    let bind = format!(
+        "run --rm -v {}:/proc/uptime app cat /proc/uptime",
+        fake_uptime.display()
+    );
     assert_eq!(docker(&bench, &bind, ""), "made up");
     bench.finish();
 }
 
 #[test]
-fn networks_are_as_ever() {
-    if skipped(OWN) {
+fn networking_works_with_userns() {
+    if skip_on_reference(SKIP_REASON) {
         return;
     }
-    let bench = bench();
+    let bench = start_with_userns();
     let hello = "hello from the container";
     let address = format!("127.0.0.1:{}", free_port());
     let server = "app httpd -f -p 80 -h /www";
     let flags = format!("run -d --name web --ipc shareable -p {address}:80 {server}");
     docker(&bench, &flags, "");
-    get(&address);
+    wait_for_http(&address);
     // By name, over a network that somebody made, which a running container has joined.
     docker(&bench, "network create net", "");
     docker(&bench, "network connect net web", "");
@@ -210,14 +229,14 @@ fn networks_are_as_ever() {
     assert_eq!(docker(&bench, "run --rm --network net app", script), hello);
     let shared = "--network container:web --ipc container:web --pid container:web";
     let script = "wget -q -O - http://127.0.0.1/index.html; ps | grep -c '[h]ttpd -f'";
-    let seen = docker(&bench, &format!("run --rm {shared} app"), script);
-    assert_eq!(seen, format!("{hello}\n1"));
+    let output = docker(&bench, &format!("run --rm {shared} app"), script);
+    assert_eq!(output, format!("{hello}\n1"));
     let gateway = docker(&bench, "inspect -f {{.NetworkSettings.Gateway}} web", "");
     let script = format!(
         "ping -c 1 -W 5 {gateway} > /dev/null && echo pinged; ip addr add 10.9.9.9/32 dev lo || echo no"
     );
-    let seen = docker(&bench, "run --rm --cap-add NET_ADMIN app", &script);
-    assert_eq!(seen, "pinged");
+    let output = docker(&bench, "run --rm --cap-add NET_ADMIN app", &script);
+    assert_eq!(output, "pinged");
     docker(&bench, "rm -f web", "");
     docker(&bench, "network rm net", "");
     bench.finish();

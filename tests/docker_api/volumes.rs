@@ -4,32 +4,32 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::{Bench, with_each_client};
+use crate::{TestBench, with_each_client};
 
-fn volumes(bench: &Bench) -> Vec<String> {
+fn volumes(bench: &TestBench) -> Vec<String> {
     let list = bench.docker.ok(&["volume", "ls", "-q"]);
     list.lines().map(ToOwned::to_owned).collect()
 }
 
 /// Runs a script and gives what it prints.
-fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
+fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
 }
 
-pub(crate) fn refused(bench: &Bench, arguments: &[&str], words: &str) {
+pub(crate) fn assert_fails(bench: &TestBench, arguments: &[&str], expected: &str) {
     let finished = bench.docker.run(arguments);
     assert_ne!(finished.code, 0, "{arguments:?}");
     assert!(
-        finished.stderr.contains(words),
-        "{words} is missing in {}",
+        finished.stderr.contains(expected),
+        "{expected} is missing in {}",
         finished.stderr
     );
 }
 
 #[test]
-fn volumes_are_made_listed_and_removed() {
+fn volumes_are_created_listed_and_removed() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         assert_eq!(
@@ -41,14 +41,14 @@ fn volumes_are_made_listed_and_removed() {
         let anonymous = docker.ok(&["volume", "create"]);
         assert_eq!(anonymous.len(), 64, "{anonymous}");
         assert_eq!(volumes(bench).len(), 3);
-        for (filter, wanted) in [
+        for (filter, expected) in [
             ("label=tier", "data"),
             ("label=tier=db", "data"),
             ("name=oth", "other"),
         ] {
             assert_eq!(
                 docker.ok(&["volume", "ls", "-q", "--filter", filter]),
-                wanted,
+                expected,
                 "{filter}"
             );
         }
@@ -58,16 +58,16 @@ fn volumes_are_made_listed_and_removed() {
             shown.starts_with("data local local db /") && shown.ends_with("/data/_data"),
             "{shown}"
         );
-        refused(bench, &["volume", "inspect", "nothing"], "o such volume");
-        refused(bench, &["volume", "rm", "nothing"], "o such volume");
+        assert_fails(bench, &["volume", "inspect", "nothing"], "o such volume");
+        assert_fails(bench, &["volume", "rm", "nothing"], "o such volume");
         docker.ok(&["volume", "rm", "-f", "nothing"]);
-        refused(
+        assert_fails(
             bench,
             &["volume", "create", "a b"],
             "only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed",
         );
         docker.ok(&["create", "--name", "user", "-v", "data:/data", "app", "true"]);
-        refused(bench, &["volume", "rm", "data"], "volume is in use - [");
+        assert_fails(bench, &["volume", "rm", "data"], "volume is in use - [");
         assert_eq!(
             docker.ok(&["volume", "ls", "-q", "--filter", "dangling=false"]),
             "data"
@@ -86,8 +86,8 @@ fn volumes_are_made_listed_and_removed() {
 }
 
 #[test]
-fn data_outlive_their_container_and_begin_with_the_images() {
-    let bench = Bench::new();
+fn volume_is_populated_from_image_and_outlives_container() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let copied = sh(
         &bench,
@@ -120,8 +120,8 @@ fn data_outlive_their_container_and_begin_with_the_images() {
 }
 
 #[test]
-fn volumes_without_a_name_go_with_their_container_when_asked() {
-    let bench = Bench::new();
+fn anonymous_volumes_are_removed_with_container_only_on_request() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     sh(&bench, &["-v", "/data"], "touch /data/x");
     assert_eq!(volumes(&bench), [""; 0], "--rm takes them along");
@@ -143,8 +143,8 @@ fn volumes_without_a_name_go_with_their_container_when_asked() {
 }
 
 #[test]
-fn volumes_of_the_image_and_of_others() {
-    let bench = Bench::new();
+fn image_volumes_and_volumes_from_are_mounted() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
     let rootfs = bench.scratch.join("rootfs.tar");
     docker.ok(&["import", "-c", "VOLUME /www", &rootfs.to_string_lossy(), "vol"]);
@@ -170,12 +170,12 @@ fn volumes_of_the_image_and_of_others() {
         ),
         "1"
     );
-    refused(
+    assert_fails(
         &bench,
         &["create", "--volumes-from", "nobody", "app", "true"],
         "No such container: nobody",
     );
-    refused(
+    assert_fails(
         &bench,
         &["create", "--volumes-from", "one:xx", "app", "true"],
         "invalid mode: xx",
@@ -187,11 +187,11 @@ fn volumes_of_the_image_and_of_others() {
 }
 
 #[test]
-fn binds_and_mounts() {
-    let bench = Bench::new();
+fn bind_volume_and_tmpfs_mount_options_work() {
+    let bench = TestBench::new();
     let missing = bench.scratch.join("missing/dir");
     let missing = missing.to_string_lossy();
-    refused(
+    assert_fails(
         &bench,
         &[
             "create",
@@ -233,25 +233,25 @@ fn binds_and_mounts() {
         memory.contains("nosuid,nodev,relatime") && memory.contains("size=2048k"),
         "{memory}"
     );
-    for (text, words) in [
+    for (text, expected) in [
         ("type=bind,src=rel,dst=/a", "mount path must be absolute"),
         ("type=tmpfs,src=/x,dst=/a", "field Source must not be specified"),
         ("type=volume,src=a b,dst=/a", "are allowed"),
     ] {
-        refused(&bench, &["create", "--mount", text, "app", "true"], words);
+        assert_fails(&bench, &["create", "--mount", text, "app", "true"], expected);
     }
-    refused(
+    assert_fails(
         &bench,
         &["create", "-v", "/:/a:sideways", "app", "true"],
         "invalid mode: sideways",
     );
-    refused(
+    assert_fails(
         &bench,
         &["create", "-v", "one:/a", "-v", "two:/a", "app", "true"],
         "Duplicate mount point",
     );
     // A bind over the system's own places is refused.
-    refused(
+    assert_fails(
         &bench,
         &["run", "--rm", "-v", "/tmp:/proc/sys", "app", "true"],
         "/proc",
@@ -264,11 +264,11 @@ fn binds_and_mounts() {
 struct SharedMount<'a>(&'a Path);
 
 impl<'a> SharedMount<'a> {
-    fn new(place: &'a Path) -> Self {
-        fs::create_dir_all(place).unwrap();
-        mount(&["-t", "tmpfs", "shared", &place.to_string_lossy()]);
-        let shared = Self(place);
-        mount(&["--make-shared", &place.to_string_lossy()]);
+    fn new(path: &'a Path) -> Self {
+        fs::create_dir_all(path).unwrap();
+        mount(&["-t", "tmpfs", "shared", &path.to_string_lossy()]);
+        let shared = Self(path);
+        mount(&["--make-shared", &path.to_string_lossy()]);
         shared
     }
 }
@@ -288,11 +288,11 @@ pub(crate) fn mount(arguments: &[&str]) {
 }
 
 #[test]
-fn mounts_travel_only_as_asked() {
-    let bench = Bench::new();
-    let place = bench.scratch.join("travel");
-    let shared = SharedMount::new(&place);
-    let bind = |mode: &str| format!("{}:/a:{mode}", place.display());
+fn mount_propagation_follows_the_requested_mode() {
+    let bench = TestBench::new();
+    let path = bench.scratch.join("travel");
+    let shared = SharedMount::new(&path);
+    let bind = |mode: &str| format!("{}:/a:{mode}", path.display());
     for (name, mode) in [("slave", "rslave"), ("private", "rprivate")] {
         bench.docker.ok(&[
             "run",
@@ -306,19 +306,19 @@ fn mounts_travel_only_as_asked() {
             "1000",
         ]);
     }
-    let able = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"];
+    let mount_flags = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"];
     let shares = ["-v", &bind("rshared"), "app", "sleep", "1000"];
-    let line = [&["run", "-d", "--name", "shared"][..], &able, &shares].concat();
+    let line = [&["run", "-d", "--name", "shared"][..], &mount_flags, &shares].concat();
     bench.docker.ok(&line);
-    fs::create_dir(place.join("sub")).unwrap();
-    mount(&["-t", "tmpfs", "late", &place.join("sub").to_string_lossy()]);
-    fs::write(place.join("sub/file"), "").unwrap();
-    let look = |name: &str| bench.docker.ok(&["exec", name, "ls", "/a/sub"]);
+    fs::create_dir(path.join("sub")).unwrap();
+    mount(&["-t", "tmpfs", "late", &path.join("sub").to_string_lossy()]);
+    fs::write(path.join("sub/file"), "").unwrap();
+    let list_submount = |name: &str| bench.docker.ok(&["exec", name, "ls", "/a/sub"]);
     assert_eq!(
         (
-            look("slave").as_str(),
-            look("private").as_str(),
-            look("shared").as_str()
+            list_submount("slave").as_str(),
+            list_submount("private").as_str(),
+            list_submount("shared").as_str()
         ),
         ("file", "", "file")
     );
@@ -328,15 +328,15 @@ fn mounts_travel_only_as_asked() {
         .docker
         .ok(&["exec", "shared", "mount", "-t", "tmpfs", "none", "/a/back"]);
     bench.docker.ok(&["exec", "shared", "touch", "/a/back/here"]);
-    assert!(place.join("back/here").exists());
+    assert!(path.join("back/here").exists());
     bench.docker.ok(&["rm", "-f", "slave", "private", "shared"]);
     drop(shared);
     let alone = bench.scratch.join("alone");
     fs::create_dir(&alone).unwrap();
     mount(&["-t", "tmpfs", "alone", &alone.to_string_lossy()]);
-    let alone = SharedMountEnd(alone);
+    let alone = UnmountGuard(alone);
     mount(&["--make-private", &alone.0.to_string_lossy()]);
-    refused(
+    assert_fails(
         &bench,
         &[
             "run",
@@ -353,39 +353,44 @@ fn mounts_travel_only_as_asked() {
 }
 
 /// Takes a mount away at the end.
-struct SharedMountEnd(std::path::PathBuf);
+struct UnmountGuard(std::path::PathBuf);
 
-impl Drop for SharedMountEnd {
+impl Drop for UnmountGuard {
     fn drop(&mut self) {
         drop(Command::new("umount").arg("-R").arg(&self.0).status());
     }
 }
 
 #[test]
-fn containers_are_found_by_what_they_have_and_lost_volumes_can_be_removed() {
-    let bench = Bench::new();
+fn ps_filters_by_volume_and_missing_volumes_can_be_removed() {
+    let bench = TestBench::new();
     let docker = &bench.docker;
-    let folder = bench.scratch.join("films").to_string_lossy().into_owned();
+    let dir = bench.scratch.join("films").to_string_lossy().into_owned();
     let create = ["create", "--name", "player", "-v", "data:/data", "-v"];
-    docker.ok(&[&create[..], &[&format!("{folder}:/films"), "app", "true"]].concat());
+    docker.ok(&[&create[..], &[&format!("{dir}:/films"), "app", "true"]].concat());
     docker.ok(&["create", "--name", "other", "app", "true"]);
-    for (wanted, found) in [
-        (folder.as_str(), "player"),
+    for (volume, expected) in [
+        (dir.as_str(), "player"),
         ("/films", "player"),
         ("data", "player"),
         ("/data", "player"),
         ("/", ""),
     ] {
-        let filter = format!("volume={wanted}");
+        let filter = format!("volume={volume}");
         let list = ["ps", "-a", "--format", "{{.Names}}", "--filter", &filter];
-        assert_eq!(docker.ok(&list), found, "{wanted}");
+        assert_eq!(docker.ok(&list), expected, "{volume}");
     }
     docker.ok(&["rm", "player", "other"]);
-    for (name, whole) in [("data", true), ("more", false)] {
+    for (name, remove_parent) in [("data", true), ("more", false)] {
         docker.ok(&["volume", "create", name]);
         let data = docker.ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", name]);
         let data = Path::new(&data);
-        fs::remove_dir_all(if whole { data.parent().unwrap() } else { data }).unwrap();
+        fs::remove_dir_all(if remove_parent {
+            data.parent().unwrap()
+        } else {
+            data
+        })
+        .unwrap();
         docker.ok(&["volume", "rm", "-f", name]);
     }
     assert_eq!(volumes(&bench), [""; 0]);

@@ -4,14 +4,14 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use crate::Bench;
+use crate::TestBench;
 
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn ask(bench: &Bench, origin: &str) -> (UnixStream, String) {
+fn open_websocket(bench: &TestBench, origin: &str) -> (UnixStream, String) {
     let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The key and its answer are the example of RFC 6455.
     let request = format!(
         "GET /v1.41/containers/box/attach/ws?stream=1&stdin=1&stdout=1&stderr=1 HTTP/1.1\r\nHost: engine\r\n\
@@ -19,25 +19,25 @@ fn ask(bench: &Bench, origin: &str) -> (UnixStream, String) {
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).unwrap();
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
+    let mut headers = Vec::new();
+    while !headers.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
         assert_eq!(
             stream.read(&mut byte).unwrap(),
             1,
             "{}",
-            String::from_utf8_lossy(&head)
+            String::from_utf8_lossy(&headers)
         );
-        head.push(byte[0]);
+        headers.push(byte[0]);
     }
-    (stream, String::from_utf8(head).unwrap().to_lowercase())
+    (stream, String::from_utf8(headers).unwrap().to_lowercase())
 }
 
 /// The bytes of short messages until some words have come.
-fn read_until(stream: &mut UnixStream, words: &str) {
+fn read_until(stream: &mut UnixStream, expected: &str) {
     const BINARY: u8 = 0x82;
     let mut text = String::new();
-    while !text.contains(words) {
+    while !text.contains(expected) {
         let mut header = [0; 2];
         stream.read_exact(&mut header).unwrap();
         assert_eq!(header[0], BINARY);
@@ -48,22 +48,22 @@ fn read_until(stream: &mut UnixStream, words: &str) {
 }
 
 #[test]
-fn a_console_in_a_browser() {
-    let bench = Bench::new();
+fn websocket_attach_works_and_checks_origin() {
+    let bench = TestBench::new();
     for flags in ["-dit", "-di"] {
         bench.docker.ok(&["run", flags, "--name", "box", "app", "sh"]);
-        let (mut stream, head) = ask(&bench, "http://engine");
-        assert!(head.starts_with("http/1.1 101 "), "{head}");
+        let (mut stream, headers) = open_websocket(&bench, "http://engine");
+        assert!(headers.starts_with("http/1.1 101 "), "{headers}");
         assert!(
-            head.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="),
-            "{head}"
+            headers.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="),
+            "{headers}"
         );
-        let typed = b"echo a$((1+1))b\n";
-        let (mask, length) = ([1, 2, 3, 4], u8::try_from(typed.len()).unwrap());
+        let input = b"echo a$((1+1))b\n";
+        let (mask, length) = ([1, 2, 3, 4], u8::try_from(input.len()).unwrap());
         let mut message = vec![0x82, 0x80 | length];
         message.extend(mask);
         message.extend(
-            typed
+            input
                 .iter()
                 .zip(mask.iter().cycle())
                 .map(|(byte, key)| byte ^ key),
@@ -71,8 +71,8 @@ fn a_console_in_a_browser() {
         stream.write_all(&message).unwrap();
         read_until(&mut stream, "a2b");
         drop(stream);
-        let (_, head) = ask(&bench, "http://elsewhere");
-        assert!(head.starts_with("http/1.1 400 "), "{head}");
+        let (_, headers) = open_websocket(&bench, "http://elsewhere");
+        assert!(headers.starts_with("http/1.1 400 "), "{headers}");
         bench.docker.ok(&["rm", "-f", "box"]);
     }
     bench.finish();

@@ -9,60 +9,71 @@ use berth_harness::{
     Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, rounds, until,
 };
 
-use crate::{Member, on_berth, reference_alone};
+use crate::{Member, on_berth, reference_only};
 
 /// `root:pw`.
-const ROOT: (&str, &str) = ("Authorization", "Basic cm9vdDpwdw==");
+const ROOT_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpwdw==");
 /// `root:bad`.
-const WRONG: (&str, &str) = ("Authorization", "Basic cm9vdDpiYWQ=");
+const WRONG_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpiYWQ=");
 /// `alice:pw`.
-const ALICE: (&str, &str) = ("Authorization", "Basic YWxpY2U6cHc=");
-const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
+const ALICE_AUTH: (&str, &str) = ("Authorization", "Basic YWxpY2U6cHc=");
+const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
 /// For waits on a busy machine, behind all hashes that were asked for before.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
-fn ask(at: SocketAddr, method: &str, target: &str, who: &[(&str, &str)], body: &str) -> Response {
-    let headers = [&[FORM], who].concat();
-    request_within(at, method, target, &headers, body.as_bytes(), PATIENCE)
+fn send(
+    address: SocketAddr,
+    method: &str,
+    target: &str,
+    credentials: &[(&str, &str)],
+    body: &str,
+) -> Response {
+    let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
+    request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
         .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
 }
 
-fn done(answer: &Response) {
+fn assert_success(response: &Response) {
     assert!(
-        matches!(answer.status, 200 | 201),
+        matches!(response.status, 200 | 201),
         "{} {}",
-        answer.status,
-        answer.text()
+        response.status,
+        response.text()
     );
 }
 
 /// A store with root, alice, who may do what the pattern says, and no guest.
-pub(crate) fn guard(at: SocketAddr, pattern: &str) {
+pub(crate) fn enable_auth(address: SocketAddr, pattern: &str) {
     let role =
         format!(r#"{{"role":"r","permissions":{{"kv":{{"read":["{pattern}"],"write":["{pattern}"]}}}}}}"#);
-    done(&ask(at, "PUT", "/v2/auth/roles/r", &[], &role));
+    assert_success(&send(address, "PUT", "/v2/auth/roles/r", &[], &role));
     let alice = r#"{"user":"alice","password":"pw","roles":["r"]}"#;
-    done(&ask(at, "PUT", "/v2/auth/users/alice", &[], alice));
+    assert_success(&send(address, "PUT", "/v2/auth/users/alice", &[], alice));
     let root = r#"{"user":"root","password":"pw"}"#;
-    done(&ask(at, "PUT", "/v2/auth/users/root", &[], root));
-    done(&ask(at, "PUT", "/v2/auth/enable", &[], ""));
-    done(&ask(at, "DELETE", "/v2/auth/roles/guest", &[ROOT], ""));
+    assert_success(&send(address, "PUT", "/v2/auth/users/root", &[], root));
+    assert_success(&send(address, "PUT", "/v2/auth/enable", &[], ""));
+    assert_success(&send(address, "DELETE", "/v2/auth/roles/guest", &[ROOT_AUTH], ""));
 }
 
-/// Whether a store is guarded as by [`guard`] with `/a/*`.
-fn check_guarded(at: SocketAddr) {
-    for (target, who, status) in [
+/// Whether a store is guarded as by [`enable_auth`] with `/a/*`.
+fn assert_auth_enforced(address: SocketAddr) {
+    for (target, credentials, status) in [
         ("/v2/keys/a/k", &[][..], 401),
-        ("/v2/keys/a/k", &[ROOT], 200),
-        ("/v2/keys/a/k", &[ALICE], 200),
-        ("/v2/keys/b", &[ALICE], 401),
-        ("/v2/keys/a/k", &[WRONG], 401),
+        ("/v2/keys/a/k", &[ROOT_AUTH], 200),
+        ("/v2/keys/a/k", &[ALICE_AUTH], 200),
+        ("/v2/keys/b", &[ALICE_AUTH], 401),
+        ("/v2/keys/a/k", &[WRONG_AUTH], 401),
     ] {
-        let answer = ask(at, "GET", target, who, "");
-        assert_eq!(answer.status, status, "{target} {who:?}: {}", answer.text());
+        let response = send(address, "GET", target, credentials, "");
+        assert_eq!(
+            response.status,
+            status,
+            "{target} {credentials:?}: {}",
+            response.text()
+        );
     }
-    let users = ask(at, "GET", "/v2/auth/users", &[ROOT], "").text();
+    let users = send(address, "GET", "/v2/auth/users", &[ROOT_AUTH], "").text();
     assert!(
         users.contains(r#"{"user":"alice","roles":[{"role":"r""#),
         "{users}"
@@ -70,177 +81,195 @@ fn check_guarded(at: SocketAddr) {
 }
 
 #[test]
-fn users_and_roles_outlive_the_process() {
-    if reference_alone() {
+fn users_and_roles_survive_restart() {
+    if reference_only() {
         return;
     }
     let scratch = Scratch::new();
     let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
-    let few = ["--snapshot-count", "20"];
-    let mut store = Store::start_in(&berth, &scratch.join("data"), &few);
-    guard(store.address(), "/a/*");
-    done(&ask(store.address(), "PUT", "/v2/keys/a/k", &[ALICE], "value=1"));
+    let flags = ["--snapshot-count", "20"];
+    let mut store = Store::start_in(&berth, &scratch.join("data"), &flags);
+    enable_auth(store.address(), "/a/*");
+    assert_success(&send(
+        store.address(),
+        "PUT",
+        "/v2/keys/a/k",
+        &[ALICE_AUTH],
+        "value=1",
+    ));
     store.kill();
     store.restart();
-    check_guarded(store.address());
+    assert_auth_enforced(store.address());
     // Enough for a snapshot, which is all that the next start has of the beginning.
     for _ in 0..200 {
-        done(&ask(store.address(), "PUT", "/v2/keys/a/k", &[ALICE], "value=1"));
+        assert_success(&send(
+            store.address(),
+            "PUT",
+            "/v2/keys/a/k",
+            &[ALICE_AUTH],
+            "value=1",
+        ));
     }
     store.stop();
     store.restart();
-    check_guarded(store.address());
+    assert_auth_enforced(store.address());
     let password = r#"{"user":"alice","password":"other"}"#;
-    done(&ask(
+    assert_success(&send(
         store.address(),
         "PUT",
         "/v2/auth/users/alice",
-        &[ROOT],
+        &[ROOT_AUTH],
         password,
     ));
     assert_eq!(
-        ask(store.address(), "GET", "/v2/keys/a/k", &[ALICE], "").status,
+        send(store.address(), "GET", "/v2/keys/a/k", &[ALICE_AUTH], "").status,
         401
     );
 }
 
 /// More than the entries that are kept behind an image.
-const MISSED: usize = 6_400;
+const MISSED_ENTRIES: usize = 6_400;
 const WRITERS: usize = 16;
 
 #[test]
-fn a_late_member_gets_users_and_roles_with_its_image() {
-    if reference_alone() {
+fn lagging_member_gets_users_and_roles_from_snapshot() {
+    if reference_only() {
         return;
     }
     let scratch = Scratch::new();
     let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
     let cluster = Cluster::start(&berth, &scratch, 3, &["--snapshot-count", "500"]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let leader = cluster.leader();
-    let late = (leader + 1) % 3;
-    cluster.pause(late);
-    let at = cluster.client(leader);
-    guard(at, "/a/*");
+    let lagging = (leader + 1) % 3;
+    cluster.pause(lagging);
+    let address = cluster.client(leader);
+    enable_auth(address, "/a/*");
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| {
-                for _ in 0..MISSED / WRITERS {
-                    done(&ask(at, "PUT", "/v2/keys/a/k", &[ALICE], "value=1"));
+                for _ in 0..MISSED_ENTRIES / WRITERS {
+                    assert_success(&send(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
                 }
             });
         }
     });
-    cluster.resume(late);
-    let log = || cluster.log(late).matches("snapshot received").count();
-    until("an image", PATIENCE, || (log() > 0).then_some(()));
-    cluster.wait_healthy(late);
+    cluster.resume(lagging);
+    let log = || cluster.log(lagging).matches("snapshot received").count();
+    until("an image", TIMEOUT, || (log() > 0).then_some(()));
+    cluster.wait_healthy(lagging);
     for member in cluster.clients() {
-        check_guarded(member);
+        assert_auth_enforced(member);
     }
     // A follower passes changes on, and follows them itself.
     let change = r#"{"role":"r","grant":{"kv":{"read":["/b"]}}}"#;
-    done(&ask(
-        cluster.client(late),
+    assert_success(&send(
+        cluster.client(lagging),
         "PUT",
         "/v2/auth/roles/r",
-        &[ROOT],
+        &[ROOT_AUTH],
         change,
     ));
     assert_eq!(
-        ask(cluster.client(late), "GET", "/v2/keys/b", &[ALICE], "").status,
+        send(cluster.client(lagging), "GET", "/v2/keys/b", &[ALICE_AUTH], "").status,
         404
     );
 }
 
 #[test]
-fn wrong_passwords_hold_nobody_up() {
+fn wrong_password_flood_does_not_delay_valid_clients() {
     let flood_size = rounds(60, 200);
     on_berth(|member| {
-        let at = member.address();
-        guard(at, "/a/*");
-        done(&ask(at, "PUT", "/v2/keys/a/k", &[ALICE], "value=1"));
+        let address = member.address();
+        enable_auth(address, "/a/*");
+        assert_success(&send(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
         // Both were right before, and are let in without another hash.
-        check_guarded(at);
-        let (refused, over) = (AtomicUsize::new(0), AtomicBool::new(false));
-        let mut slowest = Vec::new();
-        let begun = Instant::now();
+        assert_auth_enforced(address);
+        let (rejected, finished) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let mut latencies = Vec::new();
+        let started = Instant::now();
         std::thread::scope(|scope| {
             let flood: Vec<_> = (0..flood_size)
                 .map(|_| {
                     scope.spawn(|| {
-                        let answer = ask(at, "GET", "/v2/keys/a/k", &[WRONG], "");
-                        assert!(matches!(answer.status, 401 | 503), "{}", answer.text());
-                        refused.fetch_add(1, Ordering::Relaxed);
+                        let response = send(address, "GET", "/v2/keys/a/k", &[WRONG_AUTH], "");
+                        assert!(matches!(response.status, 401 | 503), "{}", response.text());
+                        rejected.fetch_add(1, Ordering::Relaxed);
                     })
                 })
                 .collect();
-            until("the first refusal", PATIENCE, || {
-                (refused.load(Ordering::Relaxed) > 0).then_some(())
+            until("the first refusal", TIMEOUT, || {
+                (rejected.load(Ordering::Relaxed) > 0).then_some(())
             });
-            while !over.load(Ordering::Relaxed) {
+            while !finished.load(Ordering::Relaxed) {
                 for (method, body) in [("GET", ""), ("PUT", "value=2")] {
-                    let begin = Instant::now();
-                    done(&ask(at, method, "/v2/keys/a/k", &[ALICE], body));
-                    slowest.push(begin.elapsed());
+                    let request_start = Instant::now();
+                    assert_success(&send(address, method, "/v2/keys/a/k", &[ALICE_AUTH], body));
+                    latencies.push(request_start.elapsed());
                 }
-                over.store(flood.iter().all(|each| each.is_finished()), Ordering::Relaxed);
+                finished.store(flood.iter().all(|each| each.is_finished()), Ordering::Relaxed);
             }
         });
-        slowest.sort();
-        assert_eq!(refused.load(Ordering::Relaxed), flood_size);
+        latencies.sort();
+        assert_eq!(rejected.load(Ordering::Relaxed), flood_size);
         assert!(
-            slowest.len() > 20,
+            latencies.len() > 20,
             "only {} requests beside the flood",
-            slowest.len()
+            latencies.len()
         );
         // Alone they take a millisecond, behind the hashes of the flood they would take as long as it does.
-        let (late, flood) = (slowest[slowest.len() * 99 / 100], begun.elapsed());
-        assert!(late < flood / 3, "{late:?} beside a flood of {flood:?}");
+        let (p99, flood) = (latencies[latencies.len() * 99 / 100], started.elapsed());
+        assert!(p99 < flood / 3, "{p99:?} beside a flood of {flood:?}");
     });
 }
 
 #[test]
-fn a_watch_ends_with_the_right_to_it() {
+fn watch_closes_when_permission_is_revoked() {
     on_berth(|member| {
-        let at = member.address();
+        let address = member.address();
         let target = "/v2/keys/w?wait=true&stream=true&recursive=true";
         // Opened while everybody may do everything.
-        let mut stream = Stream::open(at, target);
-        done(&ask(at, "PUT", "/v2/keys/w", &[], "value=1"));
+        let mut stream = Stream::open(address, target);
+        assert_success(&send(address, "PUT", "/v2/keys/w", &[], "value=1"));
         assert!(stream.chunk().unwrap().contains("\"value\":\"1\""));
-        guard(at, "/w*");
-        done(&ask(at, "PUT", "/v2/keys/w", &[ALICE], "value=secret"));
+        enable_auth(address, "/w*");
+        assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=secret"));
         assert_eq!(stream.chunk(), None, "the guest is gone, and may not see it");
         // alice's own, with her name and password in a request of its own making.
-        let mut socket = watching(at, target);
-        done(&ask(at, "PUT", "/v2/keys/w", &[ALICE], "value=2"));
-        assert!(next(&mut socket).contains("\"value\":\"2\""));
+        let mut socket = watch_as_alice(address, target);
+        assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=2"));
+        assert!(read_once(&mut socket).contains("\"value\":\"2\""));
         let password = r#"{"user":"alice","password":"other"}"#;
-        done(&ask(at, "PUT", "/v2/auth/users/alice", &[ROOT], password));
-        done(&ask(at, "PUT", "/v2/keys/w", &[ROOT], "value=secret"));
-        let rest = rest(&mut socket);
+        assert_success(&send(
+            address,
+            "PUT",
+            "/v2/auth/users/alice",
+            &[ROOT_AUTH],
+            password,
+        ));
+        assert_success(&send(address, "PUT", "/v2/keys/w", &[ROOT_AUTH], "value=secret"));
+        let rest = read_to_last_chunk(&mut socket);
         assert!(!rest.contains("secret"), "{rest}");
     });
 }
 
 /// A stream of alice's.
-fn watching(at: SocketAddr, target: &str) -> std::net::TcpStream {
+fn watch_as_alice(address: SocketAddr, target: &str) -> std::net::TcpStream {
     use std::io::Write as _;
-    let mut socket = std::net::TcpStream::connect(at).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let (name, value) = ALICE;
+    let mut socket = std::net::TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (name, value) = ALICE_AUTH;
     write!(
         socket,
         "GET {target} HTTP/1.1\r\nHost: a\r\n{name}: {value}\r\n\r\n"
     )
     .unwrap();
-    assert!(next(&mut socket).starts_with("HTTP/1.1 200"));
+    assert!(read_once(&mut socket).starts_with("HTTP/1.1 200"));
     socket
 }
 
 /// What comes next.
-fn next(socket: &mut std::net::TcpStream) -> String {
+fn read_once(socket: &mut std::net::TcpStream) -> String {
     use std::io::Read as _;
     let mut bytes = [0; 4 << 10];
     let count = socket.read(&mut bytes).unwrap();
@@ -248,108 +277,128 @@ fn next(socket: &mut std::net::TcpStream) -> String {
 }
 
 /// What comes until the answer's end; the connection stays open behind it.
-fn rest(socket: &mut std::net::TcpStream) -> String {
+fn read_to_last_chunk(socket: &mut std::net::TcpStream) -> String {
     let mut text = String::new();
     while !text.ends_with("0\r\n\r\n") {
-        text.push_str(&next(socket));
+        text.push_str(&read_once(socket));
     }
     text
 }
 
 #[test]
-fn locks_go_by_the_rights_on_their_keys() {
+fn locks_require_permission_on_their_keys() {
     on_berth(|member| {
-        let at = member.address();
-        guard(at, "/_etcd/mod/lock/mine");
-        for (name, who, status) in [
-            ("mine", &[ALICE][..], 200),
-            ("mine", &[ROOT], 200),
+        let address = member.address();
+        enable_auth(address, "/_etcd/mod/lock/mine");
+        for (name, credentials, status) in [
+            ("mine", &[ALICE_AUTH][..], 200),
+            ("mine", &[ROOT_AUTH], 200),
             ("mine", &[], 401),
-            ("mine", &[WRONG], 401),
-            ("other", &[ALICE], 401),
+            ("mine", &[WRONG_AUTH], 401),
+            ("other", &[ALICE_AUTH], 401),
         ] {
             let target = format!("/mod/v2/lock/{name}?ttl=60&value=v");
-            let answer = ask(at, "POST", &target, who, "");
-            assert_eq!(answer.status, status, "{name} {who:?}: {}", answer.text());
+            let response = send(address, "POST", &target, credentials, "");
+            assert_eq!(
+                response.status,
+                status,
+                "{name} {credentials:?}: {}",
+                response.text()
+            );
             assert!(
-                status == 200 || answer.text().contains("\"errorCode\":110"),
+                status == 200 || response.text().contains("\"errorCode\":110"),
                 "{}",
-                answer.text()
+                response.text()
             );
         }
-        assert_eq!(ask(at, "GET", "/mod/v2/lock/mine", &[ALICE], "").text(), "v");
-        assert_eq!(ask(at, "GET", "/mod/v2/lock/mine", &[], "").status, 401);
-        assert_eq!(ask(at, "GET", "/mod/v2/leader/mine", &[], "").status, 401);
         assert_eq!(
-            ask(at, "PUT", "/mod/v2/leader/other?name=x&ttl=60", &[ALICE], "").status,
+            send(address, "GET", "/mod/v2/lock/mine", &[ALICE_AUTH], "").text(),
+            "v"
+        );
+        assert_eq!(send(address, "GET", "/mod/v2/lock/mine", &[], "").status, 401);
+        assert_eq!(send(address, "GET", "/mod/v2/leader/mine", &[], "").status, 401);
+        assert_eq!(
+            send(
+                address,
+                "PUT",
+                "/mod/v2/leader/other?name=x&ttl=60",
+                &[ALICE_AUTH],
+                ""
+            )
+            .status,
             401
         );
     });
 }
 
 #[test]
-fn what_is_berths_own_is_roots() {
+fn berth_backup_endpoint_requires_root() {
     on_berth(|member| {
-        let at = member.address();
-        guard(at, "/a/*");
-        for (who, refused) in [(&[][..], true), (&[ALICE], true), (&[ROOT], false)] {
-            let answer = ask(at, "GET", "/berth/backup", who, "");
-            assert_eq!(answer.status == 401, refused, "{who:?}: {}", answer.status);
+        let address = member.address();
+        enable_auth(address, "/a/*");
+        for (credentials, refused) in [(&[][..], true), (&[ALICE_AUTH], true), (&[ROOT_AUTH], false)] {
+            let response = send(address, "GET", "/berth/backup", credentials, "");
+            assert_eq!(
+                response.status == 401,
+                refused,
+                "{credentials:?}: {}",
+                response.status
+            );
         }
     });
 }
 
 /// Changed documents, sent to a store.
 #[test]
-fn documents_that_nobody_meant_do_no_harm() {
+fn malformed_auth_json_is_handled_safely() {
     on_berth(|member| {
         let documents = [
             r#"{"user":"x","password":"pw","roles":["a"],"grant":[],"revoke":null}"#,
             r#"{"role":"x","permissions":{"kv":{"read":["/a*"],"write":[]}},"grant":{"kv":{"read":["/b"]}}}"#,
         ];
-        let mut asked = 0;
+        let mut sent = 0;
         for document in documents {
-            for at in (0..document.len()).step_by(3) {
-                for put in ["", "\"", "}", "[[", "null", "\\u0000", "9e999", "\u{fe}"] {
-                    let changed = format!("{}{put}{}", &document[..at], &document[at + 1..]);
+            for offset in (0..document.len()).step_by(3) {
+                for replacement in ["", "\"", "}", "[[", "null", "\\u0000", "9e999", "\u{fe}"] {
+                    let changed = format!("{}{replacement}{}", &document[..offset], &document[offset + 1..]);
                     for kind in ["users", "roles"] {
-                        check(member, &format!("/v2/auth/{kind}/x"), &changed);
-                        asked += 1;
+                        assert_safe_response(member, &format!("/v2/auth/{kind}/x"), &changed);
+                        sent += 1;
                     }
                 }
             }
         }
-        assert!(asked > 500, "{asked}");
-        done(&member.ask("GET", "/v2/auth/users", ""));
+        assert!(sent > 500, "{sent}");
+        assert_success(&member.request("GET", "/v2/auth/users", ""));
     });
 }
 
-fn check(member: &Member, target: &str, document: &str) {
-    let answer = request(member.address(), "PUT", target, &[], document.as_bytes()).unwrap();
-    let text = answer.text();
+fn assert_safe_response(member: &Member, target: &str, document: &str) {
+    let response = request(member.address(), "PUT", target, &[], document.as_bytes()).unwrap();
+    let text = response.text();
     assert!(
-        matches!(answer.status, 200 | 201 | 400 | 403 | 404 | 409),
+        matches!(response.status, 200 | 201 | 400 | 403 | 404 | 409),
         "{document}: {} {text}",
-        answer.status
+        response.status
     );
-    let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+    let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     assert!(json.is_object(), "{document}: {text}");
     assert!(!text.contains("$2"), "a hash was told: {text}");
 }
 
 #[test]
-fn documents_have_a_largest_size() {
+fn role_and_password_sizes_are_limited() {
     on_berth(|member| {
         let patterns = |count: usize| {
             let patterns: Vec<String> = (0..count)
-                .map(|at| format!("\"/some/long/pattern/{at:08}\""))
+                .map(|index| format!("\"/some/long/pattern/{index:08}\""))
                 .collect();
             format!(
                 r#"{{"role":"x","permissions":{{"kv":{{"read":[{}]}}}}}}"#,
                 patterns.join(",")
             )
         };
-        let large = ask(
+        let large = send(
             member.address(),
             "PUT",
             "/v2/auth/roles/x",
@@ -357,10 +406,10 @@ fn documents_have_a_largest_size() {
             &patterns(20_000),
         );
         assert_eq!(large.status, 413, "{}", large.text());
-        let fits = ask(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(5_000));
+        let fits = send(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(5_000));
         assert_eq!(fits.status, 201, "{}", fits.text());
         let long = format!(r#"{{"user":"x","password":"{}"}}"#, "p".repeat(73));
-        let long = ask(member.address(), "PUT", "/v2/auth/users/x", &[], &long);
+        let long = send(member.address(), "PUT", "/v2/auth/users/x", &[], &long);
         assert_eq!(
             (long.status, long.text()),
             (

@@ -19,16 +19,16 @@ use std::path::{Path, PathBuf};
 
 use berth_harness::{Response, Stream, request};
 
-use crate::wire::Wire;
-use crate::{Member, reference_alone, tell};
+use crate::wire::RawConnection;
+use crate::{Member, print_summary, reference_only};
 
 /// The fewest cases there may be: a suite that lost its files must not pass.
-const FEWEST: usize = 800;
+const MIN_CASES: usize = 800;
 
 /// One line of a case file that makes something happen.
 #[derive(Debug)]
-enum Doing {
-    Ask {
+enum CaseAction {
+    Send {
         request: Vec<String>,
         headers: Vec<(String, String)>,
     },
@@ -40,7 +40,7 @@ enum Doing {
         name: String,
         pattern: String,
     },
-    Leave {
+    CloseWatch {
         name: String,
     },
 }
@@ -48,43 +48,44 @@ enum Doing {
 #[derive(Debug)]
 struct Step {
     line: usize,
-    doing: Doing,
+    action: CaseAction,
     expected: Vec<String>,
 }
 
 impl Step {
     fn is_case(&self) -> bool {
-        matches!(self.doing, Doing::Ask { .. } | Doing::Watch { .. })
+        matches!(self.action, CaseAction::Send { .. } | CaseAction::Watch { .. })
     }
 }
 
 fn parse(text: &str, program: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    let two = |rest: &str| {
+    let split_pair = |rest: &str| {
         let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
         (first.to_owned(), second.to_owned())
     };
     for (number, line) in text.lines().enumerate() {
         let (mark, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let doing = match mark {
-            ">" => Doing::Ask {
+        let action = match mark {
+            ">" => CaseAction::Send {
                 request: rest.splitn(3, ' ').map(str::to_owned).collect(),
                 headers: Vec::new(),
             },
             "w" => {
-                let (name, target) = two(rest);
-                Doing::Watch { name, target }
+                let (name, target) = split_pair(rest);
+                CaseAction::Watch { name, target }
             }
             "e" => {
-                let (name, pattern) = two(rest);
-                Doing::Event { name, pattern }
+                let (name, pattern) = split_pair(rest);
+                CaseAction::Event { name, pattern }
             }
-            "x" => Doing::Leave {
+            "x" => CaseAction::CloseWatch {
                 name: rest.to_owned(),
             },
             "+" => {
                 let (name, value) = rest.split_once(": ").unwrap();
-                let Some(Doing::Ask { headers, .. }) = steps.last_mut().map(|step| &mut step.doing) else {
+                let Some(CaseAction::Send { headers, .. }) = steps.last_mut().map(|step| &mut step.action)
+                else {
                     panic!("line {}: a header without a request", number + 1);
                 };
                 headers.push((name.to_owned(), value.to_owned()));
@@ -105,7 +106,7 @@ fn parse(text: &str, program: &str) -> Vec<Step> {
         };
         steps.push(Step {
             line: number + 1,
-            doing,
+            action,
             expected: Vec::new(),
         });
     }
@@ -113,81 +114,84 @@ fn parse(text: &str, program: &str) -> Vec<Step> {
 }
 
 /// Whether `text` fits `pattern`, in which `…` stands for anything.
-pub(crate) fn fits(pattern: &str, text: &str) -> bool {
-    let mut pieces = pattern.split('…');
-    let first = pieces.next().unwrap_or_default();
+pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
+    let mut parts = pattern.split('…');
+    let first = parts.next().unwrap_or_default();
     let Some(mut rest) = text.strip_prefix(first) else {
         return false;
     };
     let mut open_end = false;
-    for piece in pieces {
-        open_end = piece.is_empty();
-        let Some(at) = rest.find(piece) else { return false };
-        rest = &rest[at + piece.len()..];
+    for part in parts {
+        open_end = part.is_empty();
+        let Some(at) = rest.find(part) else { return false };
+        rest = &rest[at + part.len()..];
     }
     open_end || rest.is_empty()
 }
 
 /// The first line is that of the status, the rest are headers.
-fn is_header(expected: &str) -> Option<(&str, &str)> {
+fn parse_header(expected: &str) -> Option<(&str, &str)> {
     expected
         .split_once(": ")
         .filter(|(name, _)| !name.contains([' ', '{']))
 }
 
 /// What was seen where something else was expected.
-fn differences(expected: &[String], answer: &Response) -> Vec<String> {
-    let whole = format!("{} {}", answer.status, answer.text().trim_end_matches('\n'));
-    let mut wrong = Vec::new();
+fn differences(expected: &[String], response: &Response) -> Vec<String> {
+    let whole = format!("{} {}", response.status, response.text().trim_end_matches('\n'));
+    let mut mismatches = Vec::new();
     for expected in expected {
-        let (seen, good) = match is_header(expected) {
+        let (actual, good) = match parse_header(expected) {
             Some((name, value)) => {
-                let seen = answer
+                let actual = response
                     .header(&name.to_ascii_lowercase())
                     .unwrap_or("(missing)")
                     .to_owned();
-                let good = fits(value, &seen);
-                (format!("{name}: {seen}"), good)
+                let good = matches_pattern(value, &actual);
+                (format!("{name}: {actual}"), good)
             }
-            None => (whole.clone(), fits(expected.trim_end(), whole.trim_end())),
+            None => (
+                whole.clone(),
+                matches_pattern(expected.trim_end(), whole.trim_end()),
+            ),
         };
         if !good {
-            wrong.push(format!("  expected {expected}\n  got      {seen}"));
+            mismatches.push(format!("  expected {expected}\n  got      {actual}"));
         }
     }
-    wrong
+    mismatches
 }
 
 /// How the requests of a file travel: each on a connection of its own, which it asks to close, or all on one that is
 /// kept. Servers may well have two ways through their code for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Travel {
-    Alone,
-    Together,
+enum ConnectionMode {
+    PerRequest,
+    KeepAlive,
 }
 
 /// The client of one file.
-struct Client<'a> {
+struct CaseClient<'a> {
     member: &'a Member,
-    kept: Option<Wire>,
+    connection: Option<RawConnection>,
     watches: BTreeMap<String, Stream>,
 }
 
-impl Client<'_> {
-    fn ask(&mut self, words: &[String], headers: &[(String, String)]) -> Response {
-        let word = |at: usize| words.get(at).map(String::as_str).unwrap_or_default();
-        let (method, target, form) = (word(0), word(1), word(2));
-        let typed = headers.iter().any(|(name, _)| name == "Content-Type");
+impl CaseClient<'_> {
+    fn send(&mut self, fields: &[String], headers: &[(String, String)]) -> Response {
+        let field = |at: usize| fields.get(at).map(String::as_str).unwrap_or_default();
+        let (method, target, form) = (field(0), field(1), field(2));
+        let has_content_type = headers.iter().any(|(name, _)| name == "Content-Type");
         let mut sent: Vec<(&str, &str)> = headers
             .iter()
             .filter(|(_, value)| value != "(none)")
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
-        if !typed && !form.is_empty() {
+        if !has_content_type && !form.is_empty() {
             sent.push(("Content-Type", "application/x-www-form-urlencoded"));
         }
-        let Some(wire) = &mut self.kept else {
-            return request_whole(self.member, method, target, &sent, form.as_bytes());
+        let Some(wire) = &mut self.connection else {
+            return request_with_retry(self.member, method, target, &sent, form.as_bytes());
         };
         let mut text = format!("{method} {target} HTTP/1.1\r\nHost: test\r\n");
         for (name, value) in sent {
@@ -197,19 +201,19 @@ impl Client<'_> {
             text.push_str(&format!("Content-Length: {}\r\n", form.len()));
         }
         wire.send(text + "\r\n" + form);
-        let answer = wire
-            .answer(method)
+        let response = wire
+            .read_response(method)
             .unwrap_or_else(|| panic!("{method} {target}: no answer"));
-        if answer.header("connection") == Some("close") {
-            *wire = Wire::open(self.member);
+        if response.header("connection") == Some("close") {
+            *wire = RawConnection::open(self.member);
         }
-        answer
+        response
     }
 }
 
 /// etcd closes the connection behind a request that it cannot read, and with bytes left unread that may overtake the answer.
 /// Nothing has been done then, and the next try gets it.
-fn request_whole(
+fn request_with_retry(
     member: &Member,
     method: &str,
     target: &str,
@@ -220,7 +224,7 @@ fn request_whole(
     loop {
         tries += 1;
         match request(member.address(), method, target, headers, form) {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(error)
                 if error.kind() == ErrorKind::ConnectionReset && member.name() == "etcd" && tries < 10 => {}
             Err(error) => panic!("{method} {target}: {error}"),
@@ -228,24 +232,24 @@ fn request_whole(
     }
 }
 
-fn take(step: &Step, client: &mut Client<'_>) -> Vec<String> {
-    match &step.doing {
-        Doing::Ask { request, headers } => differences(&step.expected, &client.ask(request, headers)),
-        Doing::Watch { name, target } => {
+fn run_step(step: &Step, client: &mut CaseClient<'_>) -> Vec<String> {
+    match &step.action {
+        CaseAction::Send { request, headers } => differences(&step.expected, &client.send(request, headers)),
+        CaseAction::Watch { name, target } => {
             let stream = Stream::open(client.member.address(), target);
-            let wrong = differences(&step.expected, &stream.head);
+            let mismatches = differences(&step.expected, &stream.head);
             client.watches.insert(name.clone(), stream);
-            wrong
+            mismatches
         }
-        Doing::Event { name, pattern } => {
-            let seen = client.watches.get_mut(name).unwrap().chunk();
-            let seen = seen.map_or("(end)".to_owned(), |event| event.trim_end().to_owned());
-            match fits(pattern, &seen) {
+        CaseAction::Event { name, pattern } => {
+            let actual = client.watches.get_mut(name).unwrap().chunk();
+            let actual = actual.map_or("(end)".to_owned(), |event| event.trim_end().to_owned());
+            match matches_pattern(pattern, &actual) {
                 true => Vec::new(),
-                false => vec![format!("  expected {pattern}\n  got      {seen}")],
+                false => vec![format!("  expected {pattern}\n  got      {actual}")],
             }
         }
-        Doing::Leave { name } => {
+        CaseAction::CloseWatch { name } => {
             client.watches.remove(name).unwrap();
             Vec::new()
         }
@@ -253,15 +257,15 @@ fn take(step: &Step, client: &mut Client<'_>) -> Vec<String> {
 }
 
 /// Runs one file; gives the number of its cases and what was wrong.
-fn run(file: &Path, member: &Member, travel: Travel) -> (usize, Vec<String>) {
+fn run(file: &Path, member: &Member, mode: ConnectionMode) -> (usize, Vec<String>) {
     let program = member.name();
     let steps = parse(&std::fs::read_to_string(file).unwrap(), program);
-    let mut client = Client {
+    let mut client = CaseClient {
         member,
-        kept: (travel == Travel::Together).then(|| Wire::open(member)),
+        connection: (mode == ConnectionMode::KeepAlive).then(|| RawConnection::open(member)),
         watches: BTreeMap::new(),
     };
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for step in &steps {
         assert!(
             !step.is_case() || !step.expected.is_empty(),
@@ -269,21 +273,21 @@ fn run(file: &Path, member: &Member, travel: Travel) -> (usize, Vec<String>) {
             file.display(),
             step.line
         );
-        for difference in take(step, &mut client) {
-            wrong.push(format!(
-                "{}:{} {:?} on {program}, {travel:?}\n{difference}",
+        for difference in run_step(step, &mut client) {
+            mismatches.push(format!(
+                "{}:{} {:?} on {program}, {mode:?}\n{difference}",
                 file.display(),
                 step.line,
-                step.doing
+                step.action
             ));
         }
     }
-    (steps.iter().filter(|step| step.is_case()).count(), wrong)
+    (steps.iter().filter(|step| step.is_case()).count(), mismatches)
 }
 
-fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/etcd_api/cases");
-    let mut files: Vec<_> = std::fs::read_dir(folder)
+fn case_files() -> Vec<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/etcd_api/cases");
+    let mut files: Vec<_> = std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -291,77 +295,87 @@ fn files() -> Vec<PathBuf> {
     files
 }
 
-fn run_all(travel: Travel, fresh: impl Fn() -> Member) {
-    let files = files();
+fn run_all(mode: ConnectionMode, fresh: impl Fn() -> Member) {
+    let files = case_files();
     let mut count = 0;
     let mut program = "";
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for file in &files {
         let member = fresh();
         program = member.name();
-        let (cases, differences) = run(file, &member, travel);
+        let (cases, differences) = run(file, &member, mode);
         assert!(cases > 0, "{} has no case", file.display());
         count += cases;
-        wrong.extend(differences);
+        mismatches.extend(differences);
     }
-    tell(&format!(
-        "{count} cases in {} files against {program}, {travel:?}, {} wrong",
+    print_summary(&format!(
+        "{count} cases in {} files against {program}, {mode:?}, {} wrong",
         files.len(),
-        wrong.len()
+        mismatches.len()
     ));
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} wrong answers\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        mismatches.len(),
+        mismatches.join("\n")
     );
-    assert!(count >= FEWEST, "only {count} cases: files are missing");
+    assert!(count >= MIN_CASES, "only {count} cases: files are missing");
 }
 
 #[test]
-fn berth_answers_every_case() {
-    if !reference_alone() {
-        run_all(Travel::Alone, Member::berth);
+fn berth_passes_every_case() {
+    if !reference_only() {
+        run_all(ConnectionMode::PerRequest, Member::berth);
     }
 }
 
 #[test]
-fn berth_answers_every_case_on_kept_connections() {
-    if !reference_alone() {
-        run_all(Travel::Together, Member::berth);
+fn berth_passes_every_case_with_keep_alive() {
+    if !reference_only() {
+        run_all(ConnectionMode::KeepAlive, Member::berth);
     }
 }
 
 #[test]
-fn etcd_answers_every_case() {
-    run_all(Travel::Alone, Member::etcd);
+fn etcd_passes_every_case() {
+    run_all(ConnectionMode::PerRequest, Member::etcd);
 }
 
 #[test]
-fn etcd_answers_every_case_on_kept_connections() {
-    run_all(Travel::Together, Member::etcd);
+fn etcd_passes_every_case_with_keep_alive() {
+    run_all(ConnectionMode::KeepAlive, Member::etcd);
 }
 
 #[test]
-fn the_pattern_language_can_say_no() {
-    assert!(fits("a…c", "abbbc") && fits("…", "") && fits("a…", "a") && fits("abc", "abc"));
-    assert!(!fits("abc", "abcd") && !fits("a…c", "abd") && !fits("a…c", "xabc"));
+fn pattern_matcher_rejects_mismatches() {
+    assert!(
+        matches_pattern("a…c", "abbbc")
+            && matches_pattern("…", "")
+            && matches_pattern("a…", "a")
+            && matches_pattern("abc", "abc")
+    );
+    assert!(
+        !matches_pattern("abc", "abcd") && !matches_pattern("a…c", "abd") && !matches_pattern("a…c", "xabc")
+    );
 }
 
 #[test]
-fn the_case_language_can_say_no() {
-    let answer = Response {
+fn response_comparison_detects_mismatches() {
+    let response = Response {
         status: 200,
         headers: vec![("x-etcd-index".to_owned(), "4".to_owned())],
         body: b"{}\n".to_vec(),
     };
-    let say = |lines: &[&str]| {
+    let count_mismatches = |lines: &[&str]| {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-        differences(&lines, &answer).len()
+        differences(&lines, &response).len()
     };
-    assert_eq!(say(&["200 {}", "X-Etcd-Index: 4", "Allow: (missing)"]), 0);
     assert_eq!(
-        say(&["200", "X-Etcd-Index: 5", "X-Etcd-Index: (missing)", "Allow: GET"]),
+        count_mismatches(&["200 {}", "X-Etcd-Index: 4", "Allow: (missing)"]),
+        0
+    );
+    assert_eq!(
+        count_mismatches(&["200", "X-Etcd-Index: 5", "X-Etcd-Index: (missing)", "Allow: GET"]),
         4
     );
 }

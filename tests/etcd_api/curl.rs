@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::run;
 
-use crate::on_both;
+use crate::on_etcd_and_berth;
 
 fn curl(arguments: &[&str]) -> String {
     let mut command = Command::new("curl");
@@ -16,8 +16,8 @@ fn curl(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn the_transcript_works_as_printed() {
-    on_both(|member| {
+fn documented_curl_examples_work() {
+    on_etcd_and_berth(|member| {
         let message = format!("http://{}/v2/keys/message", member.address());
         let first = curl(&["-L", "-X", "PUT", &message, "-d", "value=Hello"]);
         assert_eq!(
@@ -41,16 +41,19 @@ fn the_transcript_works_as_printed() {
             gone,
             r#"{"errorCode":100,"message":"Key not found","cause":"/message","index":7}"#
         );
-        let head = curl(&["-i", "-L", &message]).to_lowercase();
-        assert!(head.contains("404") && head.contains("x-etcd-index: 7"), "{head}");
+        let headers = curl(&["-i", "-L", &message]).to_lowercase();
+        assert!(
+            headers.contains("404") && headers.contains("x-etcd-index: 7"),
+            "{headers}"
+        );
     });
 }
 
 #[test]
-fn successes_carry_the_raft_headers() {
-    on_both(|member| {
+fn successful_responses_have_raft_headers() {
+    on_etcd_and_berth(|member| {
         let url = format!("http://{}/v2/keys/k", member.address());
-        let head = curl(&["-i", "-X", "PUT", &url, "-d", "value=1"]).to_lowercase();
+        let headers = curl(&["-i", "-X", "PUT", &url, "-d", "value=1"]).to_lowercase();
         for name in [
             "x-etcd-index: 4",
             "x-raft-index: ",
@@ -58,14 +61,14 @@ fn successes_carry_the_raft_headers() {
             "x-etcd-cluster-id: ",
             "content-type: application/json",
         ] {
-            assert!(head.contains(name), "{name} is missing in\n{head}");
+            assert!(headers.contains(name), "{name} is missing in\n{headers}");
         }
     });
 }
 
 #[test]
-fn version_and_health_answer() {
-    on_both(|member| {
+fn version_and_health_endpoints_respond() {
+    on_etcd_and_berth(|member| {
         let version = curl(&[&format!("http://{}/version", member.address())]);
         assert!(
             version.contains("etcdserver") && version.contains("etcdcluster"),
@@ -80,13 +83,13 @@ fn version_and_health_answer() {
 
 /// People type keys as they are, and curl sends them so.
 #[test]
-fn keys_with_odd_letters_need_no_percent_signs() {
-    on_both(|member| {
+fn keys_with_special_characters_need_no_percent_encoding() {
+    on_etcd_and_berth(|member| {
         let url = format!("http://{}/v2/keys/a\"b<c>{{d}}", member.address());
-        let made = curl(&["-g", "-X", "PUT", &url, "-d", "value=1"]);
+        let created = curl(&["-g", "-X", "PUT", &url, "-d", "value=1"]);
         assert!(
-            made.starts_with(r#"{"action":"set","node":{"key":"/a\"b"#),
-            "{made}"
+            created.starts_with(r#"{"action":"set","node":{"key":"/a\"b"#),
+            "{created}"
         );
         assert_eq!(
             curl(&["-g", "-o", "/dev/null", "-w", "%{http_code}", &url]),

@@ -2,36 +2,36 @@
 
 use berth_harness::{Response, rounds};
 
-use crate::wire::Wire;
-use crate::{Member, reference_alone, tell};
+use crate::wire::RawConnection;
+use crate::{Member, print_summary, reference_only};
 
 /// Requests of one run. Few names are used, so that most requests meet something.
 const REQUESTS: usize = 4_000;
 /// What is asked of history at the end; etcd keeps a thousand events.
-const PAST: usize = 900;
+const HISTORY_DEPTH: usize = 900;
 
-fn picked(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {
+fn pick(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {
     from[random.usize(..from.len())]
 }
 
-struct Asked {
+struct KeysRequest {
     method: &'static str,
     target: String,
     form: String,
 }
 
 /// Never a TTL that ends during the run, nor what docs/COMPATIBILITY.md lists.
-fn ask(random: &mut fastrand::Rng, index: u64) -> Asked {
+fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
     const NAMES: &[&str] = &["a", "b", "_h", "%C3%A9", "x%2Fy", "%ff", "c+d", "%20"];
     let mut target = "/v2/keys".to_owned();
     for _ in 0..random.usize(..4) {
         target.push('/');
-        target.push_str(picked(random, NAMES));
+        target.push_str(pick(random, NAMES));
     }
     if random.usize(..8) == 0 {
         target.push('/');
     }
-    let method = picked(
+    let method = pick(
         random,
         &[
             "PUT", "PUT", "PUT", "PUT", "PUT", "GET", "GET", "POST", "DELETE", "DELETE", "HEAD",
@@ -40,73 +40,73 @@ fn ask(random: &mut fastrand::Rng, index: u64) -> Asked {
     let mut fields = Vec::new();
     for _ in 0..random.usize(..4) {
         let number = (index + 2).saturating_sub(random.usize(..8) as u64).to_string();
-        let word = picked(
+        let flag = pick(
             random,
             &["true", "true", "true", "false", "1", "F", "T", "maybe", ""],
         );
-        let text = picked(random, &["", "1", "2", "%ff", "%3C%26", "a+b", "%zz", "%E2%98"]);
+        let text = pick(random, &["", "1", "2", "%ff", "%3C%26", "a+b", "%zz", "%E2%98"]);
         fields.push(match random.usize(..12) {
             0..=2 => format!("value={text}"),
             3 => format!("prevValue={text}"),
             4 => format!("prevIndex={}", if random.usize(..9) == 0 { "x" } else { &number }),
-            5 => format!("prevExist={word}"),
-            6 => format!("dir={word}"),
-            7 => format!("recursive={word}"),
-            8 => format!("ttl={}", picked(random, &["5000", "6000", "", "-1", "007000"])),
-            9 => format!("refresh={word}"),
-            10 => format!("noValueOnSuccess={word}"),
-            _ => format!("quorum={word}"),
+            5 => format!("prevExist={flag}"),
+            6 => format!("dir={flag}"),
+            7 => format!("recursive={flag}"),
+            8 => format!("ttl={}", pick(random, &["5000", "6000", "", "-1", "007000"])),
+            9 => format!("refresh={flag}"),
+            10 => format!("noValueOnSuccess={flag}"),
+            _ => format!("quorum={flag}"),
         });
     }
-    let at = if matches!(method, "PUT" | "POST") {
+    let split = if matches!(method, "PUT" | "POST") {
         random.usize(..=fields.len())
     } else {
         0
     };
-    let form = fields[..at].join("&");
-    let mut query = fields[at..].join("&");
+    let form = fields[..split].join("&");
+    let mut query = fields[split..].join("&");
     if matches!(method, "GET" | "HEAD") {
         query.push_str("&sorted=true");
     }
     if !query.is_empty() {
         target = format!("{target}?{query}");
     }
-    Asked { method, target, form }
+    KeysRequest { method, target, form }
 }
 
-fn send(wire: &mut Wire, asked: &Asked) -> Response {
-    let Asked { method, target, form } = asked;
+fn send(wire: &mut RawConnection, request: &KeysRequest) -> Response {
+    let KeysRequest { method, target, form } = request;
     let length = form.len();
     wire.send(format!(
         "{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {length}\r\n\r\n{form}"
     ));
-    let answer = wire.answer(method);
-    answer.unwrap_or_else(|| panic!("no answer to {method} {target} {form}"))
+    let response = wire.read_response(method);
+    response.unwrap_or_else(|| panic!("no answer to {method} {target} {form}"))
 }
 
 /// The text without what comes between each `start` and the next of `ends`.
-fn without(text: &str, start: &str, ends: &[char]) -> String {
-    let mut pieces = text.split(start);
-    let mut out = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
+fn strip_between(text: &str, start: &str, ends: &[char]) -> String {
+    let mut parts = text.split(start);
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
         out.push_str(start);
-        out.push_str(&piece[piece.find(ends).unwrap_or(0)..]);
+        out.push_str(&part[part.find(ends).unwrap_or(0)..]);
     }
     out
 }
 
 /// What must be the same.
-fn shown(answer: &Response) -> String {
-    let text = without(&answer.text(), "\"expiration\":\"", &['"']);
-    let text = without(&text, "\"ttl\":", &[',', '}']);
-    let index = answer.header("x-etcd-index");
-    let kind = answer.header("content-type");
-    format!("{} {index:?} {kind:?} {text}", answer.status)
+fn normalize(response: &Response) -> String {
+    let text = strip_between(&response.text(), "\"expiration\":\"", &['"']);
+    let text = strip_between(&text, "\"ttl\":", &[',', '}']);
+    let index = response.header("x-etcd-index");
+    let kind = response.header("content-type");
+    format!("{} {index:?} {kind:?} {text}", response.status)
 }
 
 /// The key of an event, encoded for a path.
-fn encoded(key: &[u8]) -> String {
+fn percent_encode(key: &[u8]) -> String {
     key.iter()
         .map(|byte| {
             if *byte == b'/' {
@@ -119,17 +119,17 @@ fn encoded(key: &[u8]) -> String {
 }
 
 /// Runs one row on both; gives the keys of the events with their indexes.
-fn run(seed: u64, etcd: &mut Wire, berth: &mut Wire) -> Vec<(u64, String)> {
+fn run(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u64, String)> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut index = 3;
     let mut events = Vec::new();
     for number in 0..REQUESTS {
-        let asked = ask(&mut random, index);
-        let (expected, seen) = (send(etcd, &asked), send(berth, &asked));
-        let Asked { method, target, form } = &asked;
+        let request = random_request(&mut random, index);
+        let (expected, actual) = (send(etcd, &request), send(berth, &request));
+        let KeysRequest { method, target, form } = &request;
         assert_eq!(
-            shown(&seen),
-            shown(&expected),
+            normalize(&actual),
+            normalize(&expected),
             "seed {seed}, request {number}: {method} {target} {form}"
         );
         let now = expected
@@ -141,34 +141,39 @@ fn run(seed: u64, etcd: &mut Wire, berth: &mut Wire) -> Vec<(u64, String)> {
         if now > index && plain && !expected.text().contains("\\ufffd") {
             let key =
                 serde_json::from_slice::<serde_json::Value>(&expected.body).unwrap()["node"]["key"].clone();
-            events.extend(key.as_str().map(|key| (now, encoded(key.as_bytes()))));
+            events.extend(key.as_str().map(|key| (now, percent_encode(key.as_bytes()))));
         }
         index = index.max(now);
     }
-    events.retain(|(at, _)| index - at < PAST as u64);
+    events.retain(|(at, _)| index - at < HISTORY_DEPTH as u64);
     events
 }
 
 #[test]
-fn random_requests_have_the_same_answers() {
-    if reference_alone() {
+fn random_requests_get_identical_responses() {
+    if reference_only() {
         return;
     }
     for seed in [0x9E37_79B9, 0x1234_5678_9ABC].into_iter().take(rounds(1, 2)) {
         let (one, other) = (Member::etcd(), Member::berth());
-        let (mut etcd, mut berth) = (Wire::open(&one), Wire::open(&other));
+        let (mut etcd, mut berth) = (RawConnection::open(&one), RawConnection::open(&other));
         let events = run(seed, &mut etcd, &mut berth);
         assert!(events.len() > 100, "only {} events", events.len());
         for (index, key) in &events {
-            let asked = Asked {
+            let request = KeysRequest {
                 method: "GET",
                 target: format!("/v2/keys{key}?wait=true&waitIndex={index}"),
                 form: String::new(),
             };
-            let (expected, seen) = (send(&mut etcd, &asked), send(&mut berth, &asked));
-            assert_eq!(shown(&seen), shown(&expected), "seed {seed}: {}", asked.target);
+            let (expected, actual) = (send(&mut etcd, &request), send(&mut berth, &request));
+            assert_eq!(
+                normalize(&actual),
+                normalize(&expected),
+                "seed {seed}: {}",
+                request.target
+            );
         }
-        tell(&format!(
+        print_summary(&format!(
             "{REQUESTS} random requests and {} events of the past, seed {seed:#x}, all alike",
             events.len()
         ));

@@ -2,11 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod auth;
-mod auth_time;
+mod auth_timing;
 mod cases;
 mod curl;
 mod differential;
-mod future;
 mod stats;
 mod transaction;
 mod ttl;
@@ -15,6 +14,7 @@ mod v3;
 mod v3_differential;
 mod v3_errors;
 mod watch;
+mod watch_lifecycle;
 mod wire;
 mod wire_bodies;
 
@@ -26,12 +26,12 @@ use berth_harness::{Berth, Etcd, Response, Scratch, Store, request};
 /// A fresh member to ask, whichever program it is. The scratch directory lives as long as the member.
 #[derive(Debug)]
 struct Member {
-    program: Program,
+    program: ServerProcess,
     _scratch: Scratch,
 }
 
 #[derive(Debug)]
-enum Program {
+enum ServerProcess {
     Berth(Store),
     Etcd(Etcd),
 }
@@ -41,7 +41,7 @@ impl Member {
         let scratch = Scratch::new();
         let store = Store::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch);
         Self {
-            program: Program::Berth(store),
+            program: ServerProcess::Berth(store),
             _scratch: scratch,
         }
     }
@@ -49,35 +49,35 @@ impl Member {
     fn etcd() -> Self {
         let scratch = Scratch::new();
         Self {
-            program: Program::Etcd(Etcd::start(&scratch)),
+            program: ServerProcess::Etcd(Etcd::start(&scratch)),
             _scratch: scratch,
         }
     }
 
     fn name(&self) -> &'static str {
         match &self.program {
-            Program::Berth(_) => "berth",
-            Program::Etcd(_) => "etcd",
+            ServerProcess::Berth(_) => "berth",
+            ServerProcess::Etcd(_) => "etcd",
         }
     }
 
     fn address(&self) -> SocketAddr {
         match &self.program {
-            Program::Berth(store) => store.address(),
-            Program::Etcd(etcd) => etcd.address(),
+            ServerProcess::Berth(store) => store.address(),
+            ServerProcess::Etcd(etcd) => etcd.address(),
         }
     }
 
     /// Its process.
-    fn id(&self) -> u32 {
+    fn pid(&self) -> u32 {
         match &self.program {
-            Program::Berth(store) => store.id(),
-            Program::Etcd(etcd) => etcd.id(),
+            ServerProcess::Berth(store) => store.id(),
+            ServerProcess::Etcd(etcd) => etcd.id(),
         }
     }
 
     /// One request; `form` becomes the body with curl's content type.
-    fn ask(&self, method: &str, target: &str, form: &str) -> Response {
+    fn request(&self, method: &str, target: &str, form: &str) -> Response {
         let headers: &[(&str, &str)] = if form.is_empty() {
             &[]
         } else {
@@ -89,25 +89,25 @@ impl Member {
 }
 
 /// Tells a count. Not through the macros, whose output the test runner keeps to itself.
-fn tell(text: &str) {
+fn print_summary(text: &str) {
     let mut out = std::io::stderr();
     writeln!(out, "etcd_api: {text}").unwrap();
 }
 
 /// Whether only the reference is to be tested.
-fn reference_alone() -> bool {
+fn reference_only() -> bool {
     std::env::var_os("REFERENCE").is_some()
 }
 
 /// Runs a test on the reference and on Berth; with `REFERENCE` set, on the reference alone.
-fn on_both(test: impl Fn(&Member)) {
+fn on_etcd_and_berth(test: impl Fn(&Member)) {
     test(&Member::etcd());
     on_berth(test);
 }
 
 /// Runs a test of what only Berth does.
 fn on_berth(test: impl Fn(&Member)) {
-    if !reference_alone() {
+    if !reference_only() {
         test(&Member::berth());
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use berth_harness::{Stream, until};
 use serde_json::Value;
 
-use crate::{Member, on_berth, on_both};
+use crate::{Member, on_berth, on_etcd_and_berth};
 
 fn counters(member: &Member) -> Value {
-    member.ask("GET", "/v2/stats/store", "").json()
+    member.request("GET", "/v2/stats/store", "").json()
 }
 
 fn count(stats: &Value, name: &str) -> u64 {
@@ -18,7 +18,7 @@ fn count(stats: &Value, name: &str) -> u64 {
 }
 
 #[test]
-fn each_write_counts_once_under_its_name() {
+fn each_write_increments_exactly_one_counter() {
     let steps = [
         ("setsSuccess", "PUT", "/v2/keys/k", "value=1"),
         ("setsFail", "PUT", "/v2/keys/k/below", "value=1"),
@@ -39,10 +39,10 @@ fn each_write_counts_once_under_its_name() {
         ("deleteSuccess", "DELETE", "/v2/keys/q?recursive=true", ""),
         ("deleteFail", "DELETE", "/v2/keys/q", ""),
     ];
-    on_both(|member| {
+    on_etcd_and_berth(|member| {
         for (name, method, target, form) in steps {
             let before = counters(member);
-            member.ask(method, target, form);
+            member.request(method, target, form);
             let after = counters(member);
             for (other, value) in after.as_object().unwrap() {
                 // etcd adds reads of its own.
@@ -59,7 +59,7 @@ fn each_write_counts_once_under_its_name() {
             }
         }
         let before = counters(member);
-        member.ask("PUT", "/v2/keys/k?ttl=bad", "value=1");
+        member.request("PUT", "/v2/keys/k?ttl=bad", "value=1");
         let after = counters(member);
         assert_eq!(
             count(&after, "setsFail"),
@@ -70,14 +70,14 @@ fn each_write_counts_once_under_its_name() {
 }
 
 #[test]
-fn reads_count_where_they_are_served() {
+fn reads_increment_get_counters() {
     on_berth(|member| {
         for _ in 0..3 {
-            member.ask("GET", "/v2/keys/", "");
+            member.request("GET", "/v2/keys/", "");
         }
-        member.ask("GET", "/v2/keys/none", "");
-        member.ask("GET", "/v2/keys/?quorum=true", "");
-        member.ask("GET", "/v2/keys/?recursive=bad", "");
+        member.request("GET", "/v2/keys/none", "");
+        member.request("GET", "/v2/keys/?quorum=true", "");
+        member.request("GET", "/v2/keys/?recursive=bad", "");
         let stats = counters(member);
         assert_eq!((count(&stats, "getsSuccess"), count(&stats, "getsFail")), (4, 1));
     });
@@ -85,30 +85,30 @@ fn reads_count_where_they_are_served() {
 
 #[test]
 fn expiries_are_counted() {
-    on_both(|member| {
+    on_etcd_and_berth(|member| {
         let before = count(&counters(member), "expireCount");
-        member.ask("PUT", "/v2/keys/d", "dir=true&ttl=1");
-        member.ask("PUT", "/v2/keys/d/k", "value=1&ttl=100");
-        member.ask("PUT", "/v2/keys/k", "value=1&ttl=1");
+        member.request("PUT", "/v2/keys/d", "dir=true&ttl=1");
+        member.request("PUT", "/v2/keys/d/k", "value=1&ttl=100");
+        member.request("PUT", "/v2/keys/k", "value=1&ttl=1");
         until("two expiries", Duration::from_secs(6), || {
             (count(&counters(member), "expireCount") == before + 2).then_some(())
         });
         assert_eq!(
-            member.ask("GET", "/v2/keys/", "").text().trim_end(),
+            member.request("GET", "/v2/keys/", "").text().trim_end(),
             r#"{"action":"get","node":{"dir":true}}"#
         );
     });
 }
 
 #[test]
-fn watchers_are_counted_and_leave_when_their_client_does() {
-    on_both(|member| {
+fn watcher_count_drops_when_client_disconnects() {
+    on_etcd_and_berth(|member| {
         let watchers = || count(&counters(member), "watchers");
         assert_eq!(watchers(), 0);
-        let long = Stream::open(member.address(), "/v2/keys/k?wait=true");
+        let long_poll = Stream::open(member.address(), "/v2/keys/k?wait=true");
         let stream = Stream::open(member.address(), "/v2/keys/?wait=true&stream=true&recursive=true");
         assert_eq!(watchers(), 2);
-        drop(long);
+        drop(long_poll);
         until("the long poll's end", Duration::from_secs(5), || {
             (watchers() == 1).then_some(())
         });
@@ -116,47 +116,50 @@ fn watchers_are_counted_and_leave_when_their_client_does() {
         until("the stream's end", Duration::from_secs(5), || {
             (watchers() == 0).then_some(())
         });
-        member.ask("PUT", "/v2/keys/k", "value=1");
-        member.ask("GET", "/v2/keys/k?wait=true&waitIndex=1", "");
+        member.request("PUT", "/v2/keys/k", "value=1");
+        member.request("GET", "/v2/keys/k?wait=true&waitIndex=1", "");
         assert_eq!(watchers(), 0, "what history answers is no watcher");
     });
 }
 
 #[test]
 fn members_machines_and_leader_name_the_same_member() {
-    on_both(|member| {
-        let members = member.ask("GET", "/v2/members", "").json();
-        let [one] = &members["members"].as_array().unwrap()[..] else {
+    on_etcd_and_berth(|member| {
+        let members = member.request("GET", "/v2/members", "").json();
+        let [entry] = &members["members"].as_array().unwrap()[..] else {
             panic!("{members}");
         };
-        let names: Vec<&String> = one.as_object().unwrap().keys().collect();
-        assert_eq!(names.len(), 4, "{one}");
-        let id = one["id"].as_str().unwrap();
+        let names: Vec<&String> = entry.as_object().unwrap().keys().collect();
+        assert_eq!(names.len(), 4, "{entry}");
+        let id = entry["id"].as_str().unwrap();
         assert!(
             u64::from_str_radix(id, 16).is_ok() && !id.starts_with('0'),
             "{id}"
         );
-        assert_eq!(one["clientURLs"][0], format!("http://{}", member.address()));
-        assert!(one["peerURLs"][0].as_str().unwrap().starts_with("http://"));
-        assert_eq!(member.ask("GET", "/v2/members/leader", "").json(), *one);
+        assert_eq!(entry["clientURLs"][0], format!("http://{}", member.address()));
+        assert!(entry["peerURLs"][0].as_str().unwrap().starts_with("http://"));
+        assert_eq!(member.request("GET", "/v2/members/leader", "").json(), *entry);
         assert_eq!(
-            member.ask("GET", "/v2/machines", "").text(),
+            member.request("GET", "/v2/machines", "").text(),
             format!("http://{}", member.address())
         );
-        let own = member.ask("GET", "/v2/stats/self", "").json();
-        assert_eq!((&own["id"], &own["name"]), (&one["id"], &one["name"]));
+        let self_stats = member.request("GET", "/v2/stats/self", "").json();
         assert_eq!(
-            (&own["state"], &own["leaderInfo"]["leader"]),
-            (&Value::from("StateLeader"), &one["id"])
+            (&self_stats["id"], &self_stats["name"]),
+            (&entry["id"], &entry["name"])
         );
-        let leader = member.ask("GET", "/v2/stats/leader", "").json();
+        assert_eq!(
+            (&self_stats["state"], &self_stats["leaderInfo"]["leader"]),
+            (&Value::from("StateLeader"), &entry["id"])
+        );
+        let leader = member.request("GET", "/v2/stats/leader", "").json();
         assert_eq!(leader, serde_json::json!({ "leader": id, "followers": {} }));
     });
 }
 
 #[test]
-fn the_cluster_has_one_id_in_all_answers() {
-    on_both(|member| {
+fn cluster_id_is_the_same_in_all_responses() {
+    on_etcd_and_berth(|member| {
         let ids: Vec<String> = [
             "/v2/keys",
             "/v2/keys/none",
@@ -166,8 +169,8 @@ fn the_cluster_has_one_id_in_all_answers() {
         ]
         .iter()
         .map(|target| {
-            let answer = member.ask("GET", target, "");
-            answer.header("x-etcd-cluster-id").unwrap().to_owned()
+            let response = member.request("GET", target, "");
+            response.header("x-etcd-cluster-id").unwrap().to_owned()
         })
         .collect();
         assert!(
@@ -179,12 +182,12 @@ fn the_cluster_has_one_id_in_all_answers() {
 }
 
 #[test]
-fn the_raft_index_never_falls_behind_the_index() {
-    on_both(|member| {
+fn raft_index_is_never_below_etcd_index() {
+    on_etcd_and_berth(|member| {
         let mut last = 0;
         for number in 0..20 {
-            let answer = member.ask("PUT", "/v2/keys/k", &format!("value={number}"));
-            let header = |name: &str| answer.header(name).unwrap().parse::<u64>().unwrap();
+            let response = member.request("PUT", "/v2/keys/k", &format!("value={number}"));
+            let header = |name: &str| response.header(name).unwrap().parse::<u64>().unwrap();
             assert!(header("x-raft-index") >= header("x-etcd-index"));
             assert!(header("x-raft-index") > last && header("x-raft-term") >= 1);
             last = header("x-raft-index");

@@ -9,83 +9,83 @@ use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 use serde_json::{Value, json};
 
-use crate::{Member, on_berth, on_both};
+use crate::{Member, on_berth, on_etcd_and_berth};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-fn transact(at: SocketAddr, document: &Value) -> Response {
+fn transact(address: SocketAddr, document: &Value) -> Response {
     let body = document.to_string();
-    request(at, "POST", "/berth/transaction", &[JSON], body.as_bytes()).unwrap()
+    request(address, "POST", "/berth/transaction", &[JSON], body.as_bytes()).unwrap()
 }
 
 /// The status, and what the refusal says.
-fn refused(member: &Member, document: &Value) -> (u16, u64, String) {
-    let answer = transact(member.address(), document);
-    let body = answer.json();
+fn transaction_error(member: &Member, document: &Value) -> (u16, u64, String) {
+    let response = transact(member.address(), document);
+    let body = response.json();
     let cause = body["cause"].as_str().unwrap_or_default().to_owned();
-    (answer.status, body["errorCode"].as_u64().unwrap_or(0), cause)
+    (response.status, body["errorCode"].as_u64().unwrap_or(0), cause)
 }
 
 #[test]
-fn all_writes_are_made_or_none_as_by_curl() {
+fn transaction_sent_with_curl_is_atomic() {
     on_berth(|member| {
         let url = format!("http://{}/berth/transaction", member.address());
         let body = r#"{"conditions":[{"key":"/app/leader","prevExist":false}],
             "writes":[{"action":"set","key":"/app/leader","value":"a"},{"action":"set","key":"/app/epoch","value":"1"}]}"#;
-        let ask = || {
+        let send = || {
             let mut command = Command::new("curl");
             command.args(["--silent", "--show-error", "--max-time", "20"]);
             command.args(["-H", "Content-Type: application/json", "-d", body, &url]);
             let text = run(&mut command, Duration::from_secs(30)).ok().to_owned();
             serde_json::from_str::<Value>(&text).unwrap()
         };
-        let made = ask();
-        assert_eq!(made["index"], 5, "{made}");
-        let event = |at: usize, field: &str| made["events"][at]["node"][field].clone();
+        let committed = send();
+        assert_eq!(committed["index"], 5, "{committed}");
+        let event = |index: usize, field: &str| committed["events"][index]["node"][field].clone();
         assert_eq!(
             [event(0, "modifiedIndex"), event(1, "modifiedIndex")],
             [json!(4), json!(5)]
         );
-        assert_eq!(made["events"][1]["action"], "set");
-        let again = ask();
+        assert_eq!(committed["events"][1]["action"], "set");
+        let again = send();
         assert_eq!(
             (&again["errorCode"], &again["cause"]),
             (&json!(105), &json!("/app/leader"))
         );
         // A watcher sees each write, as if it had come alone.
-        let seen = member
-            .ask("GET", "/v2/keys/app/epoch?wait=true&waitIndex=1", "")
+        let watched = member
+            .request("GET", "/v2/keys/app/epoch?wait=true&waitIndex=1", "")
             .json();
-        assert_eq!(seen["node"]["value"], "1");
+        assert_eq!(watched["node"]["value"], "1");
         assert_eq!(
-            member.ask("GET", "/v2/keys/app", "").header("x-etcd-index"),
+            member.request("GET", "/v2/keys/app", "").header("x-etcd-index"),
             Some("5")
         );
     });
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_by_name() {
+fn invalid_transactions_are_rejected_with_a_specific_cause() {
     on_berth(|member| {
-        member.ask("PUT", "/v2/keys/free", "value=1");
-        member.ask("PUT", "/v2/keys/lease", "value=1&ttl=100");
-        let set = |more: Value| {
+        member.request("PUT", "/v2/keys/free", "value=1");
+        member.request("PUT", "/v2/keys/lease", "value=1&ttl=100");
+        let set = |overrides: Value| {
             let mut write = json!({"action": "set", "key": "/k", "value": "v"});
             write
                 .as_object_mut()
                 .unwrap()
-                .extend(more.as_object().unwrap().clone());
+                .extend(overrides.as_object().unwrap().clone());
             json!({"writes": [write]})
         };
         let many: Vec<Value> = (0..101)
-            .map(|at| json!({"action": "delete", "key": format!("/{at}")}))
+            .map(|index| json!({"action": "delete", "key": format!("/{index}")}))
             .collect();
-        let hanging = transact(
+        let leased = transact(
             member.address(),
             &set(json!({"key": "/hanging", "lease": "/lease"})),
         );
-        assert_eq!(hanging.status, 200, "{}", hanging.text());
-        for (document, status, code, named) in [
+        assert_eq!(leased.status, 200, "{}", leased.text());
+        for (document, status, code, expected_cause) in [
             (set(json!({"valve": 1})), 400, 210, "valve"),
             (set(json!({"ttl": "9"})), 400, 210, "invalid type"),
             (set(json!({"action": "put"})), 400, 210, "put"),
@@ -121,14 +121,18 @@ fn what_makes_no_sense_is_refused_by_name() {
             ),
             (json!([]), 400, 210, "invalid"),
         ] {
-            let (found, number, cause) = refused(member, &document);
-            assert_eq!((found, number), (status, code), "{document}: {cause}");
-            assert!(cause.contains(named), "{document}: {cause}");
+            let (actual_status, actual_code, cause) = transaction_error(member, &document);
+            assert_eq!(
+                (actual_status, actual_code),
+                (status, code),
+                "{document}: {cause}"
+            );
+            assert!(cause.contains(expected_cause), "{document}: {cause}");
         }
-        assert_eq!(member.ask("GET", "/v2/keys/k", "").status, 404);
-        let form = member.ask("POST", "/berth/transaction", "a=b");
+        assert_eq!(member.request("GET", "/v2/keys/k", "").status, 404);
+        let form = member.request("POST", "/berth/transaction", "a=b");
         assert_eq!(form.status, 415, "{}", form.text());
-        assert_eq!(member.ask("GET", "/berth/transaction", "").status, 405);
+        assert_eq!(member.request("GET", "/berth/transaction", "").status, 405);
         let large = json!({"writes": [{"action": "set", "key": "/k", "value": "x".repeat(2 << 20)}]});
         assert_eq!(transact(member.address(), &large).status, 413);
     });
@@ -143,15 +147,15 @@ fn keys_live_as_long_as_their_lease() {
             {"action": "set", "key": "/a", "value": "1", "lease": "/lease"},
             {"action": "set", "key": "/b", "value": "2", "lease": "/lease"},
         ]});
-        let answer = transact(member.address(), &writes).json();
-        assert_eq!(answer["events"][2]["node"]["ttl"], 2, "{answer}");
-        let renewed = member.ask("PUT", "/v2/keys/lease", "refresh=true&ttl=3&prevExist=true");
+        let response = transact(member.address(), &writes).json();
+        assert_eq!(response["events"][2]["node"]["ttl"], 2, "{response}");
+        let renewed = member.request("PUT", "/v2/keys/lease", "refresh=true&ttl=3&prevExist=true");
         assert_eq!(renewed.status, 200, "{}", renewed.text());
-        let shown = member.ask("GET", "/v2/keys/b", "").json();
-        assert!(shown["node"]["ttl"].as_i64().unwrap() >= 2, "{shown}");
-        let gone = member.ask("GET", "/v2/keys/b?wait=true", "").json();
+        let fetched = member.request("GET", "/v2/keys/b", "").json();
+        assert!(fetched["node"]["ttl"].as_i64().unwrap() >= 2, "{fetched}");
+        let expired = member.request("GET", "/v2/keys/b?wait=true", "").json();
         assert_eq!(
-            (&gone["action"], &gone["prevNode"]["value"]),
+            (&expired["action"], &expired["prevNode"]["value"]),
             (&json!("expire"), &json!("2"))
         );
         assert!(
@@ -159,49 +163,50 @@ fn keys_live_as_long_as_their_lease() {
             "{:?}",
             started.elapsed()
         );
-        assert_eq!(member.ask("GET", "/v2/keys/a", "").status, 404);
+        assert_eq!(member.request("GET", "/v2/keys/a", "").status, 404);
         // A lease that is deleted takes them at once.
         let writes = json!({"writes": [
             {"action": "set", "key": "/lease", "ttl": 1000},
             {"action": "set", "key": "/a", "lease": "/lease"},
         ]});
         assert_eq!(transact(member.address(), &writes).status, 200);
-        member.ask("DELETE", "/v2/keys/lease", "");
+        member.request("DELETE", "/v2/keys/lease", "");
         until("the end of the key", Duration::from_secs(20), || {
-            (member.ask("GET", "/v2/keys/a", "").status == 404).then_some(())
+            (member.request("GET", "/v2/keys/a", "").status == 404).then_some(())
         });
     });
 }
 
 #[test]
-fn each_key_needs_the_right_that_its_write_needs() {
+fn transaction_checks_permissions_on_every_key() {
     on_berth(|member| {
-        let at = member.address();
-        crate::auth::guard(at, "/a/*");
+        let address = member.address();
+        crate::auth::enable_auth(address, "/a/*");
         let alice = ("Authorization", "Basic YWxpY2U6cHc=");
-        let ask = |document: Value, who: &[(&str, &str)]| {
-            let headers = [&[JSON], who].concat();
+        let send = |document: Value, credentials: &[(&str, &str)]| {
+            let headers = [&[JSON], credentials].concat();
             let body = document.to_string();
-            let answer = request(at, "POST", "/berth/transaction", &headers, body.as_bytes());
-            answer.unwrap().status
+            let response = request(address, "POST", "/berth/transaction", &headers, body.as_bytes());
+            response.unwrap().status
         };
         let set = |key: &str| json!({"action": "set", "key": key, "value": "1"});
-        assert_eq!(ask(json!({"writes": [set("/a/1"), set("/a/2")]}), &[alice]), 200);
-        assert_eq!(ask(json!({"writes": [set("/a/1")]}), &[]), 401);
-        assert_eq!(ask(json!({"writes": [set("/a/3"), set("/b")]}), &[alice]), 401);
-        let peeks = json!({"conditions": [{"key": "/b", "prevExist": false}], "writes": [set("/a/3")]});
-        assert_eq!(ask(peeks, &[alice]), 401);
-        let hangs = json!({"writes": [{"action": "set", "key": "/a/3", "lease": "/b"}]});
-        assert_eq!(ask(hangs, &[alice]), 401);
+        assert_eq!(send(json!({"writes": [set("/a/1"), set("/a/2")]}), &[alice]), 200);
+        assert_eq!(send(json!({"writes": [set("/a/1")]}), &[]), 401);
+        assert_eq!(send(json!({"writes": [set("/a/3"), set("/b")]}), &[alice]), 401);
+        let forbidden_condition =
+            json!({"conditions": [{"key": "/b", "prevExist": false}], "writes": [set("/a/3")]});
+        assert_eq!(send(forbidden_condition, &[alice]), 401);
+        let forbidden_lease = json!({"writes": [{"action": "set", "key": "/a/3", "lease": "/b"}]});
+        assert_eq!(send(forbidden_lease, &[alice]), 401);
     });
 }
 
 #[test]
-fn the_sdk_writes_several_keys_and_knows_who_cannot() {
+fn sdk_commits_transactions_and_detects_unsupported_servers() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    on_both(|member| {
+    on_etcd_and_berth(|member| {
         let client = EtcdClient::from_list(&member.address().to_string()).unwrap();
-        let hanging = SetWrite {
+        let leased = SetWrite {
             key: "/k".to_owned(),
             value: "v".to_owned(),
             lease: Some("/lease".to_owned()),
@@ -218,30 +223,30 @@ fn the_sdk_writes_several_keys_and_knows_who_cannot() {
                 prev_exist: Some(false),
                 ..Condition::default()
             }],
-            writes: vec![Write::Set(lease), Write::Set(hanging)],
+            writes: vec![Write::Set(lease), Write::Set(leased)],
         };
         runtime.block_on(async {
-            let made = client.transaction(&transaction).await;
+            let result = client.transaction(&transaction).await;
             if member.name() == "etcd" {
-                assert!(made.unwrap_err().knows_no_transactions());
+                assert!(result.unwrap_err().knows_no_transactions());
                 return;
             }
-            let made = made.unwrap();
-            assert_eq!((made.index, made.events.len()), (5, 2));
+            let result = result.unwrap();
+            assert_eq!((result.index, result.events.len()), (5, 2));
             let found = client.get("/k", GetOptions::default()).await.unwrap();
             assert_eq!(found.event.node.ttl, Some(60));
-            let refused = client.transaction(&transaction).await.unwrap_err();
-            assert!(!refused.knows_no_transactions());
+            let error = client.transaction(&transaction).await.unwrap_err();
+            assert!(!error.knows_no_transactions());
             assert!(
                 matches!(
-                    refused,
+                    error,
                     SdkError::Store {
                         status: 412,
                         code: 105,
                         ..
                     }
                 ),
-                "{refused}"
+                "{error}"
             );
         });
     });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_harness::{Berth, Scratch, Store, request, run};
 
 #[test]
-fn the_data_of_an_earlier_store_open_whole() {
+fn data_dir_from_older_version_loads_completely() {
     let scratch = Scratch::new();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/etcd_api/data/store-1.tar.gz");
     let mut tar = Command::new("tar");

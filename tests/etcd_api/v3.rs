@@ -3,10 +3,12 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Scratch, Store, V3, V3Stream, base64, number_of, request, run, text_of, until};
+use berth_harness::{
+    Berth, Scratch, Store, V3, V3Stream, base64, decode_int64, decode_text, request, run, until,
+};
 use serde_json::{Value, json};
 
-const LONGEST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const DENIED: &str = "etcdserver: permission denied";
 
 fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3) {
@@ -20,11 +22,11 @@ fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3) {
 }
 
 fn watch(client: &V3, create: &Value) -> V3Stream {
-    let mut answers = client
+    let mut responses = client
         .stream("watch", &[json!({"create_request": create})])
         .unwrap();
-    assert_eq!(answers.next().unwrap()["created"], true);
-    answers
+    assert_eq!(responses.next().unwrap()["created"], true);
+    responses
 }
 
 fn status_of(store: &Store, method: &str, target: &str) -> u16 {
@@ -32,8 +34,8 @@ fn status_of(store: &Store, method: &str, target: &str) -> u16 {
 }
 
 fn log_in(client: &V3, name: &str) -> V3 {
-    let answer = client.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
-    let token = answer["token"].as_str().unwrap().to_owned();
+    let response = client.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
+    let token = response["token"].as_str().unwrap().to_owned();
     V3 {
         token,
         ..client.clone()
@@ -41,7 +43,7 @@ fn log_in(client: &V3, name: &str) -> V3 {
 }
 
 #[test]
-fn keys_history_and_leases_survive_a_kill_and_never_meet_those_of_v2() {
+fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     let scratch = Scratch::new();
     let (mut store, client) = start(&scratch, &["--snapshot-count", "10"]);
     client.ok("lease/grant", &json!({"ID": 7, "TTL": 60}));
@@ -58,26 +60,26 @@ fn keys_history_and_leases_survive_a_kill_and_never_meet_those_of_v2() {
     store.restart();
     let client = V3::new(store.address());
     assert_eq!(client.get("/old"), Ok(None));
-    let at = |revision: i64| client.call("kv/range", &json!({"key": base64("/k"), "revision": revision}));
-    assert_eq!(text_of(&at(10).unwrap()["kvs"][0]["value"]), "7");
-    assert!(at(9).unwrap_err().ends_with("has been compacted"));
-    let ended = watch(&client, &json!({"key": base64("/k"), "start_revision": 9}))
+    let get_at = |revision: i64| client.call("kv/range", &json!({"key": base64("/k"), "revision": revision}));
+    assert_eq!(decode_text(&get_at(10).unwrap()["kvs"][0]["value"]), "7");
+    assert!(get_at(9).unwrap_err().ends_with("has been compacted"));
+    let canceled = watch(&client, &json!({"key": base64("/k"), "start_revision": 9}))
         .next()
         .unwrap();
     assert_eq!(
-        (&ended["compact_revision"], &ended["header"]["revision"]),
+        (&canceled["compact_revision"], &canceled["header"]["revision"]),
         (&json!("10"), &Value::Null)
     );
     let lease = client.ok("lease/timetolive", &json!({"ID": 7, "keys": true}));
     assert!(
-        number_of(&lease["TTL"]) > 50 && lease["keys"] == json!([base64("/leased")]),
+        decode_int64(&lease["TTL"]) > 50 && lease["keys"] == json!([base64("/leased")]),
         "{lease}"
     );
 }
 
 /// etcd-io/etcd#16779 and #7551.
 #[test]
-fn a_full_store_deletes_and_compacts_and_ends_its_alarm_by_itself() {
+fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     let scratch = Scratch::new();
     let (store, client) = start(
         &scratch,
@@ -89,9 +91,9 @@ fn a_full_store_deletes_and_compacts_and_ends_its_alarm_by_itself() {
         ],
     );
     let value = "v".repeat(10_000);
-    let refusal = (0..20).find_map(|number| client.put(&format!("k{number}"), &value).err());
+    let error = (0..20).find_map(|number| client.put(&format!("k{number}"), &value).err());
     assert_eq!(
-        refusal.as_deref(),
+        error.as_deref(),
         Some("etcdserver: mvcc: database space exceeded")
     );
     assert!(client.call("lease/grant", &json!({"TTL": 5})).is_err());
@@ -115,7 +117,7 @@ fn a_full_store_deletes_and_compacts_and_ends_its_alarm_by_itself() {
     );
     client.put("k", &value).unwrap();
     assert_eq!(client.ok("maintenance/alarm", &json!({}))["alarms"], Value::Null);
-    let page = request(store.address(), "GET", "/metrics", &[], b"")
+    let metrics = request(store.address(), "GET", "/metrics", &[], b"")
         .unwrap()
         .text();
     for line in [
@@ -123,39 +125,39 @@ fn a_full_store_deletes_and_compacts_and_ends_its_alarm_by_itself() {
         "etcd_mvcc_db_total_size_in_bytes 10201\n",
         "grpc_server_handled_total{grpc_code=\"ResourceExhausted\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1\n",
     ] {
-        assert!(page.contains(line), "no {line} in {page}");
+        assert!(metrics.contains(line), "no {line} in {metrics}");
     }
 }
 
 #[test]
-fn the_history_is_compacted_by_itself_and_a_quiet_watch_hears_its_progress() {
+fn history_is_auto_compacted_and_idle_watch_gets_progress_notifications() {
     let scratch = Scratch::new();
     let flags = [
         "--auto-compaction-retention=300ms",
         "--watch-progress-notify-interval=100ms",
     ];
     let (_store, client) = start(&scratch, &flags);
-    let mut quiet = watch(&client, &json!({"key": base64("quiet"), "progress_notify": true}));
+    let mut idle_watch = watch(&client, &json!({"key": base64("quiet"), "progress_notify": true}));
     let (first, last) = (client.put("k", "1").unwrap(), client.put("k", "2").unwrap());
-    until("a compaction", LONGEST, || {
+    until("a compaction", TIMEOUT, || {
         client
             .call("kv/range", &json!({"key": base64("k"), "revision": first}))
             .err()
     });
-    let progress = quiet
-        .find(|answer| number_of(&answer["header"]["revision"]) == last)
+    let progress = idle_watch
+        .find(|response| decode_int64(&response["header"]["revision"]) == last)
         .unwrap();
     assert!(
         progress["events"].is_null() && progress["canceled"].is_null(),
         "{progress}"
     );
     client.put("quiet", "1").unwrap();
-    assert!(quiet.any(|answer| answer["events"].is_array()));
+    assert!(idle_watch.any(|response| response["events"].is_array()));
 }
 
 /// etcd-io/etcd#13976 and #11954; etcd 3.4 does not look into nested transactions.
 #[test]
-fn rights_count_at_any_depth_for_open_watches_and_for_both_apis() {
+fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     let scratch = Scratch::new();
     let (store, client) = start(&scratch, &[]);
     for (name, role) in [("root", "root"), ("ann", "app")] {
@@ -198,13 +200,13 @@ fn rights_count_at_any_depth_for_open_watches_and_for_both_apis() {
         ..client.clone()
     };
     by_password.put("own", "1").unwrap();
-    let mut own = watch(&ann, &json!({"key": base64("own")}));
+    let mut own_watch = watch(&ann, &json!({"key": base64("own")}));
     root.ok("auth/user/revoke", &json!({"name": "ann", "role": "app"}));
     root.put("own", "2").unwrap();
-    let ended = own.next().unwrap();
+    let canceled = own_watch.next().unwrap();
     assert!(
-        ended["events"].is_null() && ended["cancel_reason"].as_str().unwrap().ends_with(DENIED),
-        "{ended}"
+        canceled["events"].is_null() && canceled["cancel_reason"].as_str().unwrap().ends_with(DENIED),
+        "{canceled}"
     );
     root.ok("auth/user/changepw", &json!({"name": "ann", "password": "new"}));
     assert_eq!(ann.get("own").unwrap_err(), "etcdserver: invalid auth token");
@@ -213,7 +215,7 @@ fn rights_count_at_any_depth_for_open_watches_and_for_both_apis() {
 }
 
 #[test]
-fn a_store_that_v2_has_guarded_wants_a_token() {
+fn auth_enabled_through_v2_requires_a_token_in_v3() {
     let scratch = Scratch::new();
     let (store, client) = start(&scratch, &[]);
     let user = br#"{"user":"root","password":"pw"}"#;
@@ -229,7 +231,7 @@ fn a_store_that_v2_has_guarded_wants_a_token() {
 }
 
 #[test]
-fn a_lock_goes_to_the_next_when_a_lease_ends_and_never_before() {
+fn lock_passes_to_next_waiter_only_after_lease_expires() {
     let scratch = Scratch::new();
     let (_store, client) = start(
         &scratch,
@@ -240,7 +242,7 @@ fn a_lock_goes_to_the_next_when_a_lease_ends_and_never_before() {
     for (id, ttl) in [(2, 60), (3, 60), (1, 1)] {
         client.ok("lease/grant", &json!({"ID": id, "TTL": ttl}));
     }
-    assert_eq!(text_of(&lock(&client, 1).unwrap()["key"]), "l/1");
+    assert_eq!(decode_text(&lock(&client, 1).unwrap()["key"]), "l/1");
     let renewed = Instant::now();
     assert_eq!(
         client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"],
@@ -250,14 +252,14 @@ fn a_lock_goes_to_the_next_when_a_lease_ends_and_never_before() {
     assert!(
         lock(
             &V3 {
-                patience: Duration::from_millis(200),
+                timeout: Duration::from_millis(200),
                 ..client.clone()
             },
             2
         )
         .is_err()
     );
-    assert_eq!(text_of(&lock(&client, 3).unwrap()["key"]), "l/3");
+    assert_eq!(decode_text(&lock(&client, 3).unwrap()["key"]), "l/3");
     assert!(renewed.elapsed() >= Duration::from_secs(1));
     assert_eq!(
         client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"],
@@ -266,7 +268,7 @@ fn a_lock_goes_to_the_next_when_a_lease_ends_and_never_before() {
 }
 
 #[test]
-fn an_observer_hears_of_each_value_and_each_leader() {
+fn election_observer_sees_every_value_and_leader() {
     let scratch = Scratch::new();
     let (_store, client) = start(&scratch, &[]);
     let name = json!({"name": base64("e")});
@@ -294,18 +296,18 @@ fn an_observer_hears_of_each_value_and_each_leader() {
     assert_eq!(proclaim("d").unwrap_err(), "election: not leader");
     let values: Vec<String> = observer
         .take(3)
-        .map(|news| text_of(&news["kv"]["value"]))
+        .map(|event| decode_text(&event["kv"]["value"]))
         .collect();
     assert_eq!(values, ["a", "b", "c"]);
 }
 
 /// etcd-io/etcd#12342 and #15220; gazette/core#294.
 #[test]
-fn long_answers_come_whole_and_an_end_is_said() {
+fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let scratch = Scratch::new();
     let (mut store, client) = start(&scratch, &["--max-request-bytes", "200000"]);
     for round in 0..12 {
-        let put = |at| json!({"request_put": {"key": base64(format!("k{round:02}{at:03}")), "value": base64([7; 500])}});
+        let put = |index| json!({"request_put": {"key": base64(format!("k{round:02}{index:03}")), "value": base64([7; 500])}});
         client.ok(
             "kv/txn",
             &json!({"success": (0..100).map(put).collect::<Vec<_>>()}),
@@ -320,7 +322,7 @@ fn long_answers_come_whole_and_an_end_is_said() {
     etcdctl
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", &store.url(), "get", "--prefix", "k", "-w", "json"]);
-    let listed: Value = serde_json::from_str(run(&mut etcdctl, LONGEST).ok()).unwrap();
+    let listed: Value = serde_json::from_str(run(&mut etcdctl, TIMEOUT).ok()).unwrap();
     assert_eq!(
         (listed["kvs"].as_array().unwrap().len(), &listed["count"]),
         (1_200, &json!(1_200))
@@ -328,30 +330,33 @@ fn long_answers_come_whole_and_an_end_is_said() {
 
     let from_first =
         json!({"create_request": {"key": base64("k"), "range_end": base64("l"), "start_revision": 1}});
-    let answers = client
+    let responses = client
         .stream("watch", &[from_first, json!({"progress_request": {}})])
         .unwrap();
-    let count = |answer: &Value| answer["events"].as_array().map_or(0, Vec::len);
-    let before_progress = answers.take_while(|answer| answer["watch_id"] != "-1");
-    assert_eq!(before_progress.map(|answer| count(&answer)).sum::<usize>(), 1_200);
+    let count = |response: &Value| response["events"].as_array().map_or(0, Vec::len);
+    let before_progress = responses.take_while(|response| response["watch_id"] != "-1");
+    assert_eq!(
+        before_progress.map(|response| count(&response)).sum::<usize>(),
+        1_200
+    );
 
-    let mut answers = watch(&client, &all);
+    let mut responses = watch(&client, &all);
     client.ok("kv/deleterange", &all);
-    let fragments: Vec<Value> = answers.by_ref().take(4).collect();
+    let fragments: Vec<Value> = responses.by_ref().take(4).collect();
     assert_eq!(fragments.iter().map(count).sum::<usize>(), 1_200);
     assert_eq!(
-        fragments.iter().position(|answer| answer["fragment"] != true),
+        fragments.iter().position(|response| response["fragment"] != true),
         Some(3)
     );
     store.stop();
     assert_eq!(
-        answers.next().unwrap()["error"]["message"],
+        responses.next().unwrap()["error"]["message"],
         "etcdserver: server stopped"
     );
 }
 
 #[test]
-fn bad_requests_and_pages_of_other_sites_are_refused() {
+fn invalid_and_cross_origin_requests_are_rejected() {
     let scratch = Scratch::new();
     let (store, client) = start(&scratch, &["--host-whitelist", "test"]);
     let post = |target, headers: &[(&str, &str)], body: &[u8]| {
@@ -371,7 +376,7 @@ fn bad_requests_and_pages_of_other_sites_are_refused() {
         "}]}".repeat(500)
     );
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(4 << 20));
-    for (body, words) in [
+    for (body, expected) in [
         (r#"{"key":"#, "EOF"),
         (r#"{"compare":[{"key":"not base64!"}]}"#, "key: illegal base64"),
         (
@@ -381,11 +386,11 @@ fn bad_requests_and_pages_of_other_sites_are_refused() {
         (&deep, "recursion limit"),
         (&long, "request is too large"),
     ] {
-        let answer = post("/v3/kv/txn", &[], body.as_bytes());
+        let response = post("/v3/kv/txn", &[], body.as_bytes());
         assert!(
-            answer.status == 400 && answer.text().contains(words),
+            response.status == 400 && response.text().contains(expected),
             "{}",
-            answer.text()
+            response.text()
         );
     }
     assert_eq!(client.get("a"), Ok(None));
@@ -398,7 +403,7 @@ fn bad_requests_and_pages_of_other_sites_are_refused() {
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", &store.url(), "del", "a"]);
     assert_eq!(
-        run(&mut etcdctl, LONGEST).ok(),
+        run(&mut etcdctl, TIMEOUT).ok(),
         "1",
         "gRPC is told apart where hosts are checked, too"
     );

@@ -1,31 +1,31 @@
 //! The same requests of v3 to etcd and to Berth: every answer must be the same but for who gave it.
 
-use berth_harness::{V3, base64, number_of, rounds};
+use berth_harness::{V3, base64, decode_int64, rounds};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
 use crate::Member;
 
-struct Both([V3; 2], [Member; 2]);
+struct EtcdAndBerth([V3; 2], [Member; 2]);
 
 /// Takes out what names the member.
-fn bare(mut answer: Value) -> Value {
+fn normalize_response(mut response: Value) -> Value {
     for field in ["cluster_id", "member_id", "raft_term"] {
-        answer["header"]
+        response["header"]
             .as_object_mut()
             .map(|header| header.remove(field));
     }
-    answer
+    response
 }
 
-impl Both {
-    fn new() -> Both {
+impl EtcdAndBerth {
+    fn new() -> EtcdAndBerth {
         let members = [Member::etcd(), Member::berth()];
-        Both([0, 1].map(|at| V3::new(members[at].address())), members)
+        EtcdAndBerth([0, 1].map(|index| V3::new(members[index].address())), members)
     }
 
     fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
-        let [theirs, ours] = [0, 1].map(|at| self.0[at].call(path, request).map(bare));
+        let [theirs, ours] = [0, 1].map(|index| self.0[index].call(path, request).map(normalize_response));
         assert_eq!(
             ours,
             theirs,
@@ -39,38 +39,40 @@ impl Both {
     fn log_in(&mut self, name: &str) {
         for client in &mut self.0 {
             client.token.clear();
-            let answer = client.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
-            client.token = answer["token"].as_str().unwrap().to_owned();
+            let response = client.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
+            client.token = response["token"].as_str().unwrap().to_owned();
         }
     }
 }
 
 /// There are so few that etcd's sort is stable.
-fn key(rng: &mut Rng) -> String {
+fn random_key(rng: &mut Rng) -> String {
     base64(
         rng.choice([&b"a"[..], b"a/1", b"a/2", b"b", b"b\xff", b"c", b"\0"])
             .unwrap(),
     )
 }
 
-fn span(rng: &mut Rng) -> Value {
-    json!({"key": key(rng), "range_end": if rng.bool() { key(rng) } else { String::new() }})
+fn random_key_range(rng: &mut Rng) -> Value {
+    json!({"key": random_key(rng), "range_end": if rng.bool() { random_key(rng) } else { String::new() }})
 }
 
-fn range(rng: &mut Rng, revision: i64) -> Value {
-    let mut range = span(rng);
+fn random_range_request(rng: &mut Rng, revision: i64) -> Value {
+    let mut range = random_key_range(rng);
     for _ in 0..rng.u8(..4) {
-        let near = (revision + rng.i64(-12..2)).max(0);
+        let nearby_revision = (revision + rng.i64(-12..2)).max(0);
         match rng.u8(..8) {
             0 => range["limit"] = json!(rng.u8(..3)),
-            1 => range["revision"] = json!(near),
+            1 => range["revision"] = json!(nearby_revision),
             2 => range["keys_only"] = json!(true),
             3 => range["count_only"] = json!(true),
-            4 => range[rng.choice(["min_mod_revision", "max_mod_revision"]).unwrap()] = json!(near),
+            4 => {
+                range[rng.choice(["min_mod_revision", "max_mod_revision"]).unwrap()] = json!(nearby_revision)
+            }
             5 => {
                 range[rng
                     .choice(["min_create_revision", "max_create_revision"])
-                    .unwrap()] = json!(near)
+                    .unwrap()] = json!(nearby_revision)
             }
             _ => (range["sort_order"], range["sort_target"]) = (json!(rng.u8(1..3)), json!(rng.u8(..5))),
         }
@@ -78,38 +80,42 @@ fn range(rng: &mut Rng, revision: i64) -> Value {
     range
 }
 
-fn put(rng: &mut Rng) -> Value {
+fn random_put(rng: &mut Rng) -> Value {
     let (ignore_value, ignore_lease) = (rng.u8(..12) == 0, rng.u8(..12) == 0);
-    let value = if rng.u8(..4) == 0 { String::new() } else { key(rng) };
-    json!({"key": key(rng), "value": value, "lease": rng.i8(-6..3).max(0), "prev_kv": rng.bool(),
+    let value = if rng.u8(..4) == 0 {
+        String::new()
+    } else {
+        random_key(rng)
+    };
+    json!({"key": random_key(rng), "value": value, "lease": rng.i8(-6..3).max(0), "prev_kv": rng.bool(),
         "ignore_value": ignore_value, "ignore_lease": ignore_lease})
 }
 
-fn delete(rng: &mut Rng) -> Value {
-    let mut delete = span(rng);
+fn random_delete(rng: &mut Rng) -> Value {
+    let mut delete = random_key_range(rng);
     delete["prev_kv"] = json!(rng.bool());
     delete
 }
 
 /// Nested transactions delete nothing, and no delete is of an empty range: etcd's search for duplicate keys has holes there.
-fn txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
+fn random_txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
     let compare = |rng: &mut Rng| {
-        let mut compare = span(rng);
+        let mut compare = random_key_range(rng);
         let target = rng.usize(..5);
         (compare["target"], compare["result"]) = (json!(target), json!(rng.u8(..4)));
         compare[["version", "create_revision", "mod_revision", "value", "lease"][target]] = match target {
             1 | 2 => json!(revision - rng.i64(0..6)),
-            3 => json!(key(rng)),
+            3 => json!(random_key(rng)),
             _ => json!(rng.u8(..3)),
         };
         compare
     };
     let list = |rng: &mut Rng| -> Vec<Value> {
         let operations = (0..rng.u8(..4)).map(|_| match rng.u8(..6) {
-            0 if depth < 2 => json!({"request_txn": txn(rng, revision, depth + 1)}),
-            1 if depth == 0 => json!({"request_delete_range": {"key": key(rng), "prev_kv": true}}),
-            2 | 3 => json!({"request_range": span(rng)}),
-            _ => json!({"request_put": {"key": key(rng), "value": key(rng), "prev_kv": rng.bool()}}),
+            0 if depth < 2 => json!({"request_txn": random_txn(rng, revision, depth + 1)}),
+            1 if depth == 0 => json!({"request_delete_range": {"key": random_key(rng), "prev_kv": true}}),
+            2 | 3 => json!({"request_range": random_key_range(rng)}),
+            _ => json!({"request_put": {"key": random_key(rng), "value": random_key(rng), "prev_kv": rng.bool()}}),
         });
         operations.collect()
     };
@@ -118,8 +124,8 @@ fn txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
 }
 
 #[test]
-fn random_requests_get_etcds_answers_and_leave_its_events() {
-    let (both, rng) = (Both::new(), &mut Rng::with_seed(3));
+fn random_requests_produce_same_responses_and_events_as_etcd() {
+    let (both, rng) = (EtcdAndBerth::new(), &mut Rng::with_seed(3));
     let (mut revision, mut compacted) = (1, 1);
     for _ in 0..rounds(600, 6_000) {
         let lease = rng.u8(1..3);
@@ -130,13 +136,13 @@ fn random_requests_get_etcds_answers_and_leave_its_events() {
             ),
             1 | 2 => ("lease/grant", json!({"ID": lease, "TTL": 900})),
             3 => ("lease/revoke", json!({"ID": lease})),
-            4..7 => ("kv/deleterange", delete(rng)),
-            7..18 => ("kv/put", put(rng)),
-            18..28 => ("kv/txn", txn(rng, revision, 0)),
-            _ => ("kv/range", range(rng, revision)),
+            4..7 => ("kv/deleterange", random_delete(rng)),
+            7..18 => ("kv/put", random_put(rng)),
+            18..28 => ("kv/txn", random_txn(rng, revision, 0)),
+            _ => ("kv/range", random_range_request(rng, revision)),
         };
-        if let Ok(answer) = both.call(path, &request) {
-            revision = number_of(&answer["header"]["revision"]);
+        if let Ok(response) = both.call(path, &request) {
+            revision = decode_int64(&response["header"]["revision"]);
             compacted = request["physical"]
                 .as_bool()
                 .and(request["revision"].as_i64())
@@ -145,11 +151,12 @@ fn random_requests_get_etcds_answers_and_leave_its_events() {
     }
     both.call("kv/put", &json!({"key": base64("end")})).unwrap();
     let all = json!({"key": "AA==", "range_end": "AA==", "prev_kv": true, "start_revision": compacted + 1});
-    let [theirs, ours] = [0, 1].map(|at| {
-        let answers = both.0[at]
+    let [theirs, ours] = [0, 1].map(|index| {
+        let responses = both.0[index]
             .stream("watch", &[json!({"create_request": all})])
             .unwrap();
-        let mut events = answers.flat_map(|answer| answer["events"].as_array().cloned().unwrap_or_default());
+        let mut events =
+            responses.flat_map(|response| response["events"].as_array().cloned().unwrap_or_default());
         events
             .by_ref()
             .take_while(|event| event["kv"]["key"] != base64("end"))
@@ -160,12 +167,12 @@ fn random_requests_get_etcds_answers_and_leave_its_events() {
 }
 
 #[test]
-fn requests_at_the_limits_are_refused_in_etcds_words() {
-    let both = Both::new();
+fn request_limits_and_their_errors_match_etcd() {
+    let both = EtcdAndBerth::new();
     let gets = |count| vec![json!({"request_range": {"key": "YQ=="}}); count];
     let nested = |count| json!({"success": [{"request_txn": {"success": gets(count)}}]});
     let large = |bytes| json!({"key": "YQ==", "value": base64(vec![0; bytes])});
-    for (path, request, is_taken) in [
+    for (path, request, is_accepted) in [
         ("kv/txn", json!({"success": gets(128)}), true),
         ("kv/txn", json!({"failure": gets(129)}), false),
         ("kv/txn", nested(127), true),
@@ -181,16 +188,16 @@ fn requests_at_the_limits_are_refused_in_etcds_words() {
         ("lease/grant", json!({"ID": 2, "TTL": 9_000_000_001_i64}), false),
         ("lease/timetolive", json!({"ID": 3}), true),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_taken, "{path}");
+        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path}");
     }
 }
 
 #[test]
-fn users_and_their_rights_are_as_in_etcd() {
-    let mut both = Both::new();
+fn users_and_permissions_match_etcd() {
+    let mut both = EtcdAndBerth::new();
     let grant = |kind: &str, key: &str, end: &str| json!({"name": "app", "perm": {"permType": kind, "key": base64(key), "range_end": base64(end)}});
     let user = |name: &str| json!({"name": name, "password": "pw"});
-    for (path, request, is_taken) in [
+    for (path, request, is_accepted) in [
         ("auth/enable", json!({}), false),
         ("auth/authenticate", user("root"), false),
         ("auth/user/add", user("root"), true),
@@ -221,11 +228,11 @@ fn users_and_their_rights_are_as_in_etcd() {
             false,
         ),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_taken, "{path} {request}");
+        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path} {request}");
     }
     both.log_in("ann");
     let span = |key: &str, end: &str| json!({"key": base64(key), "range_end": base64(end)});
-    for (path, request, is_taken) in [
+    for (path, request, is_accepted) in [
         ("kv/range", span("a", "d"), true),
         ("kv/range", span("a", "d\0"), false),
         ("kv/range", span("c", "\0"), false),
@@ -240,7 +247,7 @@ fn users_and_their_rights_are_as_in_etcd() {
         ("auth/user/list", json!({}), false),
         ("auth/disable", json!({}), false),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_taken, "{path} {request}");
+        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path} {request}");
     }
     both.log_in("root");
     assert!(both.call("auth/user/delete", &json!({"name": "root"})).is_err());

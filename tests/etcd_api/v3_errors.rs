@@ -2,10 +2,11 @@
 
 use berth_etcd3::Error;
 
-const TABLE: &str = "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
+const ETCD_ERROR_SOURCE: &str =
+    "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
 
 /// Those that 3.5 has added, or has given another code.
-const NEWER: [Error; 3] = [
+const ERRORS_CHANGED_IN_3_5: [Error; 3] = [
     Error::InvalidSortOption,
     Error::PermissionNotGiven,
     Error::NotCapable,
@@ -13,10 +14,10 @@ const NEWER: [Error; 3] = [
 
 #[test]
 fn every_error_has_etcds_code_and_text() {
-    let table = std::fs::read_to_string(TABLE).unwrap();
+    let table = std::fs::read_to_string(ETCD_ERROR_SOURCE).unwrap();
     let shared = Error::ALL
         .iter()
-        .filter(|error| error.text().starts_with("etcdserver: ") && !NEWER.contains(error));
+        .filter(|error| error.text().starts_with("etcdserver: ") && !ERRORS_CHANGED_IN_3_5.contains(error));
     assert!(shared.clone().count() > 40);
     for error in shared {
         let code = match error.code() {

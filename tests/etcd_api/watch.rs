@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use berth_harness::Stream;
 use serde_json::Value;
 
-use crate::{on_berth, on_both};
+use crate::{on_berth, on_etcd_and_berth};
 
-fn value(text: &str) -> Value {
+fn parse_json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("not JSON ({error}): {text}"))
 }
 
 #[test]
-fn a_long_poll_sends_its_head_at_once_and_one_event() {
-    on_both(|member| {
-        member.ask("PUT", "/v2/keys/before", "value=1");
+fn long_poll_sends_headers_immediately_then_one_event() {
+    on_etcd_and_berth(|member| {
+        member.request("PUT", "/v2/keys/before", "value=1");
         let mut stream = Stream::open(member.address(), "/v2/keys/w?wait=true");
         assert_eq!(stream.head.status, 200);
         assert_eq!(
@@ -22,9 +22,9 @@ fn a_long_poll_sends_its_head_at_once_and_one_event() {
             Some("4"),
             "the index when the watch began"
         );
-        member.ask("PUT", "/v2/keys/other", "value=1");
-        member.ask("PUT", "/v2/keys/w", "value=seen");
-        let event = value(&stream.chunk().unwrap());
+        member.request("PUT", "/v2/keys/other", "value=1");
+        member.request("PUT", "/v2/keys/w", "value=seen");
+        let event = parse_json(&stream.chunk().unwrap());
         assert_eq!(event["node"]["value"], "seen");
         assert_eq!(event["node"]["modifiedIndex"], 6);
         assert_eq!(stream.chunk(), None, "a long poll ends after one event");
@@ -32,34 +32,36 @@ fn a_long_poll_sends_its_head_at_once_and_one_event() {
 }
 
 #[test]
-fn wait_index_answers_from_the_past_and_waits_for_the_future() {
-    on_both(|member| {
+fn wait_index_replays_past_events_and_waits_for_future_ones() {
+    on_etcd_and_berth(|member| {
         for number in 1..=3 {
-            member.ask("PUT", "/v2/keys/k", &format!("value={number}"));
+            member.request("PUT", "/v2/keys/k", &format!("value={number}"));
         }
-        let past = member.ask("GET", "/v2/keys/k?wait=true&waitIndex=5", "").json();
+        let past = member
+            .request("GET", "/v2/keys/k?wait=true&waitIndex=5", "")
+            .json();
         assert_eq!(past["node"]["value"], "2");
         let mut future = Stream::open(member.address(), "/v2/keys/k?wait=true&waitIndex=8");
-        member.ask("PUT", "/v2/keys/k", "value=4");
-        member.ask("PUT", "/v2/keys/k", "value=5");
-        assert_eq!(value(&future.chunk().unwrap())["node"]["value"], "5");
+        member.request("PUT", "/v2/keys/k", "value=4");
+        member.request("PUT", "/v2/keys/k", "value=5");
+        assert_eq!(parse_json(&future.chunk().unwrap())["node"]["value"], "5");
     });
 }
 
 #[test]
-fn recursive_watches_hear_what_is_below_but_nothing_hidden() {
-    on_both(|member| {
+fn recursive_watch_sees_descendants_but_not_hidden_keys() {
+    on_etcd_and_berth(|member| {
         let mut stream = Stream::open(
             member.address(),
             "/v2/keys/a?wait=true&recursive=true&stream=true",
         );
-        member.ask("PUT", "/v2/keys/ab", "value=not-below");
-        member.ask("PUT", "/v2/keys/a/_hidden", "value=hidden");
-        member.ask("PUT", "/v2/keys/a/b/c", "value=1");
-        member.ask("DELETE", "/v2/keys/a?recursive=true", "");
-        let first = value(&stream.chunk().unwrap());
+        member.request("PUT", "/v2/keys/ab", "value=not-below");
+        member.request("PUT", "/v2/keys/a/_hidden", "value=hidden");
+        member.request("PUT", "/v2/keys/a/b/c", "value=1");
+        member.request("DELETE", "/v2/keys/a?recursive=true", "");
+        let first = parse_json(&stream.chunk().unwrap());
         assert_eq!(first["node"]["key"], "/a/b/c");
-        let second = value(&stream.chunk().unwrap());
+        let second = parse_json(&stream.chunk().unwrap());
         assert_eq!(
             (second["action"].as_str(), second["node"]["key"].as_str()),
             (Some("delete"), Some("/a"))
@@ -68,20 +70,20 @@ fn recursive_watches_hear_what_is_below_but_nothing_hidden() {
 }
 
 #[test]
-fn the_history_holds_a_thousand_events_and_says_401_before_them() {
-    on_both(|member| {
+fn history_keeps_1000_events_and_older_indexes_get_error_401() {
+    on_etcd_and_berth(|member| {
         for number in 0..1_010 {
-            member.ask("PUT", "/v2/keys/many", &format!("value={number}"));
+            member.request("PUT", "/v2/keys/many", &format!("value={number}"));
         }
-        let answer = member.ask("GET", "/v2/keys/many?wait=true&waitIndex=5", "");
-        assert_eq!(answer.status, 400);
-        let body = answer.json();
+        let response = member.request("GET", "/v2/keys/many?wait=true&waitIndex=5", "");
+        assert_eq!(response.status, 400);
+        let body = response.json();
         assert_eq!(body["errorCode"], 401);
         assert_eq!(body["index"], 1_013);
         assert_eq!(body["cause"], "the requested history has been cleared [14/5]");
         assert_eq!(
             member
-                .ask("GET", "/v2/keys/many?wait=true&waitIndex=14", "")
+                .request("GET", "/v2/keys/many?wait=true&waitIndex=14", "")
                 .json()["node"]["modifiedIndex"],
             14
         );
@@ -90,62 +92,62 @@ fn the_history_holds_a_thousand_events_and_says_401_before_them() {
 
 /// A fault of etcd that Berth does not copy: its stream stalls after the first event of the past.
 #[test]
-fn a_stream_from_the_past_goes_on_with_the_present() {
+fn stream_replays_history_then_continues_with_live_events() {
     on_berth(|member| {
         for number in 1..=3 {
-            member.ask("PUT", "/v2/keys/k", &format!("value={number}"));
+            member.request("PUT", "/v2/keys/k", &format!("value={number}"));
         }
         let mut stream = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true&waitIndex=5");
-        member.ask("PUT", "/v2/keys/k", "value=4");
-        let seen: Vec<Value> = (0..3)
-            .map(|_| value(&stream.chunk().unwrap())["node"]["value"].clone())
+        member.request("PUT", "/v2/keys/k", "value=4");
+        let values: Vec<Value> = (0..3)
+            .map(|_| parse_json(&stream.chunk().unwrap())["node"]["value"].clone())
             .collect();
-        assert_eq!(seen, ["2", "3", "4"]);
+        assert_eq!(values, ["2", "3", "4"]);
     });
 }
 
 /// Events are gathered for the sake of many readers only: who writes and waits for what was written, in turn, is not held up.
 #[test]
-fn an_event_reaches_a_lone_reader_at_once() {
+fn single_watcher_gets_events_without_batching_delay() {
     const ROUNDS: usize = 101;
-    on_both(|member| {
-        member.ask("PUT", "/v2/keys/k", "value=0");
+    on_etcd_and_berth(|member| {
+        member.request("PUT", "/v2/keys/k", "value=0");
         let mut stream = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true");
-        let mut alone = Vec::new();
-        let mut seen = Vec::new();
+        let mut write_only = Vec::new();
+        let mut with_event = Vec::new();
         for _ in 0..ROUNDS {
-            let begin = Instant::now();
-            member.ask("PUT", "/v2/keys/other", "value=1");
-            alone.push(begin.elapsed());
-            let begin = Instant::now();
-            member.ask("PUT", "/v2/keys/k", "value=1");
+            let started = Instant::now();
+            member.request("PUT", "/v2/keys/other", "value=1");
+            write_only.push(started.elapsed());
+            let started = Instant::now();
+            member.request("PUT", "/v2/keys/k", "value=1");
             stream.chunk().unwrap();
-            seen.push(begin.elapsed());
+            with_event.push(started.elapsed());
         }
-        for times in [&mut alone, &mut seen] {
+        for times in [&mut write_only, &mut with_event] {
             times.sort();
         }
-        let (alone, seen) = (alone[ROUNDS / 2], seen[ROUNDS / 2]);
+        let (write_only, with_event) = (write_only[ROUNDS / 2], with_event[ROUNDS / 2]);
         assert!(
-            seen < alone + Duration::from_millis(5),
-            "a write and its event take {seen:?}, a write {alone:?}"
+            with_event < write_only + Duration::from_millis(5),
+            "a write and its event take {with_event:?}, a write {write_only:?}"
         );
     });
 }
 
 #[test]
-fn sixty_four_swaps_have_one_winner_for_each_index() {
-    on_both(|member| {
-        member.ask("PUT", "/v2/keys/counter", "value=0");
+fn concurrent_compare_and_swaps_have_one_winner_per_index() {
+    on_etcd_and_berth(|member| {
+        member.request("PUT", "/v2/keys/counter", "value=0");
         for round in 4..8 {
             let statuses: Vec<u16> = std::thread::scope(|scope| {
-                let all: Vec<_> = (0..64)
+                let threads: Vec<_> = (0..64)
                     .map(|number| {
                         let target = format!("/v2/keys/counter?prevIndex={round}");
-                        scope.spawn(move || member.ask("PUT", &target, &format!("value={number}")).status)
+                        scope.spawn(move || member.request("PUT", &target, &format!("value={number}")).status)
                     })
                     .collect();
-                all.into_iter().map(|one| one.join().unwrap()).collect()
+                threads.into_iter().map(|thread| thread.join().unwrap()).collect()
             });
             assert_eq!(
                 statuses.iter().filter(|status| **status == 200).count(),
@@ -162,27 +164,27 @@ fn sixty_four_swaps_have_one_winner_for_each_index() {
 }
 
 #[test]
-fn posters_get_unique_sorted_keys() {
-    on_both(|member| {
+fn concurrent_posts_get_unique_sorted_keys() {
+    on_etcd_and_berth(|member| {
         let mut keys: Vec<String> = std::thread::scope(|scope| {
-            let all: Vec<_> = (0..32)
+            let threads: Vec<_> = (0..32)
                 .map(|number| {
                     scope.spawn(move || {
-                        let answer = member
-                            .ask("POST", "/v2/keys/queue", &format!("value={number}"))
+                        let response = member
+                            .request("POST", "/v2/keys/queue", &format!("value={number}"))
                             .json();
-                        answer["node"]["key"].as_str().unwrap().to_owned()
+                        response["node"]["key"].as_str().unwrap().to_owned()
                     })
                 })
                 .collect();
-            all.into_iter().map(|one| one.join().unwrap()).collect()
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
         keys.sort();
         keys.dedup();
         assert_eq!(keys.len(), 32);
         assert!(keys.iter().all(|key| key.len() == "/queue/".len() + 20));
         let listed = member
-            .ask("GET", "/v2/keys/queue?sorted=true&recursive=true", "")
+            .request("GET", "/v2/keys/queue?sorted=true&recursive=true", "")
             .json();
         let listed: Vec<&str> = listed["node"]["nodes"]
             .as_array()

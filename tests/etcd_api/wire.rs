@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use berth_harness::Response;
 
-use crate::cases::fits;
-use crate::{Member, on_berth, on_both, tell};
+use crate::cases::matches_pattern;
+use crate::{Member, on_berth, on_etcd_and_berth, print_summary};
 
 /// Longest wait for the next byte.
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 
 /// One connection. etcd looks at the first bytes of each to tell its protocols apart, so a plain request goes first.
-pub(crate) struct Wire(pub(crate) BufReader<TcpStream>);
+pub(crate) struct RawConnection(pub(crate) BufReader<TcpStream>);
 
-impl Wire {
-    fn cold(member: &Member) -> Self {
+impl RawConnection {
+    fn open_without_warm_up(member: &Member) -> Self {
         let socket = TcpStream::connect(member.address()).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         Self(BufReader::new(socket))
     }
 
     pub(crate) fn open(member: &Member) -> Self {
-        let mut wire = Self::cold(member);
-        wire.send("GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(wire.answer("GET").unwrap().status, 200);
-        wire
+        let mut connection = Self::open_without_warm_up(member);
+        connection.send("GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
+        assert_eq!(connection.read_response("GET").unwrap().status, 200);
+        connection
     }
 
     pub(crate) fn send(&mut self, bytes: impl AsRef<[u8]>) {
@@ -35,7 +35,7 @@ impl Wire {
     }
 
     /// The status line and the lines of the head.
-    fn head(&mut self) -> Option<(String, Vec<String>)> {
+    fn read_headers(&mut self) -> Option<(String, Vec<String>)> {
         let mut lines = Vec::new();
         loop {
             let mut line = String::new();
@@ -52,8 +52,8 @@ impl Wire {
     }
 
     /// The next answer; `None` if the connection is over.
-    pub(crate) fn answer(&mut self, method: &str) -> Option<Response> {
-        let (status, lines) = self.head()?;
+    pub(crate) fn read_response(&mut self, method: &str) -> Option<Response> {
+        let (status, lines) = self.read_headers()?;
         let status = status.split(' ').nth(1)?.parse().ok()?;
         let headers = lines
             .iter()
@@ -69,7 +69,7 @@ impl Wire {
             return Some(response);
         }
         if response.header("transfer-encoding") == Some("chunked") {
-            while let Some(chunk) = self.chunk() {
+            while let Some(chunk) = self.read_chunk() {
                 response.body.extend(chunk);
             }
         } else if let Some(length) = response.header("content-length") {
@@ -82,7 +82,7 @@ impl Wire {
         Some(response)
     }
 
-    fn chunk(&mut self) -> Option<Vec<u8>> {
+    fn read_chunk(&mut self) -> Option<Vec<u8>> {
         let mut size = String::new();
         self.0.read_line(&mut size).ok()?;
         let size = usize::from_str_radix(size.trim(), 16).ok()?;
@@ -96,77 +96,87 @@ impl Wire {
 /// Bytes to send on one connection, and the answers in order, each as method of its request and `STATUS BODY`. At the
 /// end the connection must be over, or go on.
 pub(crate) struct Exchange {
-    what: &'static str,
-    send: String,
-    answers: Vec<(&'static str, &'static str)>,
-    ends: bool,
+    description: &'static str,
+    raw_request: String,
+    expected_responses: Vec<(&'static str, &'static str)>,
+    expects_close: bool,
 }
 
 pub(crate) fn exchange(
-    what: &'static str,
-    send: impl Into<String>,
-    answers: &[(&'static str, &'static str)],
+    description: &'static str,
+    raw_request: impl Into<String>,
+    responses: &[(&'static str, &'static str)],
 ) -> Exchange {
     Exchange {
-        what,
-        send: send.into(),
-        answers: answers.to_vec(),
-        ends: false,
+        description,
+        raw_request: raw_request.into(),
+        expected_responses: responses.to_vec(),
+        expects_close: false,
     }
 }
 
-pub(crate) fn last(exchange: Exchange) -> Exchange {
+pub(crate) fn expecting_close(exchange: Exchange) -> Exchange {
     Exchange {
-        ends: true,
+        expects_close: true,
         ..exchange
     }
 }
 
 fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
-    let mut wire = Wire::open(member);
-    wire.send(&exchange.send);
-    let mut wrong = Vec::new();
-    for (method, expected) in &exchange.answers {
-        let seen = match wire.answer(method) {
-            Some(answer) => format!("{} {}", answer.status, answer.text().trim_end()),
+    let mut connection = RawConnection::open(member);
+    connection.send(&exchange.raw_request);
+    let mut mismatches = Vec::new();
+    for (method, expected) in &exchange.expected_responses {
+        let actual = match connection.read_response(method) {
+            Some(response) => format!("{} {}", response.status, response.text().trim_end()),
             None => "(over)".to_owned(),
         };
-        if !fits(expected, seen.trim_end()) {
-            wrong.push(format!(
-                "{}\n  expected {expected}\n  got      {seen}",
-                exchange.what
+        if !matches_pattern(expected, actual.trim_end()) {
+            mismatches.push(format!(
+                "{}\n  expected {expected}\n  got      {actual}",
+                exchange.description
             ));
         }
     }
-    let over = if exchange.ends {
-        wire.answer("GET").is_none()
+    let closed = if exchange.expects_close {
+        connection.read_response("GET").is_none()
     } else {
         // Writing fails if the connection is over.
-        let _ = wire
+        let _ = connection
             .0
             .get_mut()
             .write_all(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
-        wire.answer("GET").is_none_or(|answer| answer.status != 200)
+        connection
+            .read_response("GET")
+            .is_none_or(|response| response.status != 200)
     };
-    if over != exchange.ends {
-        wrong.push(format!("{}\n  the connection is over: {over}", exchange.what));
+    if closed != exchange.expects_close {
+        mismatches.push(format!(
+            "{}\n  the connection is over: {closed}",
+            exchange.description
+        ));
     }
-    wrong
+    mismatches
 }
 
 pub(crate) fn check_all(exchanges: &[Exchange]) {
-    on_both(|member| {
-        let wrong: Vec<String> = exchanges
+    on_etcd_and_berth(|member| {
+        let mismatches: Vec<String> = exchanges
             .iter()
             .flat_map(|exchange| check(member, exchange))
             .collect();
         let count = exchanges.len();
-        tell(&format!(
+        print_summary(&format!(
             "{count} exchanges against {}, {} wrong",
             member.name(),
-            wrong.len()
+            mismatches.len()
         ));
-        assert!(wrong.is_empty(), "on {}\n{}", member.name(), wrong.join("\n"));
+        assert!(
+            mismatches.is_empty(),
+            "on {}\n{}",
+            member.name(),
+            mismatches.join("\n")
+        );
     });
 }
 
@@ -180,7 +190,7 @@ pub(crate) fn get(target: &str) -> String {
 }
 
 #[test]
-fn connections_are_kept_and_pipelined() {
+fn keep_alive_and_pipelining_work() {
     check_all(&[
         exchange(
             "a write on a kept connection",
@@ -219,7 +229,7 @@ fn connections_are_kept_and_pipelined() {
                 ("GET", "301 …"),
             ],
         ),
-        last(exchange(
+        expecting_close(exchange(
             "the client asks for the end",
             "GET /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
             &[("GET", "200 …")],
@@ -228,9 +238,9 @@ fn connections_are_kept_and_pipelined() {
 }
 
 #[test]
-fn the_version_before_is_spoken_too() {
+fn http_1_0_is_supported() {
     check_all(&[
-        last(exchange(
+        expecting_close(exchange(
             "it ends after the answer",
             "GET /v2/keys HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
@@ -240,12 +250,12 @@ fn the_version_before_is_spoken_too() {
             "GET /v2/keys HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         ),
-        last(exchange(
+        expecting_close(exchange(
             "a write",
             format!("PUT /v2/keys/old HTTP/1.0\r\n{FORM}Content-Length: 7\r\n\r\nvalue=1"),
             &[("PUT", "201 {\"action\":\"set\"…")],
         )),
-        last(exchange(
+        expecting_close(exchange(
             "a watch, to the end of the connection",
             "GET /v2/keys/old?wait=true&waitIndex=4 HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"set\"…")],
@@ -254,7 +264,7 @@ fn the_version_before_is_spoken_too() {
 }
 
 #[test]
-fn targets_and_methods_of_all_kinds() {
+fn unusual_request_targets_and_methods_are_handled() {
     check_all(&[
         exchange(
             "an absolute target",
@@ -276,7 +286,7 @@ fn targets_and_methods_of_all_kinds() {
             "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("OPTIONS", "200")],
         ),
-        last(exchange(
+        expecting_close(exchange(
             "a bad escape ends the connection",
             get("/v2/keys/%zz"),
             &[("GET", "400 400 Bad Request")],
@@ -285,45 +295,49 @@ fn targets_and_methods_of_all_kinds() {
 }
 
 #[test]
-fn what_is_no_request_ends_the_connection() {
-    let with = |headers: &str| format!("GET /v2/keys HTTP/1.1\r\n{headers}\r\n");
-    let refused = &[("GET", "400…")];
+fn malformed_request_closes_the_connection() {
+    let with_headers = |headers: &str| format!("GET /v2/keys HTTP/1.1\r\n{headers}\r\n");
+    let bad_request = &[("GET", "400…")];
     check_all(&[
-        last(exchange(
+        expecting_close(exchange(
             "no host",
-            with(""),
+            with_headers(""),
             &[("GET", "400 400 Bad Request: missing required Host header")],
         )),
-        last(exchange(
+        expecting_close(exchange(
             "two hosts",
-            with("Host: a\r\nHost: a\r\n"),
+            with_headers("Host: a\r\nHost: a\r\n"),
             &[("GET", "400 400 Bad Request")],
         )),
-        exchange("an empty host", with("Host:\r\n"), &[("GET", "200 …")]),
-        last(exchange("a word", "hello\r\n\r\n", refused)),
-        last(exchange(
+        exchange("an empty host", with_headers("Host:\r\n"), &[("GET", "200 …")]),
+        expecting_close(exchange("a word", "hello\r\n\r\n", bad_request)),
+        expecting_close(exchange(
             "a header without a colon",
-            with("Host: a\r\nnonsense\r\n"),
-            refused,
+            with_headers("Host: a\r\nnonsense\r\n"),
+            bad_request,
         )),
-        last(exchange(
+        expecting_close(exchange(
             "a blank before a colon",
-            with("Host: a\r\nX : x\r\n"),
-            refused,
+            with_headers("Host: a\r\nX : x\r\n"),
+            bad_request,
         )),
-        last(exchange("a blank in the target", get("/v2/keys/a b"), refused)),
-        last(exchange(
+        expecting_close(exchange(
+            "a blank in the target",
+            get("/v2/keys/a b"),
+            bad_request,
+        )),
+        expecting_close(exchange(
             "a control character in the target",
             get("/v2/keys/a\u{1}b"),
-            refused,
+            bad_request,
         )),
     ]);
 }
 
 #[test]
-fn connections_go_on_after_a_watch() {
+fn connection_is_reusable_after_a_watch() {
     let wait = "/v2/keys/w?wait=true&waitIndex=4";
-    let answers = [
+    let responses = [
         ("GET", "200 {\"action\":\"set\"…\"value\":\"seen\"…"),
         ("GET", "200 {\"action\":\"get\"…\"value\":\"seen\"…"),
     ];
@@ -332,7 +346,7 @@ fn connections_go_on_after_a_watch() {
         exchange(
             "a watch that history answers, then a read",
             get(wait) + &get("/v2/keys/w"),
-            &answers,
+            &responses,
         ),
         exchange(
             "a watch with a body",
@@ -340,7 +354,7 @@ fn connections_go_on_after_a_watch() {
                 "GET {wait} HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\na=b{}",
                 get("/v2/keys/w")
             ),
-            &answers,
+            &responses,
         ),
         exchange(
             "a watch with a chunked body",
@@ -348,19 +362,19 @@ fn connections_go_on_after_a_watch() {
                 "GET {wait} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\na=b\r\n0\r\n\r\n{}",
                 get("/v2/keys/w")
             ),
-            &answers,
+            &responses,
         ),
-        exchange("three watches", get(wait).repeat(3), &[answers[0]; 3]),
+        exchange("three watches", get(wait).repeat(3), &[responses[0]; 3]),
     ]);
 }
 
 #[test]
-fn header_names_are_written_as_by_go() {
-    on_both(|member| {
-        let mut wire = Wire::open(member);
-        let mut look = |request: &str, names: &[&str]| {
-            wire.send(request);
-            let (status, lines) = wire.head().unwrap();
+fn header_names_use_go_canonical_case() {
+    on_etcd_and_berth(|member| {
+        let mut connection = RawConnection::open(member);
+        let mut assert_headers = |request: &str, names: &[&str]| {
+            connection.send(request);
+            let (status, lines) = connection.read_headers().unwrap();
             assert!(status.starts_with("HTTP/1.1 200 OK"), "{status}");
             for name in names {
                 assert!(
@@ -377,11 +391,11 @@ fn header_names_are_written_as_by_go() {
             "X-Raft-Term",
             "Date",
         ];
-        look(
+        assert_headers(
             "HEAD /v2/keys HTTP/1.1\r\nHost: a\r\n\r\n",
             &[&names[..], &["Content-Length"]].concat(),
         );
-        look(
+        assert_headers(
             &get("/v2/keys/k?wait=true"),
             &[&names[..], &["Transfer-Encoding"]].concat(),
         );
@@ -392,13 +406,13 @@ fn header_names_are_written_as_by_go() {
 #[test]
 fn a_long_first_line_is_served() {
     on_berth(|member| {
-        let mut wire = Wire::cold(member);
-        wire.send(format!(
+        let mut connection = RawConnection::open_without_warm_up(member);
+        connection.send(format!(
             "PUT /v2/keys/{} HTTP/1.1\r\nHost: a\r\n\r\n",
             "k".repeat(6000)
         ));
-        assert_eq!(wire.answer("PUT").unwrap().status, 201);
-        wire.send(get(&format!("/v2/keys/{}", "k".repeat(9000))));
-        assert_eq!(wire.answer("GET").unwrap().status, 414);
+        assert_eq!(connection.read_response("PUT").unwrap().status, 201);
+        connection.send(get(&format!("/v2/keys/{}", "k".repeat(9000))));
+        assert_eq!(connection.read_response("GET").unwrap().status, 414);
     });
 }

@@ -4,57 +4,57 @@ use std::net::Shutdown;
 
 use berth_harness::request;
 
-use crate::wire::{FORM, Wire, check_all, exchange, get, last};
-use crate::{Program, on_both};
+use crate::wire::{FORM, RawConnection, check_all, exchange, expecting_close, get};
+use crate::{ServerProcess, on_etcd_and_berth};
 
 #[test]
-fn bodies_that_do_not_count_are_passed_over() {
-    let behind = get("/v2/keys/none");
+fn unused_request_bodies_are_drained() {
+    let next_request = get("/v2/keys/none");
     let with_body = |line: &str, body: &str| {
         let length = body.len();
-        format!("{line} HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: {length}\r\n\r\n{body}{behind}")
+        format!("{line} HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: {length}\r\n\r\n{body}{next_request}")
     };
-    let none = ("GET", "404 {\"errorCode\":100…");
+    let not_found = ("GET", "404 {\"errorCode\":100…");
     check_all(&[
         exchange(
             "of GET",
             with_body("GET /v2/keys", "recursive=bad"),
-            &[("GET", "200 …"), none],
+            &[("GET", "200 …"), not_found],
         ),
         exchange(
             "of DELETE",
             with_body("DELETE /v2/keys/x", "recursive=bad"),
-            &[("DELETE", "404 …"), none],
+            &[("DELETE", "404 …"), not_found],
         ),
         exchange(
             "of HEAD",
             with_body("HEAD /v2/keys", "recursive=bad"),
-            &[("HEAD", "200"), none],
+            &[("HEAD", "200"), not_found],
         ),
         exchange(
             "of a redirect",
             with_body("PUT /v2/keys//x", "value=1"),
-            &[("PUT", "301"), none],
+            &[("PUT", "301"), not_found],
         ),
         exchange(
             "of a refused method",
             with_body("PATCH /v2/keys/x", "value=1"),
-            &[("PATCH", "405 …"), none],
+            &[("PATCH", "405 …"), not_found],
         ),
         exchange(
             "of a route that is none",
             with_body("PUT /nothing", "value=1"),
-            &[("PUT", "404 …"), none],
+            &[("PUT", "404 …"), not_found],
         ),
         exchange(
             "of OPTIONS",
             with_body("OPTIONS /v2/keys/x", "value=1"),
-            &[("OPTIONS", "200"), none],
+            &[("OPTIONS", "200"), not_found],
         ),
         exchange(
             "of a wrong form",
             with_body("PUT /v2/keys/x?ttl=bad", "value=%zz"),
-            &[("PUT", "400 …"), none],
+            &[("PUT", "400 …"), not_found],
         ),
     ]);
 }
@@ -64,7 +64,7 @@ fn chunked(headers: &str, body: &str) -> String {
 }
 
 #[test]
-fn bodies_come_in_chunks() {
+fn chunked_bodies_are_decoded() {
     check_all(&[
         exchange(
             "in one",
@@ -97,7 +97,7 @@ fn bodies_come_in_chunks() {
             chunked("", "7\r\nvalue=4\r\n0\r\n\r\n") + &get("/v2/keys/c"),
             &[("PUT", "200 …"), ("GET", "200 …\"value\":\"4\"…")],
         ),
-        last(exchange(
+        expecting_close(exchange(
             "of no length",
             chunked("", "zz\r\nvalue=1\r\n0\r\n\r\n"),
             &[("PUT", "400 …")],
@@ -106,13 +106,13 @@ fn bodies_come_in_chunks() {
 }
 
 #[test]
-fn bodies_have_lengths() {
-    let of =
+fn content_length_is_validated() {
+    let put_with =
         |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
     check_all(&[
         exchange(
             "with leave to send",
-            of("Content-Length: 7\r\nExpect: 100-continue\r\n", "value=5"),
+            put_with("Content-Length: 7\r\nExpect: 100-continue\r\n", "value=5"),
             &[("PUT", "100"), ("PUT", "201 …\"value\":\"5\"…")],
         ),
         exchange(
@@ -122,7 +122,7 @@ fn bodies_have_lengths() {
         ),
         exchange(
             "no body but a form's type",
-            of("", ""),
+            put_with("", ""),
             &[("PUT", "200 …\"value\":\"\"…")],
         ),
         exchange(
@@ -133,73 +133,73 @@ fn bodies_have_lengths() {
         ),
         exchange(
             "zeros in front",
-            of("Content-Length: 0000000000007\r\n", "value=6"),
+            put_with("Content-Length: 0000000000007\r\n", "value=6"),
             &[("PUT", "200 …\"6\"…")],
         ),
-        last(exchange(
+        expecting_close(exchange(
             "a word",
-            of("Content-Length: seven\r\n", "value=1"),
+            put_with("Content-Length: seven\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        last(exchange(
+        expecting_close(exchange(
             "below nothing",
-            of("Content-Length: -7\r\n", "value=1"),
+            put_with("Content-Length: -7\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        last(exchange(
+        expecting_close(exchange(
             "with a sign",
-            of("Content-Length: +7\r\n", "value=1"),
+            put_with("Content-Length: +7\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        last(exchange(
+        expecting_close(exchange(
             "two that differ",
-            of("Content-Length: 7\r\nContent-Length: 8\r\n", "value=1x"),
+            put_with("Content-Length: 7\r\nContent-Length: 8\r\n", "value=1x"),
             &[("PUT", "400…")],
         )),
     ]);
 }
 
 #[test]
-fn leave_to_send_is_given_before_the_body() {
-    on_both(|member| {
-        let mut wire = Wire::open(member);
-        wire.send(format!(
+fn sends_100_continue_before_reading_the_body() {
+    on_etcd_and_berth(|member| {
+        let mut connection = RawConnection::open(member);
+        connection.send(format!(
             "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: 7\r\nExpect: 100-continue\r\n\r\n"
         ));
-        assert_eq!(wire.answer("PUT").unwrap().status, 100);
-        wire.send("value=1");
-        assert_eq!(wire.answer("PUT").unwrap().status, 201);
+        assert_eq!(connection.read_response("PUT").unwrap().status, 100);
+        connection.send("value=1");
+        assert_eq!(connection.read_response("PUT").unwrap().status, 201);
     });
 }
 
 #[test]
-fn a_body_that_is_cut_is_no_form() {
-    on_both(|member| {
-        let mut wire = Wire::open(member);
-        wire.send(format!(
+fn truncated_body_is_rejected() {
+    on_etcd_and_berth(|member| {
+        let mut connection = RawConnection::open(member);
+        connection.send(format!(
             "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: 100\r\n\r\nvalue=1"
         ));
-        wire.0.get_mut().shutdown(Shutdown::Write).unwrap();
+        connection.0.get_mut().shutdown(Shutdown::Write).unwrap();
         // Whether there is still somebody to tell is left to the server; nothing may be written.
-        if let Some(answer) = wire.answer("PUT") {
-            assert_eq!(answer.status, 400);
+        if let Some(response) = connection.read_response("PUT") {
+            assert_eq!(response.status, 400);
             assert!(
-                answer.body.is_empty() || answer.text().contains("unexpected EOF"),
+                response.body.is_empty() || response.text().contains("unexpected EOF"),
                 "{}",
-                answer.text()
+                response.text()
             );
         }
-        assert_eq!(member.ask("GET", "/v2/keys/k", "").status, 404);
+        assert_eq!(member.request("GET", "/v2/keys/k", "").status, 404);
     });
 }
 
 /// etcd takes 10 MiB. Berth takes 1.5 MiB, and says 413 above.
 #[test]
-fn the_largest_form_is_exact() {
-    on_both(|member| {
+fn form_size_limit_is_exact() {
+    on_etcd_and_berth(|member| {
         let (limit, status) = match member.program {
-            Program::Etcd(_) => (10 << 20, 400),
-            Program::Berth(_) => (3 << 19, 413),
+            ServerProcess::Etcd(_) => (10 << 20, 400),
+            ServerProcess::Berth(_) => (3 << 19, 413),
         };
         let form = |size: usize| {
             let headers = [("Content-Type", "application/x-www-form-urlencoded")];
@@ -215,17 +215,17 @@ fn the_largest_form_is_exact() {
         assert_eq!(form(limit - 1).unwrap().status, 201);
         assert_eq!(form(limit).unwrap().status, 200);
         // The server may close before the body has been sent.
-        if let Ok(answer) = form(limit + 1) {
-            assert_eq!(answer.status, status);
-            assert_eq!(answer.json()["errorCode"], 210);
-            assert_eq!(answer.json()["cause"], "http: POST too large");
+        if let Ok(response) = form(limit + 1) {
+            assert_eq!(response.status, status);
+            assert_eq!(response.json()["errorCode"], 210);
+            assert_eq!(response.json()["cause"], "http: POST too large");
         } else {
             assert!(
-                matches!(member.program, Program::Etcd(_)),
+                matches!(member.program, ServerProcess::Etcd(_)),
                 "Berth lets its answer be read"
             );
         }
-        let stored = member.ask("GET", "/v2/keys/large", "").json();
+        let stored = member.request("GET", "/v2/keys/large", "").json();
         assert_eq!(stored["node"]["value"].as_str().unwrap().len(), limit - 6);
     });
 }

@@ -6,73 +6,73 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Scratch, Store, request, until};
 
-use crate::raw::{FORM, wrapped};
+use crate::raw::{FORM, wrapper_script};
 
 /// What the monotonic clock shows beside that of this machine, in seconds, from one start to the next: far ahead, back by
 /// as much, further ahead, and back to almost the same.
-const OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
+const CLOCK_OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
 /// How long each of them runs.
-const STAY: Duration = Duration::from_secs(3);
+const RUN_DURATION: Duration = Duration::from_secs(3);
 /// Seconds to live, each of a key of its own; the last outlives the test.
 const TTLS: [u64; 6] = [2, 4, 7, 10, 14, 600];
 /// Longest wait for the end of a key beyond its time and the outages. The store needs half a second; the rest is for a busy
 /// machine.
-const SLACK: Duration = Duration::from_secs(4);
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(4);
 
-struct Leases {
+struct LeaseTracker {
     store: Store,
     /// Of each time to live: before which moment the key may not go.
-    due: BTreeMap<u64, Instant>,
+    earliest_expiry: BTreeMap<u64, Instant>,
     /// All the time between the last sign of life of a member and the first of its successor.
     outage: Duration,
     /// An entry in the log moves cluster time on, so that no more than the outage itself is lost.
-    beaten: Instant,
+    last_heartbeat: Instant,
 }
 
-impl Leases {
-    fn beat(&mut self) {
-        let asked = Instant::now();
-        let answer = request(self.store.address(), "PUT", "/v2/keys/beat", &[FORM], b"value=1");
-        assert!(answer.unwrap().status < 300);
-        self.beaten = asked;
+impl LeaseTracker {
+    fn write_heartbeat(&mut self) {
+        let sent_at = Instant::now();
+        let response = request(self.store.address(), "PUT", "/v2/keys/beat", &[FORM], b"value=1");
+        assert!(response.unwrap().status < 300);
+        self.last_heartbeat = sent_at;
     }
 
     /// Looks at all keys that are left.
-    fn look(&mut self) {
+    fn check_expiry(&mut self) {
         let (address, outage) = (self.store.address(), self.outage);
-        self.due.retain(|ttl, due| {
-            let asked = Instant::now();
-            let answer = request(address, "GET", &format!("/v2/keys/k{ttl}"), &[], b"").unwrap();
-            let there = answer.status == 200;
+        self.earliest_expiry.retain(|ttl, due| {
+            let sent_at = Instant::now();
+            let response = request(address, "GET", &format!("/v2/keys/k{ttl}"), &[], b"").unwrap();
+            let exists = response.status == 200;
             assert!(
-                there || Instant::now() >= *due,
+                exists || Instant::now() >= *due,
                 "the key with a TTL of {ttl} s is gone {:?} early",
                 due.saturating_duration_since(Instant::now())
             );
-            let late = asked.saturating_duration_since(*due);
+            let late = sent_at.saturating_duration_since(*due);
             assert!(
-                !there || late < outage + SLACK,
+                !exists || late < outage + EXPIRY_TOLERANCE,
                 "the key with a TTL of {ttl} s is there {late:?} late, with outages of {outage:?}"
             );
-            if !there {
+            if !exists {
                 println!("TTL {ttl} s: gone at most {late:?} late, with outages of {outage:?}");
             }
-            there
+            exists
         });
     }
 }
 
 #[test]
-fn a_restart_with_another_clock_neither_cuts_a_lease_nor_lets_it_go_on_for_ever() {
+fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
     let scratch = Scratch::new();
     let offset = scratch.join("offset");
-    let set = |seconds: u64| std::fs::write(&offset, seconds.to_string()).unwrap();
-    let line = format!(
+    let set_offset = |seconds: u64| std::fs::write(&offset, seconds.to_string()).unwrap();
+    let script = format!(
         "N=$(cat {}); exec unshare -T --monotonic $N --boottime $N \"$B\" \"$@\"",
         offset.display()
     );
-    set(OFFSETS[0]);
-    let store = Store::start_in(&wrapped(&scratch, &line), &scratch.join("store"), &[]);
+    set_offset(CLOCK_OFFSETS[0]);
+    let store = Store::start_in(&wrapper_script(&scratch, &script), &scratch.join("store"), &[]);
     let clock = std::fs::read_to_string(format!("/proc/{}/timens_offsets", store.id())).unwrap();
     assert!(
         clock.contains("5000000"),
@@ -83,39 +83,39 @@ fn a_restart_with_another_clock_neither_cuts_a_lease_nor_lets_it_go_on_for_ever(
         let sent = Instant::now();
         let form = format!("value=1&ttl={ttl}");
         let target = format!("/v2/keys/k{ttl}");
-        let answer = request(store.address(), "PUT", &target, &[FORM], form.as_bytes()).unwrap();
-        assert_eq!(answer.status, 201);
+        let response = request(store.address(), "PUT", &target, &[FORM], form.as_bytes()).unwrap();
+        assert_eq!(response.status, 201);
         due.insert(ttl, sent + Duration::from_secs(ttl));
     }
-    let mut leases = Leases {
+    let mut leases = LeaseTracker {
         store,
-        due,
+        earliest_expiry: due,
         outage: Duration::ZERO,
-        beaten: Instant::now(),
+        last_heartbeat: Instant::now(),
     };
-    for (number, next) in OFFSETS.into_iter().enumerate().skip(1) {
-        let begun = Instant::now();
-        until("the end of a stay", 10 * STAY + SLACK, || {
-            leases.beat();
-            leases.look();
-            (begun.elapsed() > STAY).then_some(())
+    for (number, next) in CLOCK_OFFSETS.into_iter().enumerate().skip(1) {
+        let started = Instant::now();
+        until("the end of a stay", 10 * RUN_DURATION + EXPIRY_TOLERANCE, || {
+            leases.write_heartbeat();
+            leases.check_expiry();
+            (started.elapsed() > RUN_DURATION).then_some(())
         });
-        leases.beat();
-        let last = leases.beaten;
-        set(next);
+        leases.write_heartbeat();
+        let last = leases.last_heartbeat;
+        set_offset(next);
         if number % 2 == 0 {
             leases.store.stop();
         } else {
             leases.store.kill();
         }
         leases.store.restart();
-        leases.beat();
+        leases.write_heartbeat();
         leases.outage += last.elapsed();
-        leases.look();
+        leases.check_expiry();
     }
     until("the end of all leases but one", Duration::from_secs(120), || {
-        leases.look();
-        (leases.due.len() == 1).then_some(())
+        leases.check_expiry();
+        (leases.earliest_expiry.len() == 1).then_some(())
     });
     let left = request(leases.store.address(), "GET", "/v2/keys/k600", &[], b"").unwrap();
     let ttl = left.json()["node"]["ttl"].as_u64().unwrap();

@@ -4,30 +4,30 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Scratch, Store, full, need_root, request, run, until};
+use berth_harness::{Scratch, Store, is_full_run, need_root, request, run, until};
 
 use crate::berth;
 
 /// How long a file system may take to free what was removed: btrfs does so every 30 s.
-const FREED: Duration = Duration::from_secs(90);
+const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A small file system of its own; unmounted at the end.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn tmpfs(folder: &Path, megabytes: u32) -> Self {
+    fn tmpfs(dir: &Path, megabytes: u32) -> Self {
         let size = format!("size={megabytes}m");
         Self::mount(
-            folder,
+            dir,
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "berth-test"]),
         )
     }
 
     /// One with place for so few files and directories.
-    fn with_inodes(folder: &Path, inodes: u32) -> Self {
+    fn with_inodes(dir: &Path, inodes: u32) -> Self {
         let inodes = format!("nr_inodes={inodes}");
         Self::mount(
-            folder,
+            dir,
             Command::new("mount").args(["-t", "tmpfs", "-o", &inodes, "berth-test"]),
         )
     }
@@ -45,8 +45,8 @@ impl SmallDisk {
     }
 
     /// One that needs room to overwrite what is there, as a rule.
-    fn btrfs(folder: &Path, megabytes: u64) -> Self {
-        let image = folder.with_extension("image");
+    fn btrfs(dir: &Path, megabytes: u64) -> Self {
+        let image = dir.with_extension("image");
         let file = std::fs::File::create(&image).unwrap();
         file.set_len(megabytes << 20).unwrap();
         run(
@@ -54,13 +54,13 @@ impl SmallDisk {
             Duration::from_secs(30),
         )
         .ok();
-        Self::mount(folder, Command::new("mount").args(["-o", "loop"]).arg(&image))
+        Self::mount(dir, Command::new("mount").args(["-o", "loop"]).arg(&image))
     }
 
-    fn mount(folder: &Path, mount: &mut Command) -> Self {
-        std::fs::create_dir_all(folder).unwrap();
-        run(mount.arg(folder), Duration::from_secs(30)).ok();
-        Self(folder.to_path_buf())
+    fn mount(dir: &Path, mount: &mut Command) -> Self {
+        std::fs::create_dir_all(dir).unwrap();
+        run(mount.arg(dir), Duration::from_secs(30)).ok();
+        Self(dir.to_path_buf())
     }
 }
 
@@ -71,11 +71,11 @@ impl Drop for SmallDisk {
 }
 
 fn health(store: &Store) -> u16 {
-    let answer = request(store.address(), "GET", "/health", &[], b"");
-    answer.unwrap().status
+    let response = request(store.address(), "GET", "/health", &[], b"");
+    response.unwrap().status
 }
 
-fn tells_of_a_full_disk(store: &Store) {
+fn assert_reports_full_disk(store: &Store) {
     assert_eq!(health(store), 503, "a member that takes no writes is not healthy");
     let metrics = request(store.address(), "GET", "/metrics", &[], b"")
         .unwrap()
@@ -88,20 +88,20 @@ fn tells_of_a_full_disk(store: &Store) {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_keeps_reads() {
+fn full_disk_rejects_writes_and_serves_reads() {
     need_root();
     let scratch = Scratch::new();
-    fills_up(&SmallDisk::tmpfs(&scratch.join("disk"), 96));
+    check_full_disk_and_recovery(&SmallDisk::tmpfs(&scratch.join("disk"), 96));
 }
 
 #[test]
-fn so_does_one_that_copies_on_write() {
+fn full_btrfs_disk_rejects_writes_and_serves_reads() {
     need_root();
     let scratch = Scratch::new();
-    fills_up(&SmallDisk::btrfs(&scratch.join("disk"), 256));
+    check_full_disk_and_recovery(&SmallDisk::btrfs(&scratch.join("disk"), 256));
 }
 
-fn fills_up(disk: &SmallDisk) {
+fn check_full_disk_and_recovery(disk: &SmallDisk) {
     let mut store = Store::start_in(&berth(), &disk.0.join("store"), &[]);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let value = format!("value={}", "x".repeat(512 * 1024));
@@ -113,22 +113,22 @@ fn fills_up(disk: &SmallDisk) {
             disk.fill();
         }
         let target = format!("/v2/keys/big/{acknowledged}");
-        let answer = request(store.address(), "PUT", &target, &form, value.as_bytes()).unwrap();
-        if answer.status == 201 {
+        let response = request(store.address(), "PUT", &target, &form, value.as_bytes()).unwrap();
+        if response.status == 201 {
             acknowledged += 1;
             return None;
         }
-        Some(answer)
+        Some(response)
     });
     assert_eq!(refused.status, 503, "{}", refused.text());
     assert!(refused.text().contains("disk"), "{}", refused.text());
     let read = request(store.address(), "GET", "/v2/keys/big/0", &[], b"").unwrap();
     assert_eq!(read.status, 200, "reads go on");
-    tells_of_a_full_disk(&store);
+    assert_reports_full_disk(&store);
     std::fs::remove_file(&ballast).unwrap();
-    until("a write after there is room again", FREED, || {
-        let answer = request(store.address(), "PUT", "/v2/keys/after", &form, b"value=1").unwrap();
-        matches!(answer.status, 200 | 201).then_some(())
+    until("a write after there is room again", SPACE_RECLAIM_TIMEOUT, || {
+        let response = request(store.address(), "PUT", "/v2/keys/after", &form, b"value=1").unwrap();
+        matches!(response.status, 200 | 201).then_some(())
     });
     until("a healthy member", Duration::from_secs(20), || {
         (health(&store) == 200).then_some(())
@@ -136,7 +136,7 @@ fn fills_up(disk: &SmallDisk) {
     store.kill();
     store.restart();
     for number in 0..acknowledged {
-        let answer = request(
+        let response = request(
             store.address(),
             "GET",
             &format!("/v2/keys/big/{number}"),
@@ -145,7 +145,7 @@ fn fills_up(disk: &SmallDisk) {
         )
         .unwrap();
         assert_eq!(
-            answer.status, 200,
+            response.status, 200,
             "write {number} of {acknowledged} was acknowledged"
         );
     }
@@ -157,37 +157,44 @@ struct Client<'a>(&'a Store);
 
 impl Client<'_> {
     fn put(&self, key: &str, form: &str) -> u16 {
-        let kind = [("Content-Type", "application/x-www-form-urlencoded")];
+        let headers = [("Content-Type", "application/x-www-form-urlencoded")];
         let target = format!("/v2/keys{key}");
-        let answer = request(self.0.address(), "PUT", &target, &kind, form.as_bytes());
-        answer.unwrap().status
+        let response = request(self.0.address(), "PUT", &target, &headers, form.as_bytes());
+        response.unwrap().status
     }
 
     fn has(&self, key: &str) -> bool {
         let target = format!("/v2/keys{key}");
-        let answer = request(self.0.address(), "GET", &target, &[], b"");
-        answer.unwrap().status == 200
+        let response = request(self.0.address(), "GET", &target, &[], b"");
+        response.unwrap().status == 200
     }
 
     /// Renews a key with as much as a renewal may be, until none is taken any more, and another one besides.
-    fn exhaust(&self, key: &str, kept: &str) {
+    fn exhaust_renewal_space(&self, key: &str, kept: &str) {
         let write = format!(
             r#"{{"action":"set","key":"{key}","ttl":100,"value":"{}"}}"#,
             "x".repeat(4 << 10)
         );
         let document = format!(r#"{{"writes":[{}]}}"#, vec![write; 100].join(","));
-        let kind = [("Content-Type", "application/json")];
+        let headers = [("Content-Type", "application/json")];
         until("a refused renewal", Duration::from_secs(60), || {
             self.put(kept, "refresh=true&ttl=2&prevExist=true");
-            let to = self.0.address();
-            let answer = request(to, "POST", "/berth/transaction", &kind, document.as_bytes()).unwrap();
-            (answer.status == 503).then_some(())
+            let address = self.0.address();
+            let response = request(
+                address,
+                "POST",
+                "/berth/transaction",
+                &headers,
+                document.as_bytes(),
+            )
+            .unwrap();
+            (response.status == 503).then_some(())
         });
     }
 }
 
 #[test]
-fn what_is_renewed_outlives_a_full_disk() {
+fn refreshed_keys_survive_a_full_disk() {
     need_root();
     let scratch = Scratch::new();
     let disk = SmallDisk::tmpfs(&scratch.join("disk"), 96);
@@ -212,19 +219,21 @@ fn what_is_renewed_outlives_a_full_disk() {
         },
     );
     // When not even that fits any more, nobody goes. It takes its time to fill the log.
-    if full() {
-        client.exhaust("/renewed-by-all", "/kept");
-        let begun = std::time::Instant::now();
+    if is_full_run() {
+        client.exhaust_renewal_space("/renewed-by-all", "/kept");
+        let started = std::time::Instant::now();
         until("more than the life of a key", Duration::from_secs(20), || {
             assert!(client.has("/kept"), "{}", store.log());
-            (begun.elapsed() > Duration::from_secs(4)).then_some(())
+            (started.elapsed() > Duration::from_secs(4)).then_some(())
         });
         assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 503);
     }
     std::fs::remove_file(ballast).unwrap();
-    until("a renewal after there is room again", FREED, || {
-        (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(())
-    });
+    until(
+        "a renewal after there is room again",
+        SPACE_RECLAIM_TIMEOUT,
+        || (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(()),
+    );
     until(
         "the end of a key that nobody renews",
         Duration::from_secs(20),
@@ -233,13 +242,13 @@ fn what_is_renewed_outlives_a_full_disk() {
 }
 
 #[test]
-fn a_disk_without_inodes_is_told_from_one_without_space() {
+fn inode_exhaustion_has_its_own_error_message() {
     need_root();
     let scratch = Scratch::new();
     let disk = SmallDisk::with_inodes(&scratch.join("disk"), 4);
     let data = disk.0.join("store").display().to_string();
-    let words = format!("no free inodes on {}, see df -i", disk.0.display());
+    let expected = format!("no free inodes on {}, see df -i", disk.0.display());
     let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
-    let line = [&["store", "--data-dir", &data], &listen[..]].concat();
-    berth().run(&line).refused(&words);
+    let args = [&["store", "--data-dir", &data], &listen[..]].concat();
+    berth().run(&args).assert_fails(&expected);
 }

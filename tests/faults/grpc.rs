@@ -44,11 +44,11 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
 
 /// One connection.
 #[derive(Clone)]
-pub(crate) struct Grpc(SendRequest<Bytes>);
+pub(crate) struct GrpcConnection(SendRequest<Bytes>);
 
-impl Grpc {
+impl GrpcConnection {
     /// With a `window` of 0 it takes no responses.
-    pub(crate) async fn connect(address: SocketAddr, window: u32) -> Grpc {
+    pub(crate) async fn connect(address: SocketAddr, window: u32) -> GrpcConnection {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         socket.set_nodelay(true).unwrap();
         let mut builder = h2::client::Builder::new();
@@ -57,35 +57,40 @@ impl Grpc {
             .initial_connection_window_size(1 << 30);
         let (client, connection) = builder.handshake(socket).await.unwrap();
         tokio::spawn(connection);
-        Grpc(client)
+        GrpcConnection(client)
     }
 
-    pub(crate) async fn begin(
+    pub(crate) async fn start_call(
         &self,
         method: &str,
         request: Bytes,
         is_last: bool,
     ) -> Result<ResponseFuture, h2::Error> {
-        let head = http::Request::post(format!("http://store/etcdserverpb.{method}"))
+        let builder = http::Request::post(format!("http://store/etcdserverpb.{method}"))
             .header("content-type", "application/grpc");
         let (response, mut body) = self
             .0
             .clone()
             .ready()
             .await?
-            .send_request(head.body(()).unwrap(), false)?;
+            .send_request(builder.body(()).unwrap(), false)?;
         body.send_data(request, is_last)?;
         Ok(response)
     }
 
     /// Makes the same call many times at once, and returns the errors.
-    pub(crate) async fn errors_of(&self, count: usize, method: &'static str, request: Bytes) -> Vec<String> {
+    pub(crate) async fn concurrent_call_errors(
+        &self,
+        count: usize,
+        method: &'static str,
+        request: Bytes,
+    ) -> Vec<String> {
         let call = |_| {
             let (client, request) = (self.clone(), request.clone());
             async move {
                 read(
                     client
-                        .begin(method, request, true)
+                        .start_call(method, request, true)
                         .await
                         .map_err(|error| error.to_string())?,
                     usize::MAX,
@@ -104,13 +109,13 @@ impl Grpc {
 }
 
 /// Reads a response to its end, or until it has `enough` bytes, and returns their number.
-pub(crate) async fn read(response: ResponseFuture, enough: usize) -> Result<usize, String> {
-    let (head, mut body) = response.await.map_err(|error| error.to_string())?.into_parts();
-    if let Some(message) = head.headers.get("grpc-message") {
+pub(crate) async fn read(response: ResponseFuture, min_bytes: usize) -> Result<usize, String> {
+    let (parts, mut body) = response.await.map_err(|error| error.to_string())?.into_parts();
+    if let Some(message) = parts.headers.get("grpc-message") {
         return Err(message.to_str().unwrap().to_owned());
     }
     let mut bytes = 0;
-    while bytes < enough
+    while bytes < min_bytes
         && let Some(data) = body.data().await
     {
         let count = data.map_err(|error| error.to_string())?.len();

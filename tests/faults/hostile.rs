@@ -10,95 +10,101 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::berth;
 use crate::raw::{
-    FORM, connections, crowd, expect_fast, expect_released, is_closed, read_answer, read_head, resident,
-    wrapped,
+    FORM, connection_count, expect_low_latency, is_closed, open_connections, read_headers, read_response,
+    resident_kib, wait_for_no_connections, wrapper_script,
 };
 
 /// Descriptors that are left to other tests of this process.
-const SPARE_FILES: u64 = 600;
+const RESERVED_FDS: u64 = 600;
 
 /// Raises the limit of open files; gives how many of `wanted` connections can be had.
-fn room_for(wanted: usize) -> usize {
+fn available_connections(wanted: usize) -> usize {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
-    let room = usize::try_from(hard.saturating_sub(SPARE_FILES))
+    let available = usize::try_from(hard.saturating_sub(RESERVED_FDS))
         .unwrap()
         .min(wanted);
-    if room < wanted {
-        println!("the limit of open files allows {room} connections, not {wanted}");
+    if available < wanted {
+        println!("the limit of open files allows {available} connections, not {wanted}");
     }
     assert!(
-        room > 300,
+        available > 300,
         "the limit of open files is too low for any crowd: {hard}"
     );
-    room
+    available
 }
 
 /// What takes milliseconds may take so long on a busy machine.
-const BUSY: Duration = Duration::from_secs(15);
+const MAX_LATENCY: Duration = Duration::from_secs(15);
 
 #[test]
-fn slow_heads_and_idle_connections_hold_up_nobody() {
+fn slow_headers_and_idle_connections_do_not_block_other_clients() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    let slow = room_for(2_000);
-    let begun = Instant::now();
-    let mut slow = crowd(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
-    let cut = std::thread::scope(|scope| {
-        let dripping = scope.spawn(|| {
+    let slow = available_connections(2_000);
+    let started = Instant::now();
+    let mut slow = open_connections(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
+    let closed = std::thread::scope(|scope| {
+        let slow_sender = scope.spawn(|| {
             until("the end of the slow heads", Duration::from_secs(60), || {
-                let cut = slow
+                let closed = slow
                     .iter_mut()
                     .filter_map(|socket| socket.write_all(b"x").err())
                     .count();
-                (cut == slow.len() || begun.elapsed() >= Duration::from_secs(30)).then_some(cut)
+                (closed == slow.len() || started.elapsed() >= Duration::from_secs(30)).then_some(closed)
             })
         });
-        expect_fast("a client beside slow heads", address);
-        dripping.join().unwrap()
+        expect_low_latency("a client beside slow heads", address);
+        slow_sender.join().unwrap()
     });
-    assert_eq!(cut, slow.len(), "every slow head is cut, dripping or not");
-    println!("{cut} slow heads were cut within {:?}", begun.elapsed());
+    assert_eq!(closed, slow.len(), "every slow head is cut, dripping or not");
+    println!("{closed} slow heads were cut within {:?}", started.elapsed());
     drop(slow);
-    idle_connections(&store);
+    check_idle_connections(&store);
 }
 
-fn idle_connections(store: &Store) {
+fn check_idle_connections(store: &Store) {
     let address = store.address();
-    let before = resident(store);
-    let count = room_for(10_000);
-    let mut idle = crowd(address, count, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n");
+    let before = resident_kib(store);
+    let count = available_connections(10_000);
+    let mut idle = open_connections(address, count, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n");
     for socket in &mut idle {
-        assert!(read_answer(socket).starts_with("HTTP/1.1 200 "));
+        assert!(read_response(socket).starts_with("HTTP/1.1 200 "));
     }
-    expect_fast("a client beside idle connections", address);
-    let each = resident(store).saturating_sub(before) * 1024 / idle.len() as u64;
-    println!("{} idle connections, {each} bytes each", idle.len());
-    assert!(each < 16 << 10, "an idle connection holds {each} bytes");
+    expect_low_latency("a client beside idle connections", address);
+    let bytes_per_connection = resident_kib(store).saturating_sub(before) * 1024 / idle.len() as u64;
+    println!(
+        "{} idle connections, {bytes_per_connection} bytes each",
+        idle.len()
+    );
+    assert!(
+        bytes_per_connection < 16 << 10,
+        "an idle connection holds {bytes_per_connection} bytes"
+    );
     drop(idle);
-    expect_released(store, "connections that left", Duration::from_secs(60));
+    wait_for_no_connections(store, "connections that left", Duration::from_secs(60));
 }
 
 #[test]
-fn crowds_that_come_and_go_leave_no_memory_behind() {
+fn connection_bursts_do_not_leak_memory() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let count = room_for(2_000);
+    let count = available_connections(2_000);
     let mut peaks = Vec::new();
     for _ in 0..5 {
-        let mut sockets = crowd(
+        let mut sockets = open_connections(
             store.address(),
             count,
             b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n",
         );
         for socket in &mut sockets {
-            read_answer(socket);
+            read_response(socket);
         }
         // A leak adds to the peak. How much the allocator returns afterwards varies by 7 MiB.
-        peaks.push(resident(&store));
+        peaks.push(resident_kib(&store));
         drop(sockets);
-        expect_released(&store, "connections that left", Duration::from_secs(60));
+        wait_for_no_connections(&store, "connections that left", Duration::from_secs(60));
     }
     println!("KiB with each of five crowds: {peaks:?}");
     // The first crowd makes the allocator's arenas.
@@ -113,42 +119,42 @@ fn ten_thousand_idle_watchers_are_cheap_and_one_event_reaches_a_thousand() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    let all = room_for(10_000);
-    let mut quiet = crowd(
+    let total = available_connections(10_000);
+    let mut idle = open_connections(
         address,
-        all - all / 10,
+        total - total / 10,
         b"GET /v2/keys/quiet?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
     );
-    let mut awake = crowd(
+    let mut notified = open_connections(
         address,
-        all / 10,
+        total / 10,
         b"GET /v2/keys/loud?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
     );
-    for socket in quiet.iter_mut().chain(&mut awake) {
-        assert!(read_head(socket).starts_with("HTTP/1.1 200 "));
+    for socket in idle.iter_mut().chain(&mut notified) {
+        assert!(read_headers(socket).starts_with("HTTP/1.1 200 "));
     }
-    let memory = resident(&store);
-    println!("{all} watchers, {memory} KiB in all");
-    assert!(memory < 100 * 1024, "{all} watchers take {memory} KiB");
-    let begun = Instant::now();
+    let memory = resident_kib(&store);
+    println!("{total} watchers, {memory} KiB in all");
+    assert!(memory < 100 * 1024, "{total} watchers take {memory} KiB");
+    let started = Instant::now();
     request(address, "PUT", "/v2/keys/loud", &[FORM], b"value=now").unwrap();
-    for socket in &mut awake {
+    for socket in &mut notified {
         let mut size = [0; 4];
         socket.read_exact(&mut size).unwrap();
     }
-    let taken = begun.elapsed();
-    println!("one event reached {} watchers within {taken:?}", awake.len());
-    assert!(taken < BUSY, "{taken:?}");
+    let elapsed = started.elapsed();
+    println!("one event reached {} watchers within {elapsed:?}", notified.len());
+    assert!(elapsed < MAX_LATENCY, "{elapsed:?}");
     assert!(
-        !quiet.iter_mut().step_by(100).any(is_closed),
+        !idle.iter_mut().step_by(100).any(is_closed),
         "a quiet watcher was closed"
     );
-    drop((quiet, awake));
-    expect_released(&store, "watches of clients that left", Duration::from_secs(60));
+    drop((idle, notified));
+    wait_for_no_connections(&store, "watches of clients that left", Duration::from_secs(60));
 }
 
 #[test]
-fn readers_that_do_not_read_are_cut() {
+fn stalled_readers_are_disconnected() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
@@ -156,22 +162,22 @@ fn readers_that_do_not_read_are_cut() {
     // All of it together is below what may wait for slow readers.
     for number in 0..16 {
         let target = format!("/v2/keys/large/{number}");
-        let answer = request(address, "PUT", &target, &[FORM], value.as_bytes()).unwrap();
-        assert_eq!(answer.status, 201);
+        let response = request(address, "PUT", &target, &[FORM], value.as_bytes()).unwrap();
+        assert_eq!(response.status, 201);
     }
     let text = "GET /v2/keys/large HTTP/1.1\r\nHost: t\r\n\r\n";
     let hyper = "GET /v2/keys/large HTTP/1.1\r\nHost: t\r\nExpect: nothing\r\n\r\n";
     let limit = Duration::from_secs(30);
-    expect_released(&store, "the connections of the writes", limit);
-    let begun = Instant::now();
-    let mut stuck = crowd(address, 2, text.as_bytes());
-    stuck.extend(crowd(address, 2, hyper.as_bytes()));
+    wait_for_no_connections(&store, "the connections of the writes", limit);
+    let started = Instant::now();
+    let mut stuck = open_connections(address, 2, text.as_bytes());
+    stuck.extend(open_connections(address, 2, hyper.as_bytes()));
     // A trickle is hardly better than nothing.
-    let mut trickling = crowd(address, 1, text.as_bytes());
-    trickling.extend(crowd(address, 1, hyper.as_bytes()));
+    let mut trickling = open_connections(address, 1, text.as_bytes());
+    trickling.extend(open_connections(address, 1, hyper.as_bytes()));
     let all = stuck.len() + trickling.len();
     until("slow readers to be accepted", limit, || {
-        (connections(&store) == all).then_some(())
+        (connection_count(&store) == all).then_some(())
     });
     let mut last = Instant::now();
     until("slow readers to be cut", Duration::from_secs(90), || {
@@ -182,11 +188,11 @@ fn readers_that_do_not_read_are_cut() {
                 let _ = socket.read(&mut [0; 1024]);
             }
         }
-        (connections(&store) == 0).then_some(())
+        (connection_count(&store) == 0).then_some(())
     });
-    println!("slow readers were cut after {:?}", begun.elapsed());
+    println!("slow readers were cut after {:?}", started.elapsed());
     assert!(
-        begun.elapsed() > Duration::from_secs(25),
+        started.elapsed() > Duration::from_secs(25),
         "a reader may pause for half a minute"
     );
     let whole = request(address, "GET", "/v2/keys/large", &[], b"").unwrap();
@@ -194,14 +200,14 @@ fn readers_that_do_not_read_are_cut() {
 }
 
 /// The kernel's timer for the server's side of a connection: 2 is keep-alive.
-fn timer(store: &Store, client: SocketAddr) -> Option<String> {
+fn active_tcp_timer(store: &Store, client: SocketAddr) -> Option<String> {
     let hex = |port: u16| format!(":{port:04X}");
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     table.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let ours = words.get(1)?.ends_with(&hex(store.address().port()));
-        let theirs = words.get(2)?.ends_with(&hex(client.port()));
-        (ours && theirs).then(|| words[5].split(':').next().unwrap().to_owned())
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let local_matches = fields.get(1)?.ends_with(&hex(store.address().port()));
+        let remote_matches = fields.get(2)?.ends_with(&hex(client.port()));
+        (local_matches && remote_matches).then(|| fields[5].split(':').next().unwrap().to_owned())
     })
 }
 
@@ -214,18 +220,18 @@ fn half_open_connections_are_released() {
     for round in 0..50 {
         for target in ["/version", "/v2/keys", "/metrics", "/v2/stats/self"] {
             let text = format!("GET {target} HTTP/1.1\r\nHost: t\r\n\r\n");
-            let mut asking = crowd(address, 1, text.as_bytes()).remove(0);
-            asking.shutdown(Shutdown::Write).unwrap();
-            let mut answer = String::new();
-            asking.read_to_string(&mut answer).unwrap();
+            let mut client_socket = open_connections(address, 1, text.as_bytes()).remove(0);
+            client_socket.shutdown(Shutdown::Write).unwrap();
+            let mut response = String::new();
+            client_socket.read_to_string(&mut response).unwrap();
             assert!(
-                answer.starts_with("HTTP/1.1 200 "),
-                "round {round}, {target}: {answer:?}"
+                response.starts_with("HTTP/1.1 200 "),
+                "round {round}, {target}: {response:?}"
             );
         }
     }
-    let partial = crowd(address, 10, b"GET /v2/keys HTTP/1.1\r\nHo");
-    let watching = crowd(
+    let partial = open_connections(address, 10, b"GET /v2/keys HTTP/1.1\r\nHo");
+    let watching = open_connections(
         address,
         10,
         b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
@@ -234,49 +240,49 @@ fn half_open_connections_are_released() {
         socket.shutdown(Shutdown::Write).unwrap();
     }
     let limit = Duration::from_secs(30);
-    expect_released(&store, "half-closed connections", limit);
+    wait_for_no_connections(&store, "half-closed connections", limit);
     // Whoever says nothing is let go of when the time for a head is over.
-    let mut silent = crowd(address, 50, b"");
+    let mut silent = open_connections(address, 50, b"");
     for socket in &mut silent {
         socket.set_read_timeout(Some(limit)).unwrap();
-        let said = socket.read(&mut [0; 1]);
+        let result = socket.read(&mut [0; 1]);
         assert!(
-            said.as_ref().is_ok_and(|length| *length == 0),
-            "the store closes a silent connection: {said:?}"
+            result.as_ref().is_ok_and(|length| *length == 0),
+            "the store closes a silent connection: {result:?}"
         );
     }
-    expect_released(&store, "silent connections", limit);
+    wait_for_no_connections(&store, "silent connections", limit);
     drop((partial, watching, silent));
     // A watcher whose machine is gone says nothing at all: the kernel asks after it.
-    let mut watching = crowd(
+    let mut watching = open_connections(
         address,
         1,
         b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
     )
     .remove(0);
-    read_head(&mut watching);
+    read_headers(&mut watching);
     let client = watching.local_addr().unwrap();
     until("the keep-alive timer of a watch", limit, || {
-        timer(&store, client).filter(|timer| timer == "02")
+        active_tcp_timer(&store, client).filter(|timer| timer == "02")
     });
 }
 
 #[test]
-fn few_descriptors_mean_few_connections_and_no_harm() {
+fn low_fd_limit_caps_connections_without_errors() {
     let scratch = Scratch::new();
-    let berth = wrapped(&scratch, "ulimit -n 300 && exec \"$B\" \"$@\"");
+    let berth = wrapper_script(&scratch, "ulimit -n 300 && exec \"$B\" \"$@\"");
     let mut store = Store::start_in(&berth, &scratch.join("store"), &["--snapshot-count", "200"]);
     let address = store.address();
-    let ask = b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n";
+    let raw_request = b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n";
     // More than the limit: those beyond wait in the kernel's queue.
-    let mut sockets = crowd(address, 400, ask);
+    let mut sockets = open_connections(address, 400, raw_request);
     let mut served = 0;
     for socket in &mut sockets {
         socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
         if socket.peek(&mut [0]).is_err() {
             break;
         }
-        read_answer(socket);
+        read_response(socket);
         served += 1;
     }
     println!("{served} connections with 300 descriptors");
@@ -290,7 +296,7 @@ fn few_descriptors_mean_few_connections_and_no_harm() {
             number % 50
         );
         writer.write_all(text.as_bytes()).unwrap();
-        assert!(read_answer(&mut writer).starts_with("HTTP/1.1 20"));
+        assert!(read_response(&mut writer).starts_with("HTTP/1.1 20"));
     }
     // One that leaves makes room for one that waits.
     let waiting = &mut sockets[399 - 1];
@@ -298,7 +304,7 @@ fn few_descriptors_mean_few_connections_and_no_harm() {
     let mut waiting = sockets.pop().unwrap();
     drop((sockets, writer));
     waiting.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    assert!(read_answer(&mut waiting).starts_with("HTTP/1.1 200 "));
+    assert!(read_response(&mut waiting).starts_with("HTTP/1.1 200 "));
     assert!(!store.log().contains("accept failed"), "{}", store.log());
     store.stop();
 }

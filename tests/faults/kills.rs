@@ -10,42 +10,46 @@ use crate::berth;
 
 /// How often the store is killed, and with `BERTH_TEST_FULL`.
 const ROUNDS: u64 = 20;
-const ROUNDS_IN_FULL: u64 = 200;
+const FULL_RUN_ROUNDS: u64 = 200;
 /// Writers that keep it busy.
 const WRITERS: u64 = 4;
 
 /// Writes `/w/<writer>` = 1, 2, 3 … until told to stop or the store is away; gives the last acknowledged number.
-fn write_on(address: SocketAddr, writer: u64, from: u64, stop: &AtomicBool) -> u64 {
+fn write_until_stopped(address: SocketAddr, writer: u64, from: u64, stop: &AtomicBool) -> u64 {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let mut acknowledged = from;
     while !stop.load(Ordering::Relaxed) {
         let next = acknowledged + 1;
-        let answer = request(
+        let response = request(
             address,
             "PUT",
             &format!("/v2/keys/w/{writer}"),
             &form,
             format!("value={next}").as_bytes(),
         );
-        match answer {
-            Ok(answer) if answer.status == 200 || answer.status == 201 => acknowledged = next,
+        match response {
+            Ok(response) if response.status == 200 || response.status == 201 => acknowledged = next,
             _ => break,
         }
     }
     acknowledged
 }
 
-fn stored(address: SocketAddr, writer: u64) -> u64 {
-    let answer = request(address, "GET", &format!("/v2/keys/w/{writer}"), &[], b"").unwrap();
-    if answer.status == 404 {
+fn stored_value(address: SocketAddr, writer: u64) -> u64 {
+    let response = request(address, "GET", &format!("/v2/keys/w/{writer}"), &[], b"").unwrap();
+    if response.status == 404 {
         return 0;
     }
-    answer.json()["node"]["value"].as_str().unwrap().parse().unwrap()
+    response.json()["node"]["value"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 #[test]
 fn kills_lose_no_acknowledged_write() {
-    let rounds = rounds(ROUNDS, ROUNDS_IN_FULL);
+    let rounds = rounds(ROUNDS, FULL_RUN_ROUNDS);
     let scratch = Scratch::new();
     // Few entries between snapshots, so that kills also fall into snapshots and log removal.
     let mut store = Store::start_in(&berth(), &scratch.join("store"), &["--snapshot-count", "500"]);
@@ -60,7 +64,7 @@ fn kills_lose_no_acknowledged_write() {
             let stop = &stop;
             let writers: Vec<_> = (0..WRITERS)
                 .zip(&last)
-                .map(|(writer, from)| scope.spawn(move || write_on(address, writer, *from, stop)))
+                .map(|(writer, from)| scope.spawn(move || write_until_stopped(address, writer, *from, stop)))
                 .collect();
             let deadline = Instant::now() + pause;
             until("the moment of the kill", Duration::from_secs(1), || {
@@ -72,7 +76,7 @@ fn kills_lose_no_acknowledged_write() {
         });
         store.restart();
         for (writer, acknowledged) in (0..WRITERS).zip(&acknowledged) {
-            let stored = stored(address, writer);
+            let stored = stored_value(address, writer);
             // One write beyond the last answer may have been on its way.
             assert!(
                 stored == *acknowledged || stored == acknowledged + 1,
@@ -104,9 +108,9 @@ fn indexes_and_history_survive_a_restart() {
     }
     store.stop();
     store.restart();
-    let answer = request(store.address(), "GET", "/v2/keys/k", &[], b"").unwrap();
-    assert_eq!(answer.json()["node"]["modifiedIndex"], 23);
-    assert_eq!(answer.header("x-etcd-index"), Some("23"));
+    let response = request(store.address(), "GET", "/v2/keys/k", &[], b"").unwrap();
+    assert_eq!(response.json()["node"]["modifiedIndex"], 23);
+    assert_eq!(response.header("x-etcd-index"), Some("23"));
     let past = request(
         store.address(),
         "GET",
@@ -121,7 +125,7 @@ fn indexes_and_history_survive_a_restart() {
 }
 
 #[test]
-fn a_snapshot_and_the_log_after_it_make_the_whole_state() {
+fn snapshot_plus_log_restores_the_full_state() {
     let scratch = Scratch::new();
     let mut store = Store::start_in(&berth(), &scratch.join("store"), &["--snapshot-count", "100"]);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];

@@ -5,16 +5,16 @@
 mod clocks;
 mod disk;
 mod grpc;
+mod host_chaos;
 mod hostile;
 mod kills;
 mod limits;
+mod mass_expiry;
 mod memory;
-mod memory_storm;
-mod one_host;
+mod memory_stress;
 mod raw;
-mod start;
-mod storm;
-mod terrible_day;
+mod single_host;
+mod startup_errors;
 
 use berth_harness::Berth;
 

@@ -7,11 +7,11 @@ use berth_etcd3::kv::{Compare, PutRequest, RequestOp, TxnRequest};
 use berth_harness::{Response, Scratch, Store, V3, base64, eventually, need_root, request};
 use serde_json::json;
 
-use crate::grpc::{Grpc, framed, put, range, read, watch};
-use crate::raw::{crowd, wrapped};
+use crate::grpc::{GrpcConnection, framed, put, range, read, watch};
+use crate::raw::{open_connections, wrapper_script};
 
-const LIMIT: usize = 512 << 20;
-pub(crate) const WINDOW: u32 = 1 << 20;
+const MEMORY_LIMIT: usize = 512 << 20;
+pub(crate) const HTTP2_WINDOW: u32 = 1 << 20;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Cgroup(PathBuf);
@@ -22,15 +22,15 @@ impl Drop for Cgroup {
     }
 }
 
-/// The kernel kills it if it needs more than [`LIMIT`].
-pub(crate) struct Limited {
+/// The kernel kills it if it needs more than [`MEMORY_LIMIT`].
+pub(crate) struct MemoryLimitedStore {
     pub(crate) store: Store,
     _cgroup: Cgroup,
     _scratch: Scratch,
 }
 
-impl Limited {
-    pub(crate) fn start() -> Limited {
+impl MemoryLimitedStore {
+    pub(crate) fn start() -> MemoryLimitedStore {
         need_root();
         let (scratch, v1) = (Scratch::new(), Path::new("/sys/fs/cgroup/memory"));
         let (parent, file) = if v1.exists() {
@@ -40,19 +40,19 @@ impl Limited {
         };
         let cgroup = Cgroup(parent.join(scratch.name()));
         std::fs::create_dir(&cgroup.0).unwrap();
-        std::fs::write(cgroup.0.join(file), LIMIT.to_string()).unwrap();
-        let berth = wrapped(
+        std::fs::write(cgroup.0.join(file), MEMORY_LIMIT.to_string()).unwrap();
+        let berth = wrapper_script(
             &scratch,
             &format!("echo $$ > {}/cgroup.procs && exec $B \"$@\"", cgroup.0.display()),
         );
-        Limited {
+        MemoryLimitedStore {
             store: Store::start(&berth, &scratch),
             _cgroup: cgroup,
             _scratch: scratch,
         }
     }
 
-    pub(crate) fn v2(&self, method: &str, key: &str, value: &str) -> Response {
+    pub(crate) fn v2_request(&self, method: &str, key: &str, value: &str) -> Response {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         request(
             self.store.address(),
@@ -64,21 +64,22 @@ impl Limited {
         .unwrap()
     }
 
-    pub(crate) fn v3(&self) -> V3 {
+    pub(crate) fn v3_client(&self) -> V3 {
         V3::new(self.store.address())
     }
 
     pub(crate) fn metric(&self, name: &str) -> usize {
-        let page = request(self.store.address(), "GET", "/metrics", &[], b"")
+        let metrics = request(self.store.address(), "GET", "/metrics", &[], b"")
             .unwrap()
             .text();
-        page.lines()
+        metrics
+            .lines()
             .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
             .unwrap()
     }
 
-    async fn grpc(&self) -> Grpc {
-        Grpc::connect(self.store.address(), WINDOW).await
+    async fn grpc(&self) -> GrpcConnection {
+        GrpcConnection::connect(self.store.address(), HTTP2_WINDOW).await
     }
 }
 
@@ -90,7 +91,7 @@ pub(crate) fn txn_of(count: usize, operation: impl Into<RequestOp>) -> TxnReques
 }
 
 #[track_caller]
-fn expect_only(errors: &[String], text: &str) {
+fn assert_all_errors_contain(errors: &[String], text: &str) {
     assert!(
         !errors.is_empty() && errors.iter().all(|error| error.contains(text)),
         "{errors:?}"
@@ -98,13 +99,13 @@ fn expect_only(errors: &[String], text: &str) {
 }
 
 #[tokio::test]
-async fn concurrent_puts_stop_at_the_quota_of_the_cgroup_and_a_full_store_is_cleaned_up() {
-    let mut member = Limited::start();
-    assert_eq!(member.metric("etcd_server_quota_backend_bytes"), LIMIT / 4);
+async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
+    let mut member = MemoryLimitedStore::start();
+    assert_eq!(member.metric("etcd_server_quota_backend_bytes"), MEMORY_LIMIT / 4);
     let client = member.grpc().await;
     assert!(
         client
-            .errors_of(1, "KV/Put", framed(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", framed(&put("k", 1_400_000)))
             .await
             .is_empty()
     );
@@ -112,45 +113,52 @@ async fn concurrent_puts_stop_at_the_quota_of_the_cgroup_and_a_full_store_is_cle
         ignore_value: true,
         ..put("k", 0)
     };
-    expect_only(
-        &client.errors_of(2_000, "KV/Put", framed(&again)).await,
+    assert_all_errors_contain(
+        &client
+            .concurrent_call_errors(2_000, "KV/Put", framed(&again))
+            .await,
         "database space exceeded",
     );
-    assert!(member.metric("berth_memory_keys_bytes") <= LIMIT / 4 + 4096);
+    assert!(member.metric("berth_memory_keys_bytes") <= MEMORY_LIMIT / 4 + 4096);
 
     let value = "v".repeat(1_400_000);
     let refused = (0..40)
-        .map(|number| member.v2("PUT", &format!("big/{number}"), &value))
+        .map(|number| member.v2_request("PUT", &format!("big/{number}"), &value))
         .find(|response| response.status != 201);
     assert!(refused.unwrap().text().contains("--memory-budget"));
     member.store.kill();
     member.store.restart();
-    assert_eq!(member.v2("DELETE", "big?recursive=true", "").status, 200);
-    let deleted = member.v3().ok("kv/deleterange", &json!({"key": base64("k")}));
-    member.v3().ok(
+    assert_eq!(member.v2_request("DELETE", "big?recursive=true", "").status, 200);
+    let deleted = member
+        .v3_client()
+        .ok("kv/deleterange", &json!({"key": base64("k")}));
+    member.v3_client().ok(
         "kv/compaction",
         &json!({"revision": deleted["header"]["revision"]}),
     );
-    member.v3().put("k", &value).unwrap();
-    assert_eq!(member.v2("PUT", "big/0", &value).status, 201);
+    member.v3_client().put("k", &value).unwrap();
+    assert_eq!(member.v2_request("PUT", "big/0", &value).status, 201);
 }
 
 #[tokio::test]
-async fn honest_clients_wait_for_memory_and_all_succeed() {
-    let member = Limited::start();
+async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
+    let member = MemoryLimitedStore::start();
     let client = member.grpc().await;
     for (count, method, request) in [
         (100, "KV/Put", framed(&put("k", 1_000_000))),
         (6_000, "KV/Put", framed(&put("small", 10))),
         (200, "KV/Range", framed(&range("k", ""))),
     ] {
-        assert_eq!(client.errors_of(count, method, request).await, [""; 0]);
+        assert_eq!(
+            client.concurrent_call_errors(count, method, request).await,
+            [""; 0]
+        );
     }
     let mut watches = tokio::task::JoinSet::new();
     for _ in 0..500 {
         watches.spawn(read(
             client
-                .begin("Watch/Watch", framed(&watch("k")), false)
+                .start_call("Watch/Watch", framed(&watch("k")), false)
                 .await
                 .unwrap(),
             1_400_000,
@@ -158,7 +166,7 @@ async fn honest_clients_wait_for_memory_and_all_succeed() {
     }
     assert!(
         client
-            .errors_of(1, "KV/Put", framed(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", framed(&put("k", 1_400_000)))
             .await
             .is_empty()
     );
@@ -172,8 +180,8 @@ async fn honest_clients_wait_for_memory_and_all_succeed() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_bounded_in_parts_work_and_response() {
-    let member = Limited::start();
+async fn transaction_operations_work_and_response_size_are_limited() {
+    let member = MemoryLimitedStore::start();
     let client = member.grpc().await;
     let success = (0..128)
         .map(|number| put(&format!("k{number}"), 10_000).into())
@@ -182,7 +190,12 @@ async fn a_transaction_is_bounded_in_parts_work_and_response() {
         success,
         ..TxnRequest::default()
     };
-    assert!(client.errors_of(1, "KV/Txn", framed(&fill)).await.is_empty());
+    assert!(
+        client
+            .concurrent_call_errors(1, "KV/Txn", framed(&fill))
+            .await
+            .is_empty()
+    );
     let compare = Compare {
         key: "k".into(),
         range_end: "l".into(),
@@ -206,39 +219,47 @@ async fn a_transaction_is_bounded_in_parts_work_and_response() {
         (costly(64), "too many keys"),
         (txn_of(128, range("k", "l")), "more than 64 MiB"),
     ] {
-        expect_only(&client.errors_of(1, "KV/Txn", framed(&txn)).await, text);
+        assert_all_errors_contain(
+            &client.concurrent_call_errors(1, "KV/Txn", framed(&txn)).await,
+            text,
+        );
     }
-    assert!(client.errors_of(3, "KV/Txn", framed(&costly(2))).await.is_empty());
+    assert!(
+        client
+            .concurrent_call_errors(3, "KV/Txn", framed(&costly(2)))
+            .await
+            .is_empty()
+    );
     let refused = member
-        .v3()
+        .v3_client()
         .call("kv/txn", &json!({"compare": vec![json!({}); 100_000]}));
     assert!(refused.unwrap_err().contains("too many operations"));
 }
 
 #[test]
-fn waiters_and_announced_bodies_take_no_room_and_a_deadline_ends_a_wait() {
-    let member = Limited::start();
-    let (address, v3) = (member.store.address(), member.v3());
+fn lock_waiters_and_unsent_bodies_reserve_no_memory_and_deadline_cancels_wait() {
+    let member = MemoryLimitedStore::start();
+    let (address, v3) = (member.store.address(), member.v3_client());
     let lock = |lease: u8| {
         v3.ok("lease/grant", &json!({"ID": lease, "TTL": 600}));
         json!({"name": base64("job"), "lease": lease})
     };
     v3.ok("lock/lock", &lock(1));
-    let late = request(
+    let timed_out = request(
         address,
         "POST",
         "/v3/lock/lock",
         &[("Grpc-Timeout", "200m")],
         lock(2).to_string().as_bytes(),
     );
-    assert_eq!(late.unwrap().status, 504);
+    assert_eq!(timed_out.unwrap().status, 504);
     eventually("the waiter's key to go", TIMEOUT, || {
         v3.get("job/2").unwrap().is_none().then_some(())
     });
 
     let body = lock(3).to_string();
     let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: a\r\n";
-    let _waiters = crowd(
+    let _waiters = open_connections(
         address,
         60,
         format!(
@@ -247,7 +268,7 @@ fn waiters_and_announced_bodies_take_no_room_and_a_deadline_ends_a_wait() {
         )
         .as_bytes(),
     );
-    let _silent = crowd(
+    let _silent = open_connections(
         address,
         60,
         format!("{head}Content-Length: 2000000\r\n\r\n{{").as_bytes(),
@@ -259,17 +280,17 @@ fn waiters_and_announced_bodies_take_no_room_and_a_deadline_ends_a_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn stalled_readers_of_snapshots_time_out() {
-    let member = Limited::start();
-    member.v3().put("large", &"v".repeat(1_000_000)).unwrap();
+    let member = MemoryLimitedStore::start();
+    member.v3_client().put("large", &"v".repeat(1_000_000)).unwrap();
     let (stalled, request) = (
-        Grpc::connect(member.store.address(), 0).await,
+        GrpcConnection::connect(member.store.address(), 0).await,
         framed(&berth_etcd3::Empty {}),
     );
     let mut bodies = Vec::new();
     for _ in 0..2 {
         bodies.push(
             stalled
-                .begin("Maintenance/Snapshot", request.clone(), true)
+                .start_call("Maintenance/Snapshot", request.clone(), true)
                 .await
                 .unwrap()
                 .await
@@ -288,18 +309,18 @@ async fn stalled_readers_of_snapshots_time_out() {
 }
 
 #[test]
-fn a_failed_comparison_quotes_only_the_beginning_of_a_long_value() {
-    let member = Limited::start();
-    assert_eq!(member.v2("PUT", "k", &"v".repeat(1_400_000)).status, 201);
-    let error = member.v2("PUT", "k?prevValue=x", "y").text();
+fn failed_comparison_truncates_long_value_in_error() {
+    let member = MemoryLimitedStore::start();
+    assert_eq!(member.v2_request("PUT", "k", &"v".repeat(1_400_000)).status, 201);
+    let error = member.v2_request("PUT", "k?prevValue=x", "y").text();
     assert!(error.contains(&format!("[x != {}...]", "v".repeat(1_024))));
 }
 
 #[test]
-fn a_store_whose_v2_keys_fill_their_share_is_unhealthy() {
+fn store_is_unhealthy_when_v2_keys_exhaust_their_memory_budget() {
     let scratch = Scratch::new();
     let store = Store::start(
-        &wrapped(&scratch, "exec $B \"$@\" --memory-budget 128m"),
+        &wrapper_script(&scratch, "exec $B \"$@\" --memory-budget 128m"),
         &scratch,
     );
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
@@ -319,7 +340,7 @@ fn a_store_whose_v2_keys_fill_their_share_is_unhealthy() {
 
 #[test]
 fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
-    let member = Limited::start();
+    let member = MemoryLimitedStore::start();
     let send = |method, path: &str, body: serde_json::Value| {
         request(
             member.store.address(),
@@ -342,12 +363,12 @@ fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
     );
     for number in 0..90 {
         let name = format!("user{number}");
-        member.v3().ok(
+        member.v3_client().ok(
             "auth/user/add",
             &json!({"name": name, "options": {"no_password": true}}),
         );
         member
-            .v3()
+            .v3_client()
             .ok("auth/user/grant", &json!({"user": name, "role": "big"}));
     }
     assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));

@@ -19,7 +19,7 @@ pub(crate) fn connect(address: SocketAddr) -> TcpStream {
 }
 
 /// Opens connections that each begin with some bytes.
-pub(crate) fn crowd(address: SocketAddr, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
+pub(crate) fn open_connections(address: SocketAddr, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     (0..count)
         .map(|_| {
             let mut socket = connect(address);
@@ -30,7 +30,7 @@ pub(crate) fn crowd(address: SocketAddr, count: usize, bytes: &[u8]) -> Vec<TcpS
 }
 
 /// Reads up to the end of a head; what follows is left where it is.
-pub(crate) fn read_head(socket: &mut impl Read) -> String {
+pub(crate) fn read_headers(socket: &mut impl Read) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
@@ -41,8 +41,8 @@ pub(crate) fn read_head(socket: &mut impl Read) -> String {
 }
 
 /// Reads one whole answer of a known length.
-pub(crate) fn read_answer(socket: &mut impl Read) -> String {
-    let head = read_head(socket);
+pub(crate) fn read_response(socket: &mut impl Read) -> String {
+    let head = read_headers(socket);
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("Content-Length: "));
@@ -67,7 +67,7 @@ pub(crate) fn is_closed(socket: &mut TcpStream) -> bool {
 }
 
 /// The resident memory of a process, in KiB.
-pub(crate) fn resident(store: &Store) -> u64 {
+pub(crate) fn resident_kib(store: &Store) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", store.id())).unwrap();
     let line = status
         .lines()
@@ -79,68 +79,71 @@ pub(crate) fn resident(store: &Store) -> u64 {
 /// The connections that a store holds. A line of the kernel's table without an inode is of a connection that nobody has
 /// accepted yet, or that was let go of; no other descriptor of the store counts, and no earlier client. A table that changes
 /// while it is read may miss a line or show one twice.
-pub(crate) fn connections(store: &Store) -> usize {
+pub(crate) fn connection_count(store: &Store) -> usize {
     let std::net::IpAddr::V4(ip) = store.address().ip() else {
         panic!("{} is in another table", store.address());
     };
-    let ours = format!(
+    let listen_address = format!(
         "{:08X}:{:04X}",
         u32::from_le_bytes(ip.octets()),
         store.address().port()
     );
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let theirs = table.lines().filter_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, remote, state, ..] = words[..] else {
+    let remotes = table.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, state, ..] = fields[..] else {
             return None;
         };
-        let held = local == ours && state != "0A" && words.get(9).is_some_and(|inode| *inode != "0");
-        held.then_some(remote.to_owned())
+        let is_open =
+            local == listen_address && state != "0A" && fields.get(9).is_some_and(|inode| *inode != "0");
+        is_open.then_some(remote.to_owned())
     });
-    theirs.collect::<BTreeSet<String>>().len()
+    remotes.collect::<BTreeSet<String>>().len()
 }
 
 /// Waits until all connections are let go of.
-pub(crate) fn expect_released(store: &Store, what: &str, limit: Duration) {
-    until(what, limit, || (connections(store) == 0).then_some(()));
+pub(crate) fn wait_for_no_connections(store: &Store, description: &str, timeout: Duration) {
+    until(description, timeout, || {
+        (connection_count(store) == 0).then_some(())
+    });
 }
 
 /// The 99th percentile of writes and reads by one client on one connection.
-pub(crate) fn latency(address: SocketAddr) -> Duration {
+pub(crate) fn p99_latency(address: SocketAddr) -> Duration {
     let mut socket = connect(address);
-    let mut taken: Vec<Duration> = (0..200)
+    let mut latencies: Vec<Duration> = (0..200)
         .map(|number| {
             let text = if number % 2 == 0 {
                 "PUT /v2/keys/healthy?value=1 HTTP/1.1\r\nHost: t\r\nContent-Length: 0\r\n\r\n"
             } else {
                 "GET /v2/keys/healthy HTTP/1.1\r\nHost: t\r\n\r\n"
             };
-            let begun = Instant::now();
+            let started = Instant::now();
             socket.write_all(text.as_bytes()).unwrap();
-            let answer = read_answer(&mut socket);
-            assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
-            begun.elapsed()
+            let response = read_response(&mut socket);
+            assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+            started.elapsed()
         })
         .collect();
-    taken.sort();
-    taken[taken.len() * 99 / 100]
+    latencies.sort();
+    latencies[latencies.len() * 99 / 100]
 }
 
 /// A healthy client is served fast; other programs on this machine may spoil a measurement, not several.
-pub(crate) fn expect_fast(what: &str, address: SocketAddr) {
+pub(crate) fn expect_low_latency(description: &str, address: SocketAddr) {
     // Whoever is held up waits for seconds; on a busy machine all wait a little.
-    let longest = Duration::from_millis(500);
-    let seen = until(what, Duration::from_secs(20), || {
-        Some(latency(address)).filter(|seen| *seen < longest)
+    let max_latency = Duration::from_millis(500);
+    let p99 = until(description, Duration::from_secs(20), || {
+        Some(p99_latency(address)).filter(|p99| *p99 < max_latency)
     });
-    println!("{what}: p99 {seen:?}");
+    println!("{description}: p99 {p99:?}");
 }
 
 /// A program that runs berth by way of a shell's line; `$B` is the real one.
-pub(crate) fn wrapped(scratch: &Scratch, line: &str) -> Berth {
+pub(crate) fn wrapper_script(scratch: &Scratch, shell_command: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let path = scratch.join("wrapped");
-    let text = format!("#!/bin/sh\nB={}\n{line}\n", berth().program().display());
+    let text = format!("#!/bin/sh\nB={}\n{shell_command}\n", berth().program().display());
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     Berth::new(path)

@@ -4,17 +4,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// All Rust files below a directory.
-fn sources(place: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(place).unwrap().flatten() {
+fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() && path.file_name().is_some_and(|name| name != "target") {
-            found.extend(sources(&path));
-        } else if path.extension().is_some_and(|end| end == "rs") {
-            found.push(path);
+            files.extend(rust_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
         }
     }
-    found
+    files
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn every_known_escape_has_its_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text: String = ["tests", "runtime"]
         .iter()
-        .flat_map(|place| sources(&root.join(place)))
+        .flat_map(|dir| rust_files(&root.join(dir)))
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
     let table = fs::read_to_string(root.join("tests/runtime/escapes.txt")).unwrap();

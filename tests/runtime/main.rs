@@ -3,15 +3,15 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod audit;
-mod calls;
-mod hostile;
+mod host_visibility;
+mod malicious_archives;
 mod oci;
+mod privileges;
 mod races;
 #[path = "../docker_api/reference.rs"]
 #[expect(dead_code, reason = "the other suite needs more of it")]
 mod reference;
-mod rights;
-mod views;
+mod seccomp;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ use std::time::Duration;
 
 use berth_harness::{Berth, DockerCli, Scratch, busybox_rootfs, clients, need_root, run};
 
-use reference::{Daemon, skipped};
+use reference::{Daemon, skip_on_reference};
 
 /// Longest that a compiler or an archiver may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
@@ -32,40 +32,40 @@ fn berth() -> Berth {
 
 /// The program that tries things inside, compiled once: it must not need any library of an image.
 fn probe() -> &'static Path {
-    static PLACE: OnceLock<PathBuf> = OnceLock::new();
-    PLACE.get_or_init(|| {
-        let mut source = DefaultHasher::new();
-        include_str!("probe.c").hash(&mut source);
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("probe-{:x}", source.finish()));
+    static PROBE_PATH: OnceLock<PathBuf> = OnceLock::new();
+    PROBE_PATH.get_or_init(|| {
+        let mut hasher = DefaultHasher::new();
+        include_str!("probe.c").hash(&mut hasher);
+        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("probe-{:x}", hasher.finish()));
         if program.exists() {
             return program;
         }
-        let fresh = program.with_extension(std::process::id().to_string());
+        let temp_file = program.with_extension(std::process::id().to_string());
         let mut compiler = Command::new("cc");
         compiler
             .args(["-static", "-O1", "-Wall", "-Wextra", "-Werror", "-o"])
-            .arg(&fresh)
+            .arg(&temp_file)
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/runtime/probe.c"));
-        let finished = run(&mut compiler, PATIENCE);
+        let finished = run(&mut compiler, TIMEOUT);
         assert_eq!(finished.code, 0, "{}", finished.stderr);
         // It is never replaced: another test may be about to mount it.
-        drop(std::fs::hard_link(&fresh, &program));
-        std::fs::remove_file(&fresh).unwrap();
+        drop(std::fs::hard_link(&temp_file, &program));
+        std::fs::remove_file(&temp_file).unwrap();
         program
     })
 }
 
 /// An engine with the image `app`, a client, and the probe.
 #[derive(Debug)]
-struct Bench {
+struct Fixture {
     engine: Daemon,
     docker: DockerCli,
     scratch: Scratch,
     /// A `-v` that brings the probe into a container, as `/probe`.
-    probe: String,
+    probe_mount: String,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         Self::start(&[])
     }
@@ -75,28 +75,34 @@ impl Bench {
         need_root();
         let scratch = Scratch::new();
         let engine = Daemon::start(&scratch, flags);
-        let mut found = clients(&engine.socket(), &scratch.join("docker-config"));
-        let docker = found.swap_remove(0);
+        let mut docker_clients = clients(&engine.socket(), &scratch.join("docker-config"));
+        let docker = docker_clients.swap_remove(0);
         let rootfs = busybox_rootfs(scratch.path());
         let imported = docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
         assert!(imported.starts_with("sha256:"), "{imported}");
         Self {
             engine,
             docker,
-            probe: format!("{}:/probe:ro", probe().display()),
+            probe_mount: format!("{}:/probe:ro", probe().display()),
             scratch,
         }
     }
 
     /// What a command prints in a new container with the probe.
-    fn inside(&self, flags: &[&str], command: &[&str]) -> String {
-        let line = [&["run", "--rm", "-v", &self.probe], flags, &["app"], command].concat();
-        self.docker.ok(&line)
+    fn run_in_container(&self, flags: &[&str], command: &[&str]) -> String {
+        let args = [
+            &["run", "--rm", "-v", &self.probe_mount],
+            flags,
+            &["app"],
+            command,
+        ]
+        .concat();
+        self.docker.ok(&args)
     }
 
     /// The same of a script.
     fn script(&self, flags: &[&str], script: &str) -> String {
-        self.inside(flags, &["sh", "-c", script])
+        self.run_in_container(flags, &["sh", "-c", script])
     }
 
     /// Stops all and fails when anything is left.

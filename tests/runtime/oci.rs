@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 
-use crate::{Bench, PATIENCE};
+use crate::{Fixture, TIMEOUT};
 
 /// What a process may do by default, of the bounding set.
-const DEFAULT: [&str; 14] = [
+const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -24,24 +24,24 @@ const DEFAULT: [&str; 14] = [
 ];
 
 /// The place of program and configuration in the container.
-const PLACE: &str = "/oci";
+const OCI_DIR: &str = "/oci";
 const PROGRAM: &str = "/oci/runtimetest";
 
 /// Fewer lines than this are no look at a container: each capability of each set is one.
-const FEWEST: usize = 150;
+const MIN_CHECKS: usize = 150;
 
 fn mount(destination: &str, kind: &str) -> Value {
     json!({"destination": destination, "type": kind})
 }
 
 /// The configuration that the kernel's part of a container must match, with what is the same for all.
-fn configuration(hidden: &Value, process: &Value, root: &Value, linux: &Value) -> Value {
+fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: &Value) -> Value {
     let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": "tested",
         "root": root,
         "process": process,
-        "linux": {"maskedPaths": hidden[0], "readonlyPaths": hidden[1]},
+        "linux": {"maskedPaths": protected_paths[0], "readonlyPaths": protected_paths[1]},
         "mounts": [
             mount("/proc", "proc"),
             mount("/dev", "tmpfs"),
@@ -51,7 +51,7 @@ fn configuration(hidden: &Value, process: &Value, root: &Value, linux: &Value) -
             mount("/dev/shm", "tmpfs"),
         ],
     });
-    config["process"]["args"] = json!([PROGRAM, "--path", PLACE]);
+    config["process"]["args"] = json!([PROGRAM, "--path", OCI_DIR]);
     for (name, value) in linux.as_object().unwrap() {
         config["linux"][name] = value.clone();
     }
@@ -59,12 +59,12 @@ fn configuration(hidden: &Value, process: &Value, root: &Value, linux: &Value) -
 }
 
 /// Runs the program in a container with these flags; all that it looks at must be as the configuration says.
-fn check(bench: &Bench, program: &str, flags: &[&str], process: &Value, root: &Value, linux: &Value) {
-    let folder = bench.scratch.join("oci");
-    std::fs::create_dir_all(&folder).unwrap();
-    std::fs::copy(program, folder.join("runtimetest")).unwrap();
-    let volume = format!("{}:{PLACE}:ro", folder.display());
-    let line = [
+fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root: &Value, linux: &Value) {
+    let dir = fixture.scratch.join("oci");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::copy(program, dir.join("runtimetest")).unwrap();
+    let volume = format!("{}:{OCI_DIR}:ro", dir.display());
+    let args = [
         &[
             "create",
             "--name",
@@ -75,53 +75,53 @@ fn check(bench: &Bench, program: &str, flags: &[&str], process: &Value, root: &V
             &volume,
         ],
         flags,
-        &["app", PROGRAM, "--path", PLACE],
+        &["app", PROGRAM, "--path", OCI_DIR],
     ]
     .concat();
-    bench.docker.ok(&line);
+    fixture.docker.ok(&args);
     let format = "[{{json .HostConfig.MaskedPaths}},{{json .HostConfig.ReadonlyPaths}}]";
-    let hidden = bench.docker.ok(&["inspect", "--format", format, "tested"]);
-    let mut hidden: Value = serde_json::from_str(&hidden).unwrap();
+    let protected_paths = fixture.docker.ok(&["inspect", "--format", format, "tested"]);
+    let mut protected_paths: Value = serde_json::from_str(&protected_paths).unwrap();
     // The program gives up at a path that this kernel does not have.
     let exists = |path: &Value| std::path::Path::new(path.as_str().unwrap()).exists();
-    hidden[1].as_array_mut().unwrap().retain(exists);
-    let config = configuration(&hidden, process, root, linux);
-    std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
-    let ended = berth_harness::run(&mut bench.docker.command(&["start", "-a", "tested"]), PATIENCE);
-    let lines: Vec<&str> = ended.stdout.lines().collect();
-    let begins = |word: &str| lines.iter().filter(|line| line.starts_with(word)).count();
+    protected_paths[1].as_array_mut().unwrap().retain(exists);
+    let config = configuration(&protected_paths, process, root, linux);
+    std::fs::write(dir.join("config.json"), config.to_string()).unwrap();
+    let output = berth_harness::run(&mut fixture.docker.command(&["start", "-a", "tested"]), TIMEOUT);
+    let lines: Vec<&str> = output.stdout.lines().collect();
+    let count_prefixed = |prefix: &str| lines.iter().filter(|line| line.starts_with(prefix)).count();
     assert!(
-        ended.code == 0 && begins("not ok") == 0 && begins("ok") >= FEWEST,
+        output.code == 0 && count_prefixed("not ok") == 0 && count_prefixed("ok") >= MIN_CHECKS,
         "{flags:?}: {}\n{}",
-        ended.stdout,
-        ended.stderr
+        output.stdout,
+        output.stderr
     );
-    let plan = format!("1..{}", begins("ok"));
+    let plan = format!("1..{}", count_prefixed("ok"));
     assert!(
         lines.contains(&plan.as_str()),
         "the look came to no end: {}",
-        ended.stdout
+        output.stdout
     );
-    bench.docker.ok(&["rm", "tested"]);
+    fixture.docker.ok(&["rm", "tested"]);
 }
 
 #[test]
-fn what_the_initiatives_own_program_sees_is_what_was_asked_for() {
+fn containers_pass_oci_runtimetest() {
     let Some(program) = std::env::var("BERTH_RUNTIMETEST").ok() else {
         berth_harness::skip("BERTH_RUNTIMETEST does not say where runtimetest is");
         return;
     };
-    let bench = Bench::new();
-    let rights = |held: &[&str], bounding: &[&str]| json!({"bounding": bounding, "effective": held, "permitted": held, "inheritable": [], "ambient": []});
+    let fixture = Fixture::new();
+    let capabilities = |effective: &[&str], bounding: &[&str]| json!({"bounding": bounding, "effective": effective, "permitted": effective, "inheritable": [], "ambient": []});
     let writable = json!({"path": "rootfs"});
     let process = json!({
         "cwd": "/",
         "user": {"uid": 0, "gid": 0},
         "env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOSTNAME=tested"],
-        "capabilities": rights(&DEFAULT, &DEFAULT),
+        "capabilities": capabilities(&DEFAULT_CAPABILITIES, &DEFAULT_CAPABILITIES),
         "oomScoreAdj": 0,
     });
-    check(&bench, &program, &[], &process, &writable, &json!({}));
+    check(&fixture, &program, &[], &process, &writable, &json!({}));
     // A program of Go's raises its own soft limit of files to the hard one, so that they are the same here.
     let flags = [
         "--read-only",
@@ -156,7 +156,7 @@ fn what_the_initiatives_own_program_sees_is_what_was_asked_for() {
         "cwd": "/www",
         "user": {"uid": 1000, "gid": 1001, "additionalGids": [1002]},
         "env": ["COLOUR=green"],
-        "capabilities": rights(&[], &["CAP_CHOWN"]),
+        "capabilities": capabilities(&[], &["CAP_CHOWN"]),
         "noNewPrivileges": true,
         "oomScoreAdj": 300,
         "rlimits": [
@@ -169,6 +169,6 @@ fn what_the_initiatives_own_program_sees_is_what_was_asked_for() {
         "devices": [{"path": "/dev/other", "type": "c", "major": 1, "minor": 3}],
     });
     let root = json!({"path": "rootfs", "readonly": true});
-    check(&bench, &program, &flags, &process, &root, &linux);
-    bench.finish();
+    check(&fixture, &program, &flags, &process, &root, &linux);
+    fixture.finish();
 }

@@ -7,24 +7,24 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{rounds, until};
 
-use crate::{Bench, PATIENCE, skipped};
+use crate::{Fixture, TIMEOUT, skip_on_reference};
 
 /// How long a race is run for, each way: some dozens of tries on a slow machine.
-const RACE: Duration = Duration::from_secs(2);
-const RACE_IN_FULL: Duration = Duration::from_secs(6);
+const RACE_DURATION: Duration = Duration::from_secs(2);
+const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
 /// Whether a race goes on: a short one ends early only when it has had enough tries.
-fn goes_on(begun: Instant, has_enough: bool) -> bool {
-    let time = if has_enough {
-        rounds(RACE, RACE_IN_FULL)
+fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
+    let time = if has_enough_attempts {
+        rounds(RACE_DURATION, FULL_RACE_DURATION)
     } else {
-        RACE_IN_FULL
+        FULL_RACE_DURATION
     };
-    begun.elapsed() < time
+    start_time.elapsed() < time
 }
 
 /// What a process has on its way into a container: streams, the report to the keeper, and the container's own root.
-const IN_SIGHT: [&str; 8] = [
+const VISIBLE_TO_TRACER: [&str; 8] = [
     "program /memfd:berth-keeper (deleted)\n",
     "directory /tmp\n",
     "is /tmp\n",
@@ -36,37 +36,37 @@ const IN_SIGHT: [&str; 8] = [
 ];
 
 /// A container that exchanges a directory of its own with a link to the host's, as fast as it can.
-fn swapping(bench: &Bench, outside: &str) {
+fn start_symlink_swapper(fixture: &Fixture, outside: &str) {
     let script = format!(
         "mkdir -p /real /race{outside} && echo inside > /real/secret && cd / && \
          /bin/busybox ln -s {outside} /link && exec /probe swap /real /link"
     );
-    let line = [
-        &["run", "-d", "--name", "box", "-v", &bench.probe][..],
+    let args = [
+        &["run", "-d", "--name", "box", "-v", &fixture.probe_mount][..],
         &["app", "sh", "-c", &script],
     ];
-    bench.docker.ok(&line.concat());
-    until("the race to begin", PATIENCE, || {
-        let seen = bench.docker.run(&["exec", "box", "ls", "-ld", "/link"]);
-        (seen.code == 0).then_some(())
+    fixture.docker.ok(&args.concat());
+    until("the race to begin", TIMEOUT, || {
+        let output = fixture.docker.run(&["exec", "box", "ls", "-ld", "/link"]);
+        (output.code == 0).then_some(())
     });
 }
 
 #[test]
-fn copies_out_never_read_the_host() {
-    let bench = Bench::new();
-    let outside = bench.scratch.join("outside");
+fn cp_from_container_never_reads_host_files() {
+    let fixture = Fixture::new();
+    let outside = fixture.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
     fs::write(outside.join("secret"), "secret of the host").unwrap();
-    swapping(&bench, &outside.to_string_lossy());
+    start_symlink_swapper(&fixture, &outside.to_string_lossy());
     let (mut tries, mut copied) = (0, 0);
-    let begun = Instant::now();
-    while goes_on(begun, tries >= 4 && copied >= 1) {
+    let start_time = Instant::now();
+    while should_continue(start_time, tries >= 4 && copied >= 1) {
         for flags in [&["cp"][..], &["cp", "-L"]] {
-            let copy = bench.scratch.join("copy");
-            let place = copy.to_string_lossy();
-            let line = [flags, &["box:/real/secret", &place]].concat();
-            let finished = bench.docker.run(&line);
+            let copy = fixture.scratch.join("copy");
+            let destination = copy.to_string_lossy();
+            let args = [flags, &["box:/real/secret", &destination]].concat();
+            let finished = fixture.docker.run(&args);
             tries += 1;
             if finished.code == 0 {
                 let text = fs::read_to_string(&copy).unwrap_or_default();
@@ -77,39 +77,39 @@ fn copies_out_never_read_the_host() {
         }
     }
     assert!(tries >= 4 && copied >= 1, "{copied} of {tries} copies");
-    bench.docker.ok(&["rm", "-f", "box"]);
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
 }
 
 #[test]
-fn copies_in_never_write_to_the_host() {
-    let bench = Bench::new();
-    let outside = bench.scratch.join("outside");
+fn cp_to_container_never_writes_host_files() {
+    let fixture = Fixture::new();
+    let outside = fixture.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
-    swapping(&bench, &outside.to_string_lossy());
-    let gift = bench.scratch.join("gift");
-    fs::write(&gift, "gift").unwrap();
+    start_symlink_swapper(&fixture, &outside.to_string_lossy());
+    let payload = fixture.scratch.join("gift");
+    fs::write(&payload, "gift").unwrap();
     let mut tries = 0;
-    let begun = Instant::now();
-    while goes_on(begun, tries >= 4) {
-        bench
+    let start_time = Instant::now();
+    while should_continue(start_time, tries >= 4) {
+        fixture
             .docker
-            .run(&["cp", &gift.to_string_lossy(), "box:/real/gift"]);
+            .run(&["cp", &payload.to_string_lossy(), "box:/real/gift"]);
         tries += 1;
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "after {tries} tries");
     }
     assert!(tries >= 4, "{tries} tries");
-    bench.docker.ok(&["rm", "-f", "box"]);
+    fixture.docker.ok(&["rm", "-f", "box"]);
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
-    bench.finish();
+    fixture.finish();
 }
 
 #[test]
 fn mounts_never_land_on_the_host() {
-    let bench = Bench::new();
-    let outside = bench.scratch.join("outside");
+    let fixture = Fixture::new();
+    let outside = fixture.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
-    let shared = bench.scratch.join("shared");
+    let shared = fixture.scratch.join("shared");
     fs::create_dir(&shared).unwrap();
     // One container exchanges the names in a directory that the other's mounts are to go through.
     let script = format!(
@@ -117,13 +117,13 @@ fn mounts_never_land_on_the_host() {
         outside.display()
     );
     let volume = format!("{}:/shared", shared.display());
-    bench.docker.ok(&[
+    fixture.docker.ok(&[
         "run",
         "-d",
         "--name",
         "box",
         "-v",
-        &bench.probe,
+        &fixture.probe_mount,
         "-v",
         &volume,
         "app",
@@ -131,13 +131,13 @@ fn mounts_never_land_on_the_host() {
         "-c",
         &script,
     ]);
-    until("the race to begin", PATIENCE, || {
+    until("the race to begin", TIMEOUT, || {
         fs::symlink_metadata(shared.join("link")).is_ok().then_some(())
     });
     let mut started = 0;
-    let begun = Instant::now();
-    while goes_on(begun, started > 0) {
-        let finished = bench.docker.run(&[
+    let start_time = Instant::now();
+    while should_continue(start_time, started > 0) {
+        let finished = fixture.docker.run(&[
             "run",
             "--rm",
             "-v",
@@ -156,20 +156,20 @@ fn mounts_never_land_on_the_host() {
         );
     }
     println!("{started} starts in the middle of the race");
-    bench.docker.ok(&["rm", "-f", "box"]);
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
 }
 
 #[test]
-fn processes_on_their_way_in_show_nothing() {
-    let bench = Bench::new();
+fn processes_entering_a_container_leak_nothing() {
+    let fixture = Fixture::new();
     for flags in [&[][..], &["-u", "app"], &["--cap-add", "SYS_PTRACE"]] {
-        let traces = flags.contains(&"SYS_PTRACE");
-        if traces && bench.engine.differs("runc has more open on its way in") {
+        let can_ptrace = flags.contains(&"SYS_PTRACE");
+        if can_ptrace && fixture.engine.differs("runc has more open on its way in") {
             continue;
         }
         let line = [
-            &["run", "-d", "--name", "box", "-v", &bench.probe],
+            &["run", "-d", "--name", "box", "-v", &fixture.probe_mount],
             flags,
             &[
                 "app",
@@ -178,59 +178,64 @@ fn processes_on_their_way_in_show_nothing() {
                 "/probe watch /tmp/enough; echo over; exec sleep 1000",
             ],
         ];
-        bench.docker.ok(&line.concat());
+        fixture.docker.ok(&line.concat());
         for _ in 0..rounds(5, 15) {
             for exec in [&["exec"][..], &["exec", "-u", "0", "-w", "/tmp"]] {
                 let line = [exec, &["box", "true"]].concat();
-                assert_eq!(bench.docker.run(&line).code, 0);
+                assert_eq!(fixture.docker.run(&line).code, 0);
             }
         }
-        bench.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
-        let log = until("what it saw", PATIENCE, || {
-            let log = bench.docker.ok(&["logs", "box"]);
+        fixture.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
+        let log = until("what it saw", TIMEOUT, || {
+            let log = fixture.docker.ok(&["logs", "box"]);
             log.contains("over").then_some(log)
         });
-        let seen: BTreeSet<&str> = log
+        let leaks: BTreeSet<&str> = log
             .lines()
             .filter(|line| !line.starts_with("rounds") && *line != "over")
             // Who may trace may look at whatever enters. It has no more rights than they, and nothing of the host in it.
-            .filter(|line| !traces || !IN_SIGHT.iter().any(|known| format!("{line}\n").contains(known)))
+            .filter(|line| {
+                !can_ptrace
+                    || !VISIBLE_TO_TRACER
+                        .iter()
+                        .any(|allowed| format!("{line}\n").contains(allowed))
+            })
             .collect();
-        assert!(seen.is_empty(), "{flags:?}: {seen:?}");
-        bench.docker.ok(&["rm", "-f", "box"]);
+        assert!(leaks.is_empty(), "{flags:?}: {leaks:?}");
+        fixture.docker.ok(&["rm", "-f", "box"]);
     }
-    bench.finish();
+    fixture.finish();
 }
 
 /// What another container keeps to itself.
 const SECRET: &str = "word-that-only-another-container-knows";
 
 /// What there is to be found in a process that was taken hold of on its way in: its streams and its report.
-const HELD: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
+const ALLOWED_FDS: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
 
 /// Takes hold of what comes into a container, and tells how often that came off: while it was the runtime's, and at all.
 /// With more flags others share the container's processes.
-fn traced(bench: &Bench, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
+fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
     let script = format!("/probe trace /tmp/enough {SECRET}; echo over; exec sleep 1000");
-    let line = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
-    let line = [
-        &line[..],
-        &["-v", &bench.probe],
+    let args = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
+    let args = [
+        &args[..],
+        &["-v", &fixture.probe_mount],
         flags,
         &["app", "sh", "-c", &script],
     ]
     .concat();
-    bench.docker.ok(&line);
+    fixture.docker.ok(&args);
     let secret = format!("SECRET={SECRET}");
-    let ways = [
+    let exec_variants = [
         &["exec"][..],
         &["exec", "-u", "app"],
         &["exec", "-t", "-w", "/tmp"],
     ];
-    for way in ways.into_iter().cycle().take(rounds(12, 30)) {
-        let line = [way, &["box", "true"]].concat();
-        assert_eq!(bench.docker.run(&line).code, 0, "{line:?}");
-        bench.docker.ok(&["exec", "-e", &secret, "other", "true"]);
+    for exec_args in exec_variants.into_iter().cycle().take(rounds(12, 30)) {
+        let args = [exec_args, &["box", "true"]].concat();
+        assert_eq!(fixture.docker.run(&args).code, 0, "{args:?}");
+        fixture.docker.ok(&["exec", "-e", &secret, "other", "true"]);
     }
     // Others may share its processes: their first one is on its way in too.
     let line = [
@@ -244,25 +249,26 @@ fn traced(bench: &Bench, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
         "/mark",
     ];
     for _ in 0..rounds(3, 8) {
-        let score = bench
+        let score = fixture
             .docker
             .ok(&[&line[..], sharing, &["app", "cat", "/proc/self/oom_score_adj"]].concat());
         assert_eq!(score, "5");
     }
-    bench.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
-    let log = until("what it got", PATIENCE, || {
-        let log = bench.docker.ok(&["logs", "box"]);
+    fixture.docker.ok(&["exec", "box", "touch", "/tmp/enough"]);
+    let log = until("what it got", TIMEOUT, || {
+        let log = fixture.docker.ok(&["logs", "box"]);
         log.contains("over").then_some(log)
     });
-    let held = |line: &&str| {
-        HELD.iter().any(|known| line.contains(known)) || ["directory /tmp", "directory /mark"].contains(line)
+    let is_allowed = |line: &&str| {
+        ALLOWED_FDS.iter().any(|allowed| line.contains(allowed))
+            || ["directory /tmp", "directory /mark"].contains(line)
     };
-    let got: BTreeSet<&str> = log
+    let leaks: BTreeSet<&str> = log
         .lines()
-        .filter(|line| !held(line) && !line.starts_with("caught") && *line != "over")
+        .filter(|line| !is_allowed(line) && !line.starts_with("caught") && *line != "over")
         .collect();
-    assert!(got.is_empty(), "{flags:?}: {got:?}");
-    bench.docker.ok(&["rm", "-f", "box"]);
+    assert!(leaks.is_empty(), "{flags:?}: {leaks:?}");
+    fixture.docker.ok(&["rm", "-f", "box"]);
     let numbers = log.lines().find_map(|line| line.strip_prefix("caught "));
     let numbers: Vec<u32> = numbers
         .into_iter()
@@ -273,16 +279,16 @@ fn traced(bench: &Bench, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
 }
 
 /// A container that has a secret.
-fn secretive(bench: &Bench) {
+fn start_container_with_secret(fixture: &Fixture) {
     let secret = format!("SECRET={SECRET}");
-    let line = ["run", "-d", "--name", "other", "-e", &secret, "app"];
+    let args = ["run", "-d", "--name", "other", "-e", &secret, "app"];
     let command = ["sh", "-c", "echo $SECRET; exec sleep 1000"];
-    bench.docker.ok(&[&line[..], &command].concat());
+    fixture.docker.ok(&[&args[..], &command].concat());
 }
 
 /// A container that may trace.
-fn tracing(bench: &Bench, command: &[&str]) {
-    let line = [
+fn start_ptrace_container(fixture: &Fixture, command: &[&str]) {
+    let args = [
         "run",
         "-d",
         "--name",
@@ -290,34 +296,35 @@ fn tracing(bench: &Bench, command: &[&str]) {
         "--cap-add",
         "SYS_PTRACE",
         "-v",
-        &bench.probe,
+        &fixture.probe_mount,
         "app",
     ];
-    bench.docker.ok(&[&line[..], command].concat());
+    fixture.docker.ok(&[&args[..], command].concat());
 }
 
 #[test]
-fn who_may_trace_gets_nothing_by_it() {
-    let bench = Bench::new();
-    if bench.engine.differs("runc has more rights on its way in") {
-        return bench.finish();
+fn ptrace_of_entering_processes_leaks_nothing() {
+    let fixture = Fixture::new();
+    if fixture.engine.differs("runc has more rights on its way in") {
+        return fixture.finish();
     }
-    secretive(&bench);
-    let caught = [&[][..], &["--security-opt", "no-new-privileges"]].map(|flags| traced(&bench, flags, &[]));
+    start_container_with_secret(&fixture);
+    let caught = [&[][..], &["--security-opt", "no-new-privileges"]]
+        .map(|flags| trace_entering_processes(&fixture, flags, &[]));
     assert!(
         caught.iter().all(|(number, _)| *number > 0),
         "nothing was ever taken hold of"
     );
     println!("{caught:?} processes were taken hold of");
-    bench.docker.ok(&["rm", "-f", "other"]);
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "other"]);
+    fixture.finish();
 }
 
 #[test]
-fn a_stolen_report_counts_for_nothing() {
-    let bench = Bench::new();
-    if bench.engine.differs("runc has no keeper") {
-        return bench.finish();
+fn keeper_ignores_reports_sent_on_a_stolen_fd() {
+    let fixture = Fixture::new();
+    if fixture.engine.differs("runc has no keeper") {
+        return fixture.finish();
     }
     // Somebody on the host, whom the keeper is to take for a process of the container.
     let mut victim = Command::new("sleep");
@@ -327,13 +334,13 @@ fn a_stolen_report_counts_for_nothing() {
         "/probe steal /tmp/enough {}; echo over; exec sleep 1000",
         victim.id()
     );
-    tracing(&bench, &["sh", "-c", &script]);
+    start_ptrace_container(&fixture, &["sh", "-c", &script]);
     for _ in 0..30 {
-        assert_eq!(bench.docker.run(&["exec", "box", "true"]).code, 0);
+        assert_eq!(fixture.docker.run(&["exec", "box", "true"]).code, 0);
     }
-    let log = until("what it told", PATIENCE, || {
-        bench.docker.run(&["exec", "box", "touch", "/tmp/enough"]);
-        let log = bench.docker.ok(&["logs", "box"]);
+    let log = until("what it told", TIMEOUT, || {
+        fixture.docker.run(&["exec", "box", "touch", "/tmp/enough"]);
+        let log = fixture.docker.ok(&["logs", "box"]);
         log.contains("over").then_some(log)
     });
     let alive = victim.try_wait().unwrap().is_none();
@@ -341,33 +348,33 @@ fn a_stolen_report_counts_for_nothing() {
     victim.wait().unwrap();
     assert!(alive, "a process of the host was killed");
     assert!(!log.contains("caught 0"), "nothing was ever stolen: {log}");
-    bench.docker.ok(&["exec", "box", "true"]);
-    bench.docker.ok(&["rm", "-f", "box"]);
-    bench.finish();
+    fixture.docker.ok(&["exec", "box", "true"]);
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
 }
 
 #[test]
-fn who_may_trace_gets_nothing_by_it_with_users_of_its_own() {
-    if skipped("the users of containers are a setting of the daemon") {
+fn ptrace_leaks_nothing_with_user_namespaces() {
+    if skip_on_reference("the users of containers are a setting of the daemon") {
         return;
     }
-    let bench = Bench::start(&["--userns-range", "1000000+65536"]);
-    secretive(&bench);
+    let fixture = Fixture::start(&["--userns-range", "1000000+65536"]);
+    start_container_with_secret(&fixture);
     // To trace the runtime takes a right in the host's users, which no container has: only what it has become is left.
     for flags in [&[][..], &["--security-opt", "no-new-privileges"]] {
-        let (of_the_runtime, at_all) = traced(&bench, flags, &["--network", "container:box"]);
-        assert_eq!(of_the_runtime, 0, "{flags:?}");
-        assert!(at_all > 0, "{flags:?}: nothing was ever taken hold of");
+        let (before_exec, total) = trace_entering_processes(&fixture, flags, &["--network", "container:box"]);
+        assert_eq!(before_exec, 0, "{flags:?}");
+        assert!(total > 0, "{flags:?}: nothing was ever taken hold of");
     }
-    bench.docker.ok(&["rm", "-f", "other"]);
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "other"]);
+    fixture.finish();
 }
 
 #[test]
-fn the_program_behind_proc_self_exe_is_the_containers() {
-    let bench = Bench::new();
-    let run = |line: &[&str]| bench.docker.run(line);
-    bench.docker.ok(&[
+fn proc_self_exe_never_runs_the_runtime_binary() {
+    let fixture = Fixture::new();
+    let run = |line: &[&str]| fixture.docker.run(line);
+    fixture.docker.ok(&[
         "run",
         "--name",
         "builder",
@@ -376,7 +383,7 @@ fn the_program_behind_proc_self_exe_is_the_containers() {
         "-c",
         "/bin/busybox ln -s /proc/self/exe /entry; printf '#!/proc/self/exe\\n' > /script; chmod 755 /script",
     ]);
-    bench.docker.ok(&["commit", "builder", "self"]);
+    fixture.docker.ok(&["commit", "builder", "self"]);
     // As an entry point, as a command of an exec, and as an interpreter: the program of the runtime must not come out of it.
     for line in [
         &["run", "--rm", "self", "/entry", "--version"][..],
@@ -385,35 +392,35 @@ fn the_program_behind_proc_self_exe_is_the_containers() {
         &["run", "--rm", "self", "/proc/1/exe", "--help"],
     ] {
         let finished = run(line);
-        let said = format!("{}{}", finished.stdout, finished.stderr);
+        let output = format!("{}{}", finished.stdout, finished.stderr);
         assert!(
-            !said.contains("__keeper") && !said.contains("Usage: berth"),
-            "{line:?}: {said}"
+            !output.contains("__keeper") && !output.contains("Usage: berth"),
+            "{line:?}: {output}"
         );
     }
-    bench
+    fixture
         .docker
         .ok(&["run", "-d", "--name", "box", "self", "sleep", "1000"]);
     for command in ["/entry", "/script", "/proc/self/exe"] {
         let finished = run(&["exec", "box", command, "--version"]);
-        let said = format!("{}{}", finished.stdout, finished.stderr);
-        assert!(!said.contains("Usage: berth"), "{command}: {said}");
+        let output = format!("{}{}", finished.stdout, finished.stderr);
+        assert!(!output.contains("Usage: berth"), "{command}: {output}");
     }
-    bench.docker.ok(&["rm", "-f", "box", "builder"]);
-    bench.docker.ok(&["rmi", "self"]);
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "box", "builder"]);
+    fixture.docker.ok(&["rmi", "self"]);
+    fixture.finish();
 }
 
 #[test]
 fn the_runtime_runs_from_a_sealed_copy() {
-    if skipped("what Berth's own processes are made of") {
+    if skip_on_reference("what Berth's own processes are made of") {
         return;
     }
-    let bench = Bench::new();
-    bench
+    let fixture = Fixture::new();
+    fixture
         .docker
         .ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
-    let pid = bench.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
+    let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let keeper = status
         .lines()
@@ -427,45 +434,45 @@ fn the_runtime_runs_from_a_sealed_copy() {
         .open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
     // The container cannot look at it at all: it is in another process namespace.
-    let seen = bench.docker.ok(&["exec", "box", "ls", "/proc"]);
-    let processes = seen.lines().filter(|line| line.parse::<u32>().is_ok()).count();
-    assert_eq!(processes, 2, "{seen}");
-    bench.docker.ok(&["rm", "-f", "box"]);
-    bench.finish();
+    let listing = fixture.docker.ok(&["exec", "box", "ls", "/proc"]);
+    let processes = listing.lines().filter(|line| line.parse::<u32>().is_ok()).count();
+    assert_eq!(processes, 2, "{listing}");
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
 }
 
 #[test]
-fn a_terminal_is_not_the_hosts() {
-    let bench = Bench::new();
-    let shown = bench.script(&["-t"], "ls -l /proc/self/fd/0; ls /dev/pts; cat /proc/self/stat");
+fn container_has_a_private_devpts() {
+    let fixture = Fixture::new();
+    let output = fixture.script(&["-t"], "ls -l /proc/self/fd/0; ls /dev/pts; cat /proc/self/stat");
     assert!(
-        shown.contains("/dev/pts/0") || shown.contains("/dev/console"),
-        "{shown}"
+        output.contains("/dev/pts/0") || output.contains("/dev/console"),
+        "{output}"
     );
     // Its file system of terminals is its own: nothing of another container or of the host is in it.
-    let mut other = bench
+    let mut other = fixture
         .docker
         .command(&["run", "--rm", "-t", "--name", "other", "app", "sleep", "1000"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    until("the other one", PATIENCE, || {
-        let state = bench
+    until("the other one", TIMEOUT, || {
+        let state = fixture
             .docker
             .run(&["inspect", "-f", "{{.State.Running}}", "other"]);
         (state.stdout == "true\n").then_some(())
     });
-    let listed = bench.script(&["-t"], "ls /dev/pts").replace('\r', "");
+    let listed = fixture.script(&["-t"], "ls /dev/pts").replace('\r', "");
     assert_eq!(listed.split_whitespace().collect::<Vec<_>>(), ["0", "ptmx"]);
-    bench.docker.ok(&["rm", "-f", "other"]);
+    fixture.docker.ok(&["rm", "-f", "other"]);
     other.wait().unwrap();
-    bench.finish();
+    fixture.finish();
 }
 
 #[test]
 fn libraries_of_a_container_are_never_loaded_outside() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     // A copy looks up names of users: not with the container's code. Whoever loads one of these would die of it.
     let script = "mkdir -p /lib /lib64 /lib/x86_64-linux-gnu /usr/lib/x86_64-linux-gnu /etc
         for place in /lib /lib/x86_64-linux-gnu /usr/lib/x86_64-linux-gnu; do
@@ -474,66 +481,66 @@ fn libraries_of_a_container_are_never_loaded_outside() {
         echo 'passwd: files compat dns' > /etc/nsswitch.conf; echo /evil.so > /etc/ld.so.preload
         for name in gzip unpigz xz zstd tar docker-tar; do printf '#!/bin/sh\\necho ran > /ran\\n' > /bin/$name; chmod 755 /bin/$name; done
         echo file > /file; exec sleep 1000";
-    bench
+    fixture
         .docker
         .ok(&["run", "-d", "--name", "box", "app", "sh", "-c", script]);
-    until("its files", PATIENCE, || {
-        (bench.docker.run(&["exec", "box", "cat", "/file"]).code == 0).then_some(())
+    until("its files", TIMEOUT, || {
+        (fixture.docker.run(&["exec", "box", "cat", "/file"]).code == 0).then_some(())
     });
-    let (copy, packed) = (bench.scratch.join("copy"), bench.scratch.join("in.tar.gz"));
-    bench.docker.ok(&["cp", "box:/file", &copy.to_string_lossy()]);
+    let (copy, packed) = (fixture.scratch.join("copy"), fixture.scratch.join("in.tar.gz"));
+    fixture.docker.ok(&["cp", "box:/file", &copy.to_string_lossy()]);
     assert_eq!(fs::read_to_string(&copy).unwrap(), "file\n");
     let mut tar = Command::new("tar");
     tar.arg("-C")
-        .arg(bench.scratch.path())
+        .arg(fixture.scratch.path())
         .arg("-czf")
         .arg(&packed)
         .arg("copy");
     assert!(tar.status().unwrap().success());
-    let mut into = bench.docker.command(&["cp", "-", "box:/tmp"]);
-    let done = berth_harness::run(into.stdin(fs::File::open(&packed).unwrap()), PATIENCE);
+    let mut into = fixture.docker.command(&["cp", "-", "box:/tmp"]);
+    let done = berth_harness::run(into.stdin(fs::File::open(&packed).unwrap()), TIMEOUT);
     assert_eq!(done.code, 0, "{}", done.stderr);
-    assert_eq!(bench.docker.ok(&["exec", "box", "cat", "/tmp/copy"]), "file");
-    assert_ne!(bench.docker.run(&["exec", "box", "cat", "/ran"]).code, 0);
-    bench.docker.ok(&["rm", "-f", "box"]);
-    bench.finish();
+    assert_eq!(fixture.docker.ok(&["exec", "box", "cat", "/tmp/copy"]), "file");
+    assert_ne!(fixture.docker.run(&["exec", "box", "cat", "/ran"]).code, 0);
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
 }
 
 /// Clock ticks, of which there are a hundred a second, that a process has taken of the processors.
-fn ticks(process: u32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+fn cpu_ticks(pid: u32) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = text.rsplit(") ").next().unwrap().split(' ').collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }
 
 #[test]
-fn an_ended_process_that_is_held_keeps_nobody_busy() {
-    let bench = Bench::new();
-    if bench.engine.differs("runc has no keeper") {
-        return bench.finish();
+fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
+    let fixture = Fixture::new();
+    if fixture.engine.differs("runc has no keeper") {
+        return fixture.finish();
     }
-    tracing(&bench, &["/probe", "keep", "sleep"]);
-    let mut held = bench.docker.command(&["exec", "box", "sleep", "1"]);
-    let mut held = held.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    until("its hold", PATIENCE, || {
-        bench.docker.ok(&["logs", "box"]).contains("kept").then_some(())
+    start_ptrace_container(&fixture, &["/probe", "keep", "sleep"]);
+    let mut exec = fixture.docker.command(&["exec", "box", "sleep", "1"]);
+    let mut exec = exec.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    until("its hold", TIMEOUT, || {
+        fixture.docker.ok(&["logs", "box"]).contains("kept").then_some(())
     });
-    let pid = bench.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
+    let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let keeper = status
         .lines()
         .find_map(|line| line.strip_prefix("PPid:\t"))
         .unwrap();
     let keeper: u32 = keeper.parse().unwrap();
-    let (before, begun) = (ticks(keeper), Instant::now());
-    until("some seconds, one of them before the end", PATIENCE, || {
-        (begun.elapsed() > Duration::from_secs(4)).then_some(())
+    let (before, start_time) = (cpu_ticks(keeper), Instant::now());
+    until("some seconds, one of them before the end", TIMEOUT, || {
+        (start_time.elapsed() > Duration::from_secs(4)).then_some(())
     });
-    let taken = ticks(keeper) - before;
-    assert!(taken < 100, "the keeper took {taken} hundredths of a second");
-    assert!(held.try_wait().unwrap().is_none(), "nothing was held");
+    let used = cpu_ticks(keeper) - before;
+    assert!(used < 100, "the keeper took {used} hundredths of a second");
+    assert!(exec.try_wait().unwrap().is_none(), "nothing was held");
     // Who holds it lets go by its own end.
-    bench.docker.ok(&["rm", "-f", "box"]);
-    held.wait().unwrap();
-    bench.finish();
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    exec.wait().unwrap();
+    fixture.finish();
 }

@@ -2,18 +2,18 @@
 
 use berth_harness::{DockerCli, until};
 
-use crate::{PATIENCE, cluster, door, expect_why, running_on, shell, sleeper};
+use crate::{TIMEOUT, cluster, cluster_socket, expect_why, run_sleeper, running_on, shell};
 
 /// Runs containers on the last of `count` hosts, free to move later. A soft constraint would pass over a host that is slow.
 fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
     let set_others = |availability: &str| {
-        for at in 0..count - 1 {
+        for host_index in 0..count - 1 {
             docker.ok(&[
                 "node",
                 "update",
                 "--availability",
                 availability,
-                &format!("host{at}"),
+                &format!("host{host_index}"),
             ]);
         }
     };
@@ -28,7 +28,7 @@ fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
 #[test]
 fn a_command_fails_unless_the_store_has_recorded_it() {
     let hosts = cluster(3);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(
         &docker,
         3,
@@ -39,7 +39,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     docker.ok(&["stop", "started"]);
     hosts.docker(2)[0].ok(&["network", "create", "back"]);
     // The engine of host2 is still reached, and its reports reach no majority.
-    let cut = crate::CUT_FROM_STORE;
+    let cut = crate::BLOCK_PEER_PORT;
     shell(&hosts, 2, cut);
     let (stop, kill) = std::thread::scope(|scope| {
         let run = |line: &'static str| {
@@ -51,21 +51,21 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         let (start, connect) = (run("start started"), run("network connect back updated"));
         // The host that is asked records a removal itself.
         docker.ok(&["rm", "-f", "removed"]);
-        update.join().unwrap().refused("updated");
-        rename.join().unwrap().refused("renamed");
-        start.join().unwrap().refused("was started");
-        connect.join().unwrap().refused("was connected");
+        update.join().unwrap().assert_fails("updated");
+        rename.join().unwrap().assert_fails("renamed");
+        start.join().unwrap().assert_fails("was started");
+        connect.join().unwrap().assert_fails("was connected");
         (stop.join().unwrap(), kill.join().unwrap())
     });
     // If the container fails over in time, it is stopped on its new host.
-    let mut wanted = vec!["renamed", "updated"];
+    let mut expected = vec!["renamed", "updated"];
     for (command, name) in [(&stop, "stopped"), (&kill, "killed")] {
         if command.code != 0 {
-            command.refused("stopped");
-            wanted.push(name);
+            command.assert_fails("stopped");
+            expected.push(name);
         }
     }
-    let running = until("the others to fail over", PATIENCE, || {
+    let running = until("the others to fail over", TIMEOUT, || {
         let running = [running_on(&hosts, 0), running_on(&hosts, 1)].concat();
         running
             .iter()
@@ -74,7 +74,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         Some(running)
     });
     assert!(
-        running.iter().all(|name| wanted.contains(&name.as_str())),
+        running.iter().all(|name| expected.contains(&name.as_str())),
         "{running:?} after {stop:?} and {kill:?}"
     );
     assert!(!hosts.berth(0, &["why", "removed"]).stdout.contains("is placed"));
@@ -83,14 +83,14 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
 #[test]
 fn a_container_that_is_removed_during_a_drain_stays_removed() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     // It ignores SIGTERM, so its old host takes long to stop it.
     run_on_last(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "which was drained");
-    docker.run(&["rm", "web"]).refused("rm -f");
+    docker.run(&["rm", "web"]).assert_fails("rm -f");
     docker.ok(&["rm", "-f", "web"]);
-    sleeper(&docker, "web", "-l successor").ok();
+    run_sleeper(&docker, "web", "-l successor").ok();
     let all = docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Labels}}"]);
     assert!(all.lines().count() == 1 && all.contains("successor"), "{all}");
     assert!(running_on(&hosts, 1).is_empty());
@@ -99,7 +99,7 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
 #[test]
 fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(&docker, 2, &["web"], "--stop-timeout 2");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "which was drained");
@@ -113,34 +113,34 @@ fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
 #[test]
 fn a_container_that_no_host_can_create_is_listed_and_removed() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 1);
+    let docker = cluster_socket(&hosts, 1);
     docker.ok(&["network", "create", "back"]);
     run_on_last(&docker, 2, &["web"], "--stop-signal KILL --network back");
     crate::expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.docker(0)[0].ok(&["network", "create", "back"]);
     hosts.power_off(1);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     crate::expect_listed(&docker, &["-a"], &["web", "tries again"]);
     docker.ok(&["rm", "-f", "web"]);
-    sleeper(&docker, "web", "").ok();
+    run_sleeper(&docker, "web", "").ok();
 }
 
 #[test]
-fn a_stop_ends_the_attempts_to_start_a_container_that_has_failed_over() {
+fn stop_cancels_start_retries_after_failover() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
     run_on_last(&docker, 2, &["client"], "--stop-signal KILL --link web");
     expect_why(&hosts, 0, "client", "keeps its image ready");
-    let program = hosts
+    let port_holder = hosts
         .lan
-        .on(0, || std::net::TcpListener::bind("0.0.0.0:8000").unwrap());
+        .on_host(0, || std::net::TcpListener::bind("0.0.0.0:8000").unwrap());
     hosts.power_off(1);
     expect_why(&hosts, 0, "web", "tries again");
     for name in ["client", "web"] {
         docker.ok(&["stop", name]);
     }
-    drop(program);
+    drop(port_holder);
     expect_why(&hosts, 0, "web", "only running containers");
     assert!(!hosts.berth(0, &["why", "web"]).stdout.contains("tries again"));
     assert!(running_on(&hosts, 0).is_empty());
@@ -148,14 +148,14 @@ fn a_stop_ends_the_attempts_to_start_a_container_that_has_failed_over() {
 }
 
 #[test]
-fn no_start_of_its_host_undoes_a_stop() {
+fn host_restart_does_not_undo_a_stop() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    crate::only_on(&hosts, 1, || {
+    let docker = cluster_socket(&hosts, 0);
+    crate::schedule_only_on(&hosts, 1, || {
         for name in ["confirmed", "waiting"] {
-            sleeper(&docker, name, "--restart always").ok();
+            run_sleeper(&docker, name, "--restart always").ok();
         }
-        sleeper(&docker, "other", "--restart always -l berth.single=true").ok();
+        run_sleeper(&docker, "other", "--restart always -l berth.single=true").ok();
     });
     docker.ok(&["stop", "confirmed"]);
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
@@ -163,12 +163,12 @@ fn no_start_of_its_host_undoes_a_stop() {
     hosts.power_off(0);
     hosts.power_off(1);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
+    hosts.start_host(1, "host1");
     hosts.docker(1)[0].ok(&["stop", "waiting"]);
     // A start that fails cancels nothing.
     assert_ne!(hosts.docker(1)[0].run(&["start", "other"]).code, 0);
-    hosts.begin(0, "host0");
-    until("the start of the other one", PATIENCE, || {
+    hosts.start_host(0, "host0");
+    until("the start of the other one", TIMEOUT, || {
         running_on(&hosts, 1).pop()
     });
     expect_why(&hosts, 0, "waiting", "only running containers");
@@ -176,31 +176,31 @@ fn no_start_of_its_host_undoes_a_stop() {
 }
 
 #[test]
-fn a_prune_leaves_a_container_that_a_drain_has_stopped() {
+fn prune_skips_a_container_stopped_by_a_drain() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     run_on_last(&docker, 2, &["web"], "--network back --stop-signal KILL");
     // It ignores SIGTERM, and holds the move up.
     run_on_last(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    until("the stop of web", PATIENCE, || {
+    until("the stop of web", TIMEOUT, || {
         (running_on(&hosts, 1) == ["db"]).then_some(())
     });
-    for at in [0, 1] {
-        hosts.docker(at)[0].ok(&["container", "prune", "-f"]);
+    for host_index in [0, 1] {
+        hosts.docker(host_index)[0].ok(&["container", "prune", "-f"]);
     }
     hosts.docker(1)[0].ok(&["kill", "db"]);
-    until("the move", PATIENCE, || {
+    until("the move", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
     docker.ok(&["rm", "-f", "db"]);
 }
 
 #[test]
-fn a_container_that_does_not_run_is_connected_and_disconnected() {
+fn network_connect_and_disconnect_work_on_a_stopped_container() {
     let hosts = cluster(1);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     docker.ok(&["network", "create", "back"]);
     docker.ok(&["create", "--name", "web", "app", "true"]);
     docker.ok(&["network", "connect", "back", "web"]);
@@ -209,11 +209,11 @@ fn a_container_that_does_not_run_is_connected_and_disconnected() {
 }
 
 #[test]
-fn a_job_that_a_client_has_run_after_an_outage_does_not_run_again() {
+fn job_started_manually_after_an_outage_does_not_run_again() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     let script = "if [ -e /seen ]; then echo again; else touch /seen; echo first; sleep 1000; fi";
-    crate::only_on(&hosts, 1, || {
+    crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&[
             "run",
             "-d",
@@ -226,19 +226,19 @@ fn a_job_that_a_client_has_run_after_an_outage_does_not_run_again() {
             "-c",
             script,
         ]);
-        sleeper(&docker, "web", "--restart always").ok();
+        run_sleeper(&docker, "web", "--restart always").ok();
     });
-    until("the first run", PATIENCE, || {
+    until("the first run", TIMEOUT, || {
         (docker.ok(&["logs", "job"]) == "first").then_some(())
     });
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts.power_off(0);
     hosts.power_off(1);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
+    hosts.start_host(1, "host1");
     hosts.docker(1)[0].ok(&["start", "-a", "job"]);
-    hosts.begin(0, "host0");
-    until("the start of web", PATIENCE, || {
+    hosts.start_host(0, "host0");
+    until("the start of web", TIMEOUT, || {
         (running_on(&hosts, 1) == ["web"]).then_some(())
     });
     expect_why(&hosts, 0, "job", "only running containers");
@@ -246,9 +246,9 @@ fn a_job_that_a_client_has_run_after_an_outage_does_not_run_again() {
 }
 
 #[test]
-fn a_host_that_was_off_removes_anonymous_volumes_only_for_rm_v() {
+fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(&docker, 2, &["with", "without"], "-v /data --stop-timeout 0");
     let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
     hosts.power_off(1);
@@ -256,40 +256,42 @@ fn a_host_that_was_off_removes_anonymous_volumes_only_for_rm_v() {
     docker.ok(&["rm", "-fv", "with"]);
     docker.ok(&["rm", "-f", "without"]);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
-    let own = hosts.docker(1).remove(0);
-    until("the removal", PATIENCE, || {
-        (own.ok(&["ps", "-aq"]).is_empty() && own.ok(&["volume", "ls", "-q"]) == kept).then_some(())
+    hosts.start_host(1, "host1");
+    let local_docker = hosts.docker(1).remove(0);
+    until("the removal", TIMEOUT, || {
+        (local_docker.ok(&["ps", "-aq"]).is_empty() && local_docker.ok(&["volume", "ls", "-q"]) == kept)
+            .then_some(())
     });
 }
 
 #[test]
-fn a_removed_network_does_not_come_back_with_the_host_that_it_failed_over_from() {
+fn network_removed_after_failover_does_not_return_with_the_old_host() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     docker.ok(&["network", "create", "back"]);
     run_on_last(&docker, 2, &["web"], "--restart always --network back");
     expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
-    until("the fail-over", PATIENCE, || {
+    until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())
     });
     docker.ok(&["rm", "-f", "web"]);
     docker.ok(&["network", "rm", "back"]);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
-    let own = hosts.docker(1).remove(0);
-    until("the removal", PATIENCE, || {
-        own.ok(&["network", "ls", "-q", "--filter", "name=back"])
+    hosts.start_host(1, "host1");
+    let local_docker = hosts.docker(1).remove(0);
+    until("the removal", TIMEOUT, || {
+        local_docker
+            .ok(&["network", "ls", "-q", "--filter", "name=back"])
             .is_empty()
             .then_some(())
     });
 }
 
 #[test]
-fn a_host_that_is_lost_right_after_a_command_is_listed_with_its_result() {
+fn ps_reflects_commands_completed_just_before_host_loss() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(&docker, 2, &["before", "gone"], "-v data:/data");
     docker.ok(&["rename", "before", "after"]);
     docker.ok(&["rm", "-f", "gone"]);
@@ -299,14 +301,14 @@ fn a_host_that_is_lost_right_after_a_command_is_listed_with_its_result() {
 }
 
 #[test]
-fn the_store_follows_a_container_that_waits_for_its_restart() {
+fn store_tracks_a_container_in_restart_backoff() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    crate::only_on(&hosts, 1, || {
+    let docker = cluster_socket(&hosts, 0);
+    crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"])
     });
     // From the fifth restart on it waits for more than a second.
-    until("a long wait", PATIENCE, || {
+    until("a long wait", TIMEOUT, || {
         let state = docker.ok(&[
             "inspect",
             "-f",
@@ -321,73 +323,73 @@ fn the_store_follows_a_container_that_waits_for_its_restart() {
 }
 
 #[test]
-fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
+fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
     let hosts = cluster(2);
-    let (docker, cut_off) = (door(&hosts, 0), door(&hosts, 1));
+    let (docker, partitioned) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
     let run = |name: &str| {
-        sleeper(&docker, name, "-e constraint:node==host0")
+        run_sleeper(&docker, name, "-e constraint:node==host0")
             .ok()
             .to_owned()
     };
     run("web");
-    let namesake = sleeper(&hosts.docker(0)[0], "web.host0", "").ok().to_owned();
-    until("the exact name to win", PATIENCE, || {
-        (cut_off.ok(&["inspect", "-f", "{{.Id}}", "web.host0"]) == namesake).then_some(())
+    let exact_match = run_sleeper(&hosts.docker(0)[0], "web.host0", "").ok().to_owned();
+    until("the exact name to win", TIMEOUT, || {
+        (partitioned.ok(&["inspect", "-f", "{{.Id}}", "web.host0"]) == exact_match).then_some(())
     });
     run("job");
     run("again");
-    let own = &hosts.docker(1)[0];
-    sleeper(&docker, "db", "-e constraint:node==host1").ok();
-    cut_off.ok(&["stop", "job"]);
-    shell(&hosts, 1, crate::CUT_FROM_STORE);
+    let local_docker = &hosts.docker(1)[0];
+    run_sleeper(&docker, "db", "-e constraint:node==host1").ok();
+    partitioned.ok(&["stop", "job"]);
+    shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     docker.ok(&["rm", "-f", "again"]);
-    assert_eq!(run("again"), cut_off.inspect("again", "/Id"));
+    assert_eq!(run("again"), partitioned.inspect("again", "/Id"));
     docker.ok(&["start", "job"]);
     docker.ok(&["rename", "web", "kept"]);
     run("web");
     std::thread::scope(|scope| {
-        scope.spawn(|| cut_off.run(&["stop", "job"]).refused("has not recorded"));
+        scope.spawn(|| partitioned.run(&["stop", "job"]).assert_fails("has not recorded"));
         for kind in ["container", "volume", "network"] {
-            let cut_off = &cut_off;
+            let partitioned = &partitioned;
             scope.spawn(move || {
-                cut_off
+                partitioned
                     .run(&[kind, "rm", "unknown"])
-                    .refused("another host may have")
+                    .assert_fails("another host may have")
             });
         }
         scope.spawn(|| {
-            cut_off
+            partitioned
                 .run(&["rm", "-f", "again"])
-                .refused("another host may have")
+                .assert_fails("another host may have")
         });
-        cut_off.run(&["stop", "web"]).refused("has not recorded");
+        partitioned.run(&["stop", "web"]).assert_fails("has not recorded");
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 
     // The others have an outdated report of that host.
     crate::expect_lost(&hosts, 0, 1);
-    own.ok(&["rename", "db", "backup"]);
-    let new = sleeper(own, "db", "");
+    local_docker.ok(&["rename", "db", "backup"]);
+    let new = run_sleeper(local_docker, "db", "");
     for name in ["db", "db.host1"] {
         assert_eq!(docker.inspect(name, "/Id"), new.ok());
     }
 }
 
 #[test]
-fn rm_without_force_spares_a_container_that_has_moved_unseen() {
+fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
     let hosts = cluster(3);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     run_on_last(&docker, 3, &["web"], "--stop-signal KILL");
     docker.ok(&["node", "update", "--availability", "pause", "host1"]);
     expect_why(&hosts, 1, "web", "host2");
-    shell(&hosts, 1, crate::CUT_FROM_STORE);
+    shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     crate::put(&hosts, 0, "majority", "yes");
     hosts.berth(0, &["drain", "host2"]).ok();
     std::thread::scope(|scope| {
-        let removal = scope.spawn(|| door(&hosts, 1).run(&["rm", "web"]));
+        let removal = scope.spawn(|| cluster_socket(&hosts, 1).run(&["rm", "web"]));
         // Nothing shows that it has reached the old host. If the cut ends before, the new host refuses it.
         let sent = std::time::Instant::now();
-        until("the request", PATIENCE, || {
+        until("the request", TIMEOUT, || {
             (sent.elapsed().as_secs() >= 1).then_some(())
         });
         shell(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");
@@ -397,24 +399,26 @@ fn rm_without_force_spares_a_container_that_has_moved_unseen() {
 }
 
 #[test]
-fn a_host_that_is_cut_off_takes_no_new_name_for_its_own_containers() {
+fn partitioned_host_does_not_mistake_its_container_for_a_new_one_of_the_same_name() {
     let hosts = cluster(2);
-    let (docker, cut_off) = (door(&hosts, 0), door(&hosts, 1));
-    let old = sleeper(&cut_off, "web", "-e constraint:node==host1")
+    let (docker, partitioned) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
+    let old = run_sleeper(&partitioned, "web", "-e constraint:node==host1")
         .ok()
         .to_owned();
     hosts.lan.isolate(1);
-    cut_off.run(&["stop", &old[..4]]).refused("use 12 digits");
-    cut_off
+    partitioned
+        .run(&["stop", &old[..4]])
+        .assert_fails("use 12 digits");
+    partitioned
         .run(&["rm", "-f", "web"])
-        .refused("does not reach a majority");
+        .assert_fails("does not reach a majority");
     assert_eq!(running_on(&hosts, 1), ["web"]);
     crate::expect_lost(&hosts, 0, 1);
     docker.ok(&["rm", "-f", "web"]);
-    sleeper(&docker, "web", "").ok();
+    run_sleeper(&docker, "web", "").ok();
     std::thread::scope(|scope| {
-        let stop = scope.spawn(|| cut_off.run(&["stop", "web"]));
-        until("the stop of the old one", PATIENCE, || {
+        let stop = scope.spawn(|| partitioned.run(&["stop", "web"]));
+        until("the stop of the old one", TIMEOUT, || {
             running_on(&hosts, 1).is_empty().then_some(())
         });
         hosts.lan.heal();

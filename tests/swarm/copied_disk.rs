@@ -2,16 +2,20 @@
 
 use berth_harness::{Hosts, need_root, until};
 
-use crate::{PATIENCE, berth, expect_key, expect_voters, keys, listed, put, shell};
+use crate::{TIMEOUT, berth, expect_key, expect_voters, host_list, put, shell, store_request};
 
 /// Three hosts, and a stopped fourth machine with the disk of host2; the line that joins, and the id of a container of host2.
-fn cluster_with_a_copy() -> (Hosts, String, String) {
+fn cluster_with_a_clone() -> (Hosts, String, String) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 4);
-    let line = hosts.berth(0, &["up"]).ok().to_owned();
-    let join = ["join", "--drop-keys", line.trim_start_matches("berth join ")];
-    for at in 1..3 {
-        hosts.berth(at, &join).ok();
+    let join_command = hosts.berth(0, &["up"]).ok().to_owned();
+    let join = [
+        "join",
+        "--drop-keys",
+        join_command.trim_start_matches("berth join "),
+    ];
+    for host_index in 1..3 {
+        hosts.berth(host_index, &join).ok();
     }
     expect_voters(&hosts, 3);
     let create = [
@@ -23,7 +27,7 @@ fn cluster_with_a_copy() -> (Hosts, String, String) {
         "app",
         "true",
     ];
-    let id = crate::door(&hosts, 0).ok(&create);
+    let id = crate::cluster_socket(&hosts, 0).ok(&create);
     // The engine's directory names the bridge of its host, so the copy gets the same container in another way.
     let target = format!("/containers/create?name=web&berth-id={id}");
     let (json, body) = (
@@ -41,44 +45,48 @@ fn cluster_with_a_copy() -> (Hosts, String, String) {
         3,
         &format!("rm -r {to}/store; cp -a {from}/cluster {from}/store* {to}"),
     );
-    hosts.begin(2, "host2");
-    (hosts, line, id)
+    hosts.start_host(2, "host2");
+    (hosts, join_command, id)
 }
 
 /// `is_cut_off`: the copy starts before its network works.
-fn the_original_stays_the_host(is_cut_off: bool) {
-    let (mut hosts, line, id) = cluster_with_a_copy();
-    let join = ["join", "--drop-keys", line.trim_start_matches("berth join ")];
-    if is_cut_off {
+fn check_original_keeps_its_identity(starts_offline: bool) {
+    let (mut hosts, join_command, id) = cluster_with_a_clone();
+    let join = [
+        "join",
+        "--drop-keys",
+        join_command.trim_start_matches("berth join "),
+    ];
+    if starts_offline {
         shell(&hosts, 3, "ip link set eth0 down");
     }
-    hosts.begin(3, "host2");
+    hosts.start_host(3, "host2");
     shell(&hosts, 3, "ip link set eth0 up");
-    until("both machines to log it", PATIENCE, || {
+    until("both machines to log it", TIMEOUT, || {
         [2, 3]
             .iter()
-            .all(|at| hosts.log(*at).contains("copied disk"))
+            .all(|host_index| hosts.log(*host_index).contains("copied disk"))
             .then_some(())
     });
     // It remembers that, also when it cannot reach the original.
     hosts.process(3).kill();
     shell(&hosts, 3, "ip link set eth0 down");
-    hosts.begin(3, "host2");
+    hosts.start_host(3, "host2");
     hosts
         .berth(3, &["hosts", "label", "host2", "a=b"])
-        .refused("copied disk");
-    let left = hosts.berth(3, &["leave"]);
+        .assert_fails("copied disk");
+    let leave_output = hosts.berth(3, &["leave"]);
     assert!(
-        left.code == 0 && left.stderr.contains("were removed here"),
-        "{left:?}"
+        leave_output.code == 0 && leave_output.stderr.contains("were removed here"),
+        "{leave_output:?}"
     );
     shell(&hosts, 3, "ip link set eth0 up");
     put(&hosts, 3, "own", "store");
-    let containers = |at: u8| hosts.docker(at)[0].ok(&["ps", "-aq", "--no-trunc"]);
+    let containers = |host_index: u8| hosts.docker(host_index)[0].ok(&["ps", "-aq", "--no-trunc"]);
     assert_eq!((containers(2), containers(3)), (id, String::new()));
-    until("the original at its address", PATIENCE, || {
-        let row = listed(&hosts, 0).remove(2);
-        let members = keys(&hosts, 0, "GET", "/v2/members", "")?.to_string();
+    until("the original at its address", TIMEOUT, || {
+        let row = host_list(&hosts, 0).remove(2);
+        let members = store_request(&hosts, 0, "GET", "/v2/members", "")?.to_string();
         let is_right =
             row["host"]["address"] == "192.0.2.3" && row["silent"].is_null() && row["has_vote"] == true;
         (is_right && members.contains("192.0.2.3:2380")).then_some(())
@@ -86,15 +94,15 @@ fn the_original_stays_the_host(is_cut_off: bool) {
     hosts.berth(3, &join).ok();
     put(&hosts, 2, "shared", "x");
     expect_key(&hosts, 3, "shared", "x");
-    assert_eq!(listed(&hosts, 3).len(), 4);
+    assert_eq!(host_list(&hosts, 3).len(), 4);
 }
 
 #[test]
-fn a_copy_leaves_without_removing_the_original() {
-    the_original_stays_the_host(false);
+fn clone_leaves_without_removing_the_original() {
+    check_original_keeps_its_identity(false);
 }
 
 #[test]
-fn a_copy_that_starts_without_a_network_gives_way_later() {
-    the_original_stays_the_host(true);
+fn clone_that_starts_offline_yields_to_the_original_later() {
+    check_original_keeps_its_identity(true);
 }

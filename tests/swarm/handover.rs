@@ -6,23 +6,32 @@ use berth_harness::{Hosts, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{PATIENCE, at_cluster, cluster, door, expect_why, host_of, only_on, running_on, sleeper};
+use crate::{
+    TIMEOUT, berth_on_cluster_socket, cluster, cluster_socket, expect_why, host_of, run_sleeper, running_on,
+    schedule_only_on,
+};
 
-fn compose_up(hosts: &Hosts, at: u8, file: &str) {
-    let path = hosts.path(at, "compose.yaml");
+fn compose_up(hosts: &Hosts, host_index: u8, file: &str) {
+    let path = hosts.path(host_index, "compose.yaml");
     std::fs::write(&path, file).unwrap();
-    only_on(hosts, at, || {
-        at_cluster(hosts, at, &["compose", "-f", &path.to_string_lossy(), "up", "-d"])
+    schedule_only_on(hosts, host_index, || {
+        berth_on_cluster_socket(
+            hosts,
+            host_index,
+            &["compose", "-f", &path.to_string_lossy(), "up", "-d"],
+        )
     })
     .ok();
 }
 
 #[test]
-fn a_port_of_a_host_program_is_avoided_and_stops_no_container() {
+fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    let program = hosts.lan.on(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
-    sleeper(&docker, "web", "--restart always -p 8000:80").ok();
+    let docker = cluster_socket(&hosts, 0);
+    let port_holder = hosts
+        .lan
+        .on_host(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
+    run_sleeper(&docker, "web", "--restart always -p 8000:80").ok();
     assert_eq!(host_of(&docker, "web"), 1);
     let started = || docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", "web"]);
     let before = started();
@@ -34,18 +43,18 @@ fn a_port_of_a_host_program_is_avoided_and_stops_no_container() {
     assert_eq!(started(), before);
     // Where no host has the port free, it is created all the same, and only its start fails.
     docker.ok(&["rm", &docker.ok(&["create", "-p", "8000:80", "app", "true"])]);
-    drop(program);
+    drop(port_holder);
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["web"]);
 }
 
 #[test]
-fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
+fn failed_move_restarts_the_old_container_with_its_files() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     // Its program is no part of its image.
-    only_on(&hosts, 1, || {
+    schedule_only_on(&hosts, 1, || {
         docker.ok(&[
             "create",
             "--name",
@@ -78,12 +87,12 @@ fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
 }
 
 #[test]
-fn a_drain_waits_for_each_replica_and_names_the_data_that_stays() {
+fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     for name in ["one", "two"] {
         let flags = "-v /data --health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
-        only_on(&hosts, 1, || sleeper(&docker, name, flags)).ok();
+        schedule_only_on(&hosts, 1, || run_sleeper(&docker, name, flags)).ok();
     }
     let drained = std::thread::scope(|scope| {
         let drain = scope.spawn(|| hosts.berth(0, &["drain", "host1"]));
@@ -106,10 +115,10 @@ fn a_drain_waits_for_each_replica_and_names_the_data_that_stays() {
 #[test]
 fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     for name in ["one", "two"] {
         let flags = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1";
-        only_on(&hosts, 1, || sleeper(&docker, name, flags)).ok();
+        schedule_only_on(&hosts, 1, || run_sleeper(&docker, name, flags)).ok();
         docker.ok(&["exec", name, "touch", "/tmp/ready"]);
     }
     for _ in 0..2 {
@@ -118,7 +127,7 @@ fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers(
         assert_eq!(running_on(&hosts, 1), ["two"]);
     }
     docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
-    until("the move of two", PATIENCE, || {
+    until("the move of two", TIMEOUT, || {
         (running_on(&hosts, 0) == ["one", "two"]).then_some(())
     });
 }
@@ -148,24 +157,27 @@ services:
     compose_up(&hosts, 1, file);
     expect_why(&hosts, 0, "shop-web-1", "keeps its image ready");
     hosts.power_off(1);
-    let docker = door(&hosts, 0);
-    let log = until("the output of the new web", 2 * PATIENCE, || {
+    let docker = cluster_socket(&hosts, 0);
+    let log = until("the output of the new web", 2 * TIMEOUT, || {
         Some(docker.run(&["logs", "shop-web-1"]).stdout).filter(|log| !log.is_empty())
     });
     assert_eq!(log, "hello from the container\n");
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
     // The project is taken down before its old host is back.
     docker.ok(&["rm", "-f", "shop-web-1", "shop-db-1"]);
-    let has_network = |at: &u8| {
-        !hosts.docker(*at)[0]
+    let has_network = |host_index: &u8| {
+        !hosts.docker(*host_index)[0]
             .ok(&["network", "ls", "-qf", "name=shop"])
             .is_empty()
     };
-    let other = [0, 2].into_iter().find(|at| !has_network(at)).unwrap();
-    door(&hosts, other).ok(&["network", "rm", "shop_default"]);
+    let other = [0, 2]
+        .into_iter()
+        .find(|host_index| !has_network(host_index))
+        .unwrap();
+    cluster_socket(&hosts, other).ok(&["network", "rm", "shop_default"]);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
-    until("no network on host1", PATIENCE, || {
+    hosts.start_host(1, "host1");
+    until("no network on host1", TIMEOUT, || {
         hosts.docker(1)[0]
             .ok(&["network", "ls", "-qf", "name=shop"])
             .is_empty()
@@ -174,15 +186,15 @@ services:
 }
 
 #[test]
-fn a_group_that_waits_for_a_health_check_is_shown_on_its_new_host_which_cannot_leave() {
+fn moving_group_awaiting_health_check_is_listed_on_new_host_and_blocks_leave() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     let service = "--network back -l com.docker.compose.project=shop -l com.docker.compose.service";
     let check = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
-    sleeper(&docker, "db", &format!("{service}=db {check}")).ok();
+    run_sleeper(&docker, "db", &format!("{service}=db {check}")).ok();
     let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
-    sleeper(&docker, "web", &format!("{service}=web {order}")).ok();
+    run_sleeper(&docker, "web", &format!("{service}=web {order}")).ok();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "waits until its group has started on host0");
     crate::expect_listed(
@@ -190,19 +202,19 @@ fn a_group_that_waits_for_a_health_check_is_shown_on_its_new_host_which_cannot_l
         &["--format", "{{.Names}} {{.Label \"berth.host\"}}"],
         &["db host0"],
     );
-    hosts.berth(0, &["leave"]).refused("is moving");
+    hosts.berth(0, &["leave"]).assert_fails("is moving");
     docker.ok(&["exec", "db", "touch", "/tmp/ready"]);
-    until("the start of web", PATIENCE, || {
+    until("the start of web", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }
 
 #[test]
-fn a_job_that_ended_while_berth_was_stopped_stays_on_its_drained_host() {
+fn job_that_exited_while_berth_was_down_stays_on_its_drained_host() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     let job = "trap 'exit 0' USR1; echo ready; sleep 10000 & wait";
-    only_on(&hosts, 1, || {
+    schedule_only_on(&hosts, 1, || {
         docker.ok(&[
             "run",
             "-d",
@@ -214,27 +226,27 @@ fn a_job_that_ended_while_berth_was_stopped_stays_on_its_drained_host() {
             job,
         ])
     });
-    until("its trap", PATIENCE, || {
+    until("its trap", TIMEOUT, || {
         (docker.ok(&["logs", "job"]) == "ready").then_some(())
     });
     let pid = docker.inspect("job", "/State/Pid");
     assert!(hosts.process(1).stop().success());
     kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGUSR1).unwrap();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    hosts.begin(1, "host1");
+    hosts.start_host(1, "host1");
     expect_why(&hosts, 0, "job", "it stays: it does not run");
     assert_eq!(docker.ok(&["logs", "job"]), "ready");
     assert_eq!(host_of(&docker, "job"), 1);
 }
 
 #[test]
-fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() {
+fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network() {
     let hosts = cluster(2);
-    let (docker, target) = (door(&hosts, 0), hosts.docker(0).remove(0));
+    let (docker, target) = (cluster_socket(&hosts, 0), hosts.docker(0).remove(0));
     hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.8.0.0/24", "back"]);
     hosts.docker(1)[0].ok(&["network", "create", "front"]);
     target.ok(&["network", "create", "--subnet=10.8.0.0/24", "other"]);
-    sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
+    run_sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
     docker.ok(&["network", "connect", "front", "web"]);
     expect_why(&hosts, 0, "web", "where the subnet of network back is free");
     let drained = hosts.berth(0, &["drain", "host1"]);
@@ -256,9 +268,9 @@ fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() 
     ]);
     hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.7.0.0/24", "unused"]);
     target.ok(&["network", "create", "--subnet=10.7.0.0/24", "third"]);
-    door(&hosts, 1)
+    cluster_socket(&hosts, 1)
         .run(&["network", "connect", "--ip=10.7.0.5", "unused", "two"])
-        .refused("overlap");
+        .assert_fails("overlap");
     hosts.docker(1)[0].ok(&["network", "rm", "unused"]);
     target.ok(&["rm", "-f", "two"]);
     target.ok(&["network", "rm", "other", "third"]);
@@ -277,9 +289,9 @@ fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() 
 #[test]
 fn a_container_that_moves_without_a_network_can_join_one_later() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || {
-        sleeper(&docker, "web", "-p 8000:80").ok();
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 1, || {
+        run_sleeper(&docker, "web", "-p 8000:80").ok();
     });
     let networks = || docker.ok(&["inspect", "-f", "{{len .NetworkSettings.Networks}}", "web"]);
     docker.ok(&["network", "disconnect", "bridge", "web"]);
@@ -288,7 +300,7 @@ fn a_container_that_moves_without_a_network_can_join_one_later() {
     hosts.docker(1)[0].ok(&["network", "create", "far"]);
     docker
         .run(&["network", "connect", "far", "web"])
-        .refused("network far is on host1");
+        .assert_fails("network far is on host1");
     docker.ok(&["network", "connect", "bridge", "web"]);
     assert_eq!(networks(), "1");
 }

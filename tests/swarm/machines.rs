@@ -4,16 +4,18 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{DockerCli, Finished, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
+use berth_harness::{
+    CommandOutput, DockerCli, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until,
+};
 
-use crate::{PATIENCE, berth, door, expect_key, host_of, listed, put, sleeper, took};
+use crate::{TIMEOUT, berth, cluster_socket, expect_key, host_list, host_of, put, run_sleeper, timed};
 
 /// Longest a command may take.
-const LONG: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A system of its own for sshd: changes of /etc and of the places that berth is installed in stay inside, and everything ends with
 /// the first process. `admin` may use sudo, and `guest` may not. Each login prints a greeting.
-const SYSTEM: &str = r#"
+const SSHD_SANDBOX_SCRIPT: &str = r#"
     mkdir "$1/etc"; mount -t tmpfs tmpfs "$1/etc"; mkdir "$1/etc/upper" "$1/etc/work"
     mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" /etc
     for place in /run /usr/local/bin /var/log; do mount -t tmpfs -o mode=755 tmpfs $place; done
@@ -36,8 +38,8 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     /// Runs a line of a shell, in which `berth` is the first host's.
-    fn line(&self, line: &str) -> Finished {
-        let program = std::path::Path::new(env!("CARGO_BIN_EXE_berth"))
+    fn shell(&self, line: &str) -> CommandOutput {
+        let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_berth"))
             .parent()
             .unwrap();
         let mut command = Command::new("bash");
@@ -46,7 +48,7 @@ impl Operator<'_> {
             .env_clear()
             .env(
                 "PATH",
-                format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", program.display()),
+                format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()),
             )
             .env("HOME", self.home.path())
             .env(
@@ -54,28 +56,28 @@ impl Operator<'_> {
                 format!("unix://{}", self.hosts.path(0, "berth.sock").display()),
             )
             .current_dir(self.home.path());
-        self.hosts.lan.on(0, || run(&mut command, LONG))
+        self.hosts.lan.on_host(0, || run(&mut command, COMMAND_TIMEOUT))
     }
 }
 
 /// Runs a line when it is dropped, also after a failure.
-struct Finally<'a>(&'a Operator<'a>, String);
+struct CleanupGuard<'a>(&'a Operator<'a>, String);
 
-impl Drop for Finally<'_> {
+impl Drop for CleanupGuard<'_> {
     fn drop(&mut self) {
-        self.0.line(&self.1);
+        self.0.shell(&self.1);
     }
 }
 
 /// Starts sshd on a host of the network, with keys for the operator. Two of them lead to a system that pretends to be another.
-fn sshd(operator: &Operator<'_>, lan: &Lan, at: u8) -> Process {
+fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
     let keys = r#"
         for key in host-key key stranger i686 old; do ssh-keygen -q -t ed25519 -N '' -f $key; done
         cp key.pub authorized
         echo "command=\"setarch i686 sh -c \\\"\$SSH_ORIGINAL_COMMAND\\\"\" $(cat i686.pub)" >> authorized
         echo "command=\"setarch --uname-2.6 sh -c \\\"\$SSH_ORIGINAL_COMMAND\\\"\" $(cat old.pub)" >> authorized
         printf 'UserKnownHostsFile %s/known\nIdentitiesOnly yes\nHost box\nHostName 192.0.2.2\nUser admin\n' "$PWD" > config"#;
-    operator.line(keys).ok();
+    operator.shell(keys).ok();
     let mut command = Command::new("unshare");
     command.args([
         "--uts",
@@ -86,13 +88,13 @@ fn sshd(operator: &Operator<'_>, lan: &Lan, at: u8) -> Process {
         "--mount-proc",
         "sh",
         "-ec",
-        SYSTEM,
+        SSHD_SANDBOX_SCRIPT,
         "sh",
     ]);
-    let sshd = lan.on(at, || {
+    let sshd = lan.on_host(host_index, || {
         Process::start(command.arg(operator.home.path()), &operator.home.join("sshd.log"))
     });
-    until("sshd", PATIENCE, || {
+    until("sshd", TIMEOUT, || {
         sshd.output().contains("Server listening").then_some(())
     });
     sshd
@@ -103,21 +105,21 @@ fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
     let line = format!(
         "{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box"
     );
-    operator.line(&line).refused("accept no unknown host key");
+    operator.shell(&line).assert_fails("accept no unknown host key");
 }
 
 /// A wrapper logs the commands that ssh is given, which are in base64.
 fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
     let wrap = r#"mkdir spy; printf '#!/bin/sh\necho "$*" >> %s/arguments; exec /usr/bin/ssh "$@"\n' "$PWD" > spy/ssh; chmod +x spy/ssh"#;
     operator
-        .line(&format!(
+        .shell(&format!(
             "{wrap}; PATH=$PWD/spy:$PATH {create} --generic-ssh-key key box"
         ))
         .ok();
     let commands = operator
-        .line("grep -oE '[A-Za-z0-9+/=]{200,}' arguments | base64 -d")
+        .shell("grep -oE '[A-Za-z0-9+/=]{200,}' arguments | base64 -d")
         .stdout;
-    let token = operator.line("berth up | cut -c12-60");
+    let token = operator.shell("berth up | cut -c12-60");
     assert!(
         commands.contains("berth join")
             && !commands.contains(token.ok())
@@ -127,7 +129,7 @@ fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
 
 /// docker/machine#1890: without a working key, create waited for ever.
 fn expect_failures(operator: &Operator<'_>, create: &str) {
-    for (flags, said, step) in [
+    for (flags, expected_error, advice) in [
         (
             "--generic-ssh-key stranger",
             "Permission denied (publickey",
@@ -155,31 +157,31 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
         ),
         ("--generic-ssh-key old", "has Linux 2.6", "upgrade its kernel"),
     ] {
-        let (time, failed) = took(|| operator.line(&format!("{create} {flags} box")));
+        let (time, failed) = timed(|| operator.shell(&format!("{create} {flags} box")));
         assert!(
-            failed.code == 1 && failed.stderr.contains(said) && failed.stderr.contains(step),
+            failed.code == 1 && failed.stderr.contains(expected_error) && failed.stderr.contains(advice),
             "{failed:?}"
         );
         assert!(time < Duration::from_secs(15), "{flags}: {time:?}");
     }
     assert!(
         operator
-            .line(&format!("{create} --generic-ssh-key key host0"))
+            .shell(&format!("{create} --generic-ssh-key key host0"))
             .stderr
             .contains("has a host host0 already")
     );
     assert!(
         operator
-            .line(&format!("{create} 'a;b'"))
+            .shell(&format!("{create} 'a;b'"))
             .stderr
             .contains("is no name of a host")
     );
-    assert_eq!(operator.line("berth machine ls -q").ok(), "");
+    assert_eq!(operator.shell("berth machine ls -q").ok(), "");
 }
 
 /// docker-machine's commands for the machine `box`, on which the container `db` runs.
 fn expect_commands(operator: &Operator<'_>) {
-    for (line, printed) in [
+    for (line, expected) in [
         ("berth machine ssh box rm /run/open/.bashrc", "Welcome"),
         (
             "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
@@ -212,18 +214,18 @@ fn expect_commands(operator: &Operator<'_>) {
             "void",
         ),
     ] {
-        assert_eq!(operator.line(line).ok(), printed, "{line}");
+        assert_eq!(operator.shell(line).ok(), expected, "{line}");
     }
     assert!(
         operator
-            .line("berth machine stop box")
+            .shell("berth machine stop box")
             .stderr
             .contains("generic driver does not support stop")
     );
 }
 
 #[test]
-fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
+fn generic_driver_provisions_a_cluster_host_over_ssh() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);
     assert!(hosts.process(1).stop().success(), "only its network is needed");
@@ -231,52 +233,52 @@ fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
         hosts: &hosts,
         home: Scratch::new(),
     };
-    assert!(operator.line("berth machine ls").stderr.contains("berth up"));
+    assert!(operator.shell("berth machine ls").stderr.contains("berth up"));
     hosts.berth(0, &["up"]).ok();
-    let _sshd = sshd(&operator, &hosts.lan, 1);
-    let own = operator.home.name();
+    let _sshd = start_sshd(&operator, &hosts.lan, 1);
+    let cgroup = operator.home.name();
     let data = operator.home.join("data");
     let create = format!(
         "berth machine create -d generic --generic-ip-address box --generic-ssh-config config --engine-label storage=ssd \
-         --engine-opt cgroup-parent={own} --engine-opt data-dir={}",
+         --engine-opt cgroup-parent={cgroup} --engine-opt data-dir={}",
         data.display()
     );
-    let finally = Finally(
+    let cleanup = CleanupGuard(
         &operator,
         format!(
             "ssh -F config -i key box 'sudo sh -c \"kill \\$(cat /run/berth-service.pid); until berth engine --stop-containers \
-             --until-stdin-ends --listen-dns= --cgroup-parent {own} --data-dir {}/engine; do [ -e /usr/local/bin/berth ] || exit; \
+             --until-stdin-ends --listen-dns= --cgroup-parent {cgroup} --data-dir {}/engine; do [ -e /usr/local/bin/berth ] || exit; \
              sleep 0.2; done\"'",
             data.display()
         ),
     );
     expect_strict_checking(&operator, &create);
     expect_failures(&operator, &create);
-    let (time, ()) = took(|| create_without_secrets_in_arguments(&operator, &create));
+    let (time, ()) = timed(|| create_without_secrets_in_arguments(&operator, &create));
     println!("create took {time:?}");
     assert!(
-        time < berth_harness::rounds(LONG, Duration::from_secs(30)),
+        time < berth_harness::rounds(COMMAND_TIMEOUT, Duration::from_secs(30)),
         "{time:?}"
     );
     assert!(
         operator
-            .line(&format!("{create} --generic-ssh-key key box"))
+            .shell(&format!("{create} --generic-ssh-key key box"))
             .stderr
             .contains("already exists")
     );
-    sleeper(&door(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
+    run_sleeper(&cluster_socket(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
     let started =
         "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
-    let before = operator.line(started).ok().to_owned();
+    let before = operator.shell(started).ok().to_owned();
     expect_commands(&operator);
-    operator.line("berth machine upgrade box").ok();
-    assert_eq!(operator.line(started).ok(), before, "its containers run on");
+    operator.shell("berth machine upgrade box").ok();
+    assert_eq!(operator.shell(started).ok(), before, "its containers run on");
     assert_eq!(
-        operator.line("berth machine rm -y box").ok(),
+        operator.shell("berth machine rm -y box").ok(),
         "Successfully removed box"
     );
-    until("one host", PATIENCE, || {
-        (listed(&hosts, 0).len() == 1).then_some(())
+    until("one host", TIMEOUT, || {
+        (host_list(&hosts, 0).len() == 1).then_some(())
     });
     assert_eq!(
         fs::read_dir(operator.home.join(".berth/machines"))
@@ -284,57 +286,60 @@ fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
             .count(),
         0
     );
-    drop(finally);
-    Leftovers::of(&[&own]).expect_none();
+    drop(cleanup);
+    Leftovers::of(&[&cgroup]).expect_none();
 }
 
 /// The local machine `host1` has the container `db`, with a volume.
 fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
     assert_eq!(
-        operator.line("berth machine url host1").ok(),
+        operator.shell("berth machine url host1").ok(),
         "tcp://198.19.255.2:2376"
     );
     let writes = "trap 'echo stopped >> /data/log; exit' TERM; echo started >> /data/log; sleep 10000 & wait";
     let flags = "run -d --name polite --restart always -v data:/data app sh -c".split(' ');
     docker.ok(&flags.chain([writes]).collect::<Vec<_>>());
-    let expect_log = |wanted: &str| {
-        until(wanted, PATIENCE, || {
+    let expect_log = |expected: &str| {
+        until(expected, TIMEOUT, || {
             let log = docker.run(&["exec", "polite", "cat", "/data/log"]).stdout;
-            (log.split_whitespace().eq(wanted.split(' '))).then_some(())
+            (log.split_whitespace().eq(expected.split(' '))).then_some(())
         });
     };
     expect_log("started");
     let stopped =
-        operator.line("berth machine stop host1; berth machine status host1; berth machine stop host1");
+        operator.shell("berth machine stop host1; berth machine status host1; berth machine stop host1");
     assert_eq!(stopped.ok(), "Stopped");
-    let refused = operator.line("berth machine ssh host1 true");
+    let refused = operator.shell("berth machine ssh host1 true");
     assert!(
         refused.stderr.contains("berth machine start host1"),
         "{refused:?}"
     );
-    operator.line("berth machine restart host1").ok();
+    operator.shell("berth machine restart host1").ok();
     expect_log("started stopped started");
-    operator.line("berth machine restart host1").ok();
+    operator.shell("berth machine restart host1").ok();
     expect_log("started stopped started stopped started");
 }
 
 /// Nothing is left of a virtual machine that cannot be made. `cargo xtask hosts` boots real ones.
-fn expect_no_virtual_machine(operator: &Operator<'_>) {
-    for (flags, said) in [
+fn expect_failed_vm_is_cleaned_up(operator: &Operator<'_>) {
+    for (flags, expected_error) in [
         ("", "needs --qemu-image"),
         ("--qemu-image none", "No such file"),
         ("--qemu-image .", "qemu"),
     ] {
-        let refused = operator.line(&format!(
+        let refused = operator.shell(&format!(
             "berth machine create -d qemu --local-dir machines {flags} vm"
         ));
-        assert!(refused.code == 1 && refused.stderr.contains(said), "{refused:?}");
+        assert!(
+            refused.code == 1 && refused.stderr.contains(expected_error),
+            "{refused:?}"
+        );
         assert!(!operator.home.join("machines/vm").exists());
     }
 }
 
 #[test]
-fn local_machines_make_a_cluster_on_one_host() {
+fn local_machines_form_a_cluster_on_one_host() {
     need_root();
     let hosts = Hosts::start(&berth(), 1);
     hosts.join_all();
@@ -342,55 +347,55 @@ fn local_machines_make_a_cluster_on_one_host() {
         hosts: &hosts,
         home: Scratch::new(),
     };
-    let _finally = Finally(
+    let _finally = CleanupGuard(
         &operator,
         "berth machine start host1 host2 || true; berth machine rm -f host1 host2".to_owned(),
     );
     let create = "berth machine create -d local --local-dir machines";
-    let refused = operator.line(&format!("{create} --engine-opt nonsense=1 host1"));
+    let refused = operator.shell(&format!("{create} --engine-opt nonsense=1 host1"));
     assert!(
         refused.stderr.contains("nonsense") && !operator.home.join("machines/host1").exists(),
         "{refused:?}"
     );
-    expect_no_virtual_machine(&operator);
-    operator.line(&format!("{create} host1; {create} host2")).ok();
+    expect_failed_vm_is_cleaned_up(&operator);
+    operator.shell(&format!("{create} host1; {create} host2")).ok();
     put(&hosts, 0, "shared", "yes");
     assert_eq!(
         operator
-            .line("berth machine ssh host2 berth get --quorum /shared")
+            .shell("berth machine ssh host2 berth get --quorum /shared")
             .ok(),
         "yes"
     );
     let copied =
         "echo x > file; berth machine scp file host1:/run/file; berth machine ssh host1 cat /run/file";
-    assert_eq!(operator.line(copied).ok(), "x");
-    let docker = door(&hosts, 0);
-    sleeper(
+    assert_eq!(operator.shell(copied).ok(), "x");
+    let docker = cluster_socket(&hosts, 0);
+    run_sleeper(
         &docker,
         "db",
         "--restart always -v data:/data -e constraint:node==host1",
     )
     .ok();
-    sleeper(&docker, "web", "--restart always -e constraint:node==~host2").ok();
+    run_sleeper(&docker, "web", "--restart always -e constraint:node==~host2").ok();
     assert_eq!(
         operator
-            .line("berth machine kill host1; berth machine status host1")
+            .shell("berth machine kill host1; berth machine status host1")
             .ok(),
         "Stopped"
     );
-    operator.line("berth machine start host1").ok();
-    until("db after the power cut", PATIENCE, || {
+    operator.shell("berth machine start host1").ok();
+    until("db after the power cut", TIMEOUT, || {
         (docker.run(&["exec", "db", "true"]).code == 0).then_some(())
     });
     expect_stop_and_restart(&operator, &docker);
     crate::expect_why(&hosts, 0, "web", "keeps its image ready");
-    operator.line("berth machine rm -y host2").ok();
-    until("web on another host", PATIENCE, || {
+    operator.shell("berth machine rm -y host2").ok();
+    until("web on another host", TIMEOUT, || {
         (docker.run(&["exec", "web", "true"]).code == 0).then_some(())
     });
     assert_ne!(host_of(&docker, "web"), 2);
-    operator.line("berth machine rm -y host1").ok();
+    operator.shell("berth machine rm -y host1").ok();
     expect_key(&hosts, 0, "shared", "yes");
-    let left = operator.line("ls machines; ip -o link | grep -c berth-m || true; find /sys/fs/cgroup -maxdepth 2 -name 'berth-host[12]-*'");
-    assert_eq!(left.ok(), "0");
+    let leftovers = operator.shell("ls machines; ip -o link | grep -c berth-m || true; find /sys/fs/cgroup -maxdepth 2 -name 'berth-host[12]-*'");
+    assert_eq!(leftovers.ok(), "0");
 }

@@ -3,72 +3,72 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod access;
-mod authority;
-mod coming;
+mod ca_rotation;
+mod cert_renewal;
 mod commands;
 mod copied_disk;
-mod failing_over;
+mod drain;
+mod failover;
 mod gateways;
 mod handover;
-mod leaving;
-mod losing;
+mod host_loss;
+mod join;
+mod leave;
 mod machines;
-mod moving;
 mod names;
 mod nodes;
 mod outages;
-mod placing;
+mod placement;
 mod processes;
 mod random;
 mod recovery;
 mod references;
-mod renewing;
+mod rolling_upgrade;
 mod secrets;
 mod setup;
-mod singles;
+mod singletons;
 mod socket;
 mod status;
-mod upgrading;
 mod view;
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, DockerCli, Finished, Hosts, eventually, request, request_unix, until};
+use berth_harness::{Berth, CommandOutput, DockerCli, Hosts, eventually, request, request_unix, until};
 use serde_json::Value;
 
 /// Longest wait for something that takes a moment.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
 
 /// A request to the keys API of a host, at the address that its apps use.
-fn keys(hosts: &Hosts, at: u8, method: &str, target: &str, body: &str) -> Option<Value> {
+fn store_request(hosts: &Hosts, host_index: u8, method: &str, target: &str, body: &str) -> Option<Value> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let address = "127.0.0.1:2379".parse().unwrap();
-    let answer = hosts
-        .lan
-        .on(at, || request(address, method, target, &form, body.as_bytes()));
-    answer
+    let response = hosts.lan.on_host(host_index, || {
+        request(address, method, target, &form, body.as_bytes())
+    });
+    response
         .ok()
-        .filter(|answer| answer.status < 300)
-        .map(|answer| answer.json())
+        .filter(|response| response.status < 300)
+        .map(|response| response.json())
 }
 
 /// Waits until a value that was written on one host is read on another.
-fn expect_key(hosts: &Hosts, at: u8, key: &str, value: &str) {
-    eventually(&format!("{key} on host {at}"), PATIENCE, || {
-        let found = keys(hosts, at, "GET", &format!("/v2/keys/{key}"), "")?;
-        (found["node"]["value"] == value).then_some(())
+fn expect_key(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
+    eventually(&format!("{key} on host {host_index}"), TIMEOUT, || {
+        let response = store_request(hosts, host_index, "GET", &format!("/v2/keys/{key}"), "")?;
+        (response["node"]["value"] == value).then_some(())
     });
 }
 
-fn put(hosts: &Hosts, at: u8, key: &str, value: &str) {
-    until(&format!("a write on host {at}"), PATIENCE, || {
-        keys(
+fn put(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
+    until(&format!("a write on host {host_index}"), TIMEOUT, || {
+        store_request(
             hosts,
-            at,
+            host_index,
             "PUT",
             &format!("/v2/keys/{key}"),
             &format!("value={value}"),
@@ -77,21 +77,21 @@ fn put(hosts: &Hosts, at: u8, key: &str, value: &str) {
 }
 
 /// The hosts as `berth hosts` tells a program.
-fn listed(hosts: &Hosts, at: u8) -> Vec<Value> {
-    let listed = hosts.berth(at, &["--output", "json", "hosts"]);
+fn host_list(hosts: &Hosts, host_index: u8) -> Vec<Value> {
+    let listed = hosts.berth(host_index, &["--output", "json", "hosts"]);
     serde_json::from_str(listed.ok()).unwrap()
 }
 
 /// A list from the own socket of a host. Waits poll these, and starting a client each time would cost ten times as much.
-fn list(hosts: &Hosts, at: u8, target: &str) -> Vec<Value> {
-    let response = request_unix(&hosts.path(at, "berth.sock"), "GET", target, &[], b"").unwrap();
+fn api_list(hosts: &Hosts, host_index: u8, target: &str) -> Vec<Value> {
+    let response = request_unix(&hosts.path(host_index, "berth.sock"), "GET", target, &[], b"").unwrap();
     serde_json::from_value(response.json()).unwrap()
 }
 
 /// Waits until so many members have a vote.
 fn expect_voters(hosts: &Hosts, count: usize) {
-    eventually(&format!("{count} voters"), PATIENCE, || {
-        let members = keys(hosts, 0, "GET", "/berth/members", "")?;
+    eventually(&format!("{count} voters"), TIMEOUT, || {
+        let members = store_request(hosts, 0, "GET", "/berth/members", "")?;
         let members = members["members"].as_array()?.clone();
         let voters = members
             .iter()
@@ -111,72 +111,81 @@ fn cluster(count: u8) -> Hosts {
 }
 
 /// A shell line that cuts a member off from the other members, and leaves its other ports open.
-const CUT_FROM_STORE: &str = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
+const BLOCK_PEER_PORT: &str = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
 
 /// Runs a shell line in the network of a host.
-fn shell(hosts: &Hosts, at: u8, line: &str) {
+fn shell(hosts: &Hosts, host_index: u8, script: &str) {
     let mut command = std::process::Command::new("sh");
     hosts
         .lan
-        .on(at, || berth_harness::run(command.args(["-ec", line]), PATIENCE))
+        .on_host(host_index, || {
+            berth_harness::run(command.args(["-ec", script]), TIMEOUT)
+        })
         .ok();
 }
 
 /// Waits until host `at` lists a host as silent.
-fn expect_lost(hosts: &Hosts, at: u8, lost: u8) {
-    eventually(&format!("host{lost} to be lost"), PATIENCE, || {
+fn expect_lost(hosts: &Hosts, host_index: u8, lost: u8) {
+    eventually(&format!("host{lost} to be lost"), TIMEOUT, || {
         let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
-        list(hosts, at, "/berth/hosts").iter().any(is_lost).then_some(())
+        api_list(hosts, host_index, "/berth/hosts")
+            .iter()
+            .any(is_lost)
+            .then_some(())
     });
 }
 
 /// Docker's client at the cluster's socket of a host.
-fn door(hosts: &Hosts, at: u8) -> DockerCli {
-    hosts.cluster(at).remove(0)
+fn cluster_socket(hosts: &Hosts, host_index: u8) -> DockerCli {
+    hosts.cluster(host_index).remove(0)
 }
 
 /// Runs a container that sleeps, and ends at once when it is stopped. The flags are words with one blank between them.
-fn sleeper(docker: &DockerCli, name: &str, flags: &str) -> Finished {
-    let words = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
-    docker.run(&words.split_whitespace().collect::<Vec<_>>())
+fn run_sleeper(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
+    let args = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
+    docker.run(&args.split_whitespace().collect::<Vec<_>>())
 }
 
 /// Runs `work` while only one host takes containers. A soft constraint would not be certain on a busy machine.
-fn only_on<T>(hosts: &Hosts, at: u8, work: impl FnOnce() -> T) -> T {
-    let others = (0..u8::try_from(listed(hosts, at).len()).unwrap()).filter(|other| *other != at);
-    let set = |availability: &str| {
+fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) -> T {
+    let others =
+        (0..u8::try_from(host_list(hosts, host_index).len()).unwrap()).filter(|other| *other != host_index);
+    let set_others = |availability: &str| {
         for other in others.clone() {
             // What `docker node update` does, without starting a client.
-            let (socket, node) = (hosts.path(at, "cluster.sock"), format!("/nodes/host{other}"));
-            let mut found = request_unix(&socket, "GET", &node, &[], b"").unwrap().json();
-            found["Spec"]["Availability"] = availability.into();
-            let target = format!("{node}/update?version={}", found["Version"]["Index"]);
+            let (socket, node) = (
+                hosts.path(host_index, "cluster.sock"),
+                format!("/nodes/host{other}"),
+            );
+            let mut inspected = request_unix(&socket, "GET", &node, &[], b"").unwrap().json();
+            inspected["Spec"]["Availability"] = availability.into();
+            let target = format!("{node}/update?version={}", inspected["Version"]["Index"]);
             let response = request_unix(
                 &socket,
                 "POST",
                 &target,
                 &[],
-                found["Spec"].to_string().as_bytes(),
+                inspected["Spec"].to_string().as_bytes(),
             )
             .unwrap();
             assert_eq!(response.status, 200, "{}", response.text());
         }
     };
-    set("pause");
+    set_others("pause");
     let result = work();
-    set("active");
+    set_others("active");
     result
 }
 
 /// Runs `berth` on a host, against the cluster socket.
-fn at_cluster(hosts: &Hosts, at: u8, arguments: &[&str]) -> Finished {
-    let socket = format!("unix://{}", hosts.path(at, "cluster.sock").display());
+fn berth_on_cluster_socket(hosts: &Hosts, host_index: u8, arguments: &[&str]) -> CommandOutput {
+    let socket = format!("unix://{}", hosts.path(host_index, "cluster.sock").display());
     let mut command = hosts
         .binary()
         .command(&[&["--host", &socket], arguments].concat());
     hosts
         .lan
-        .on(at, || berth_harness::run(&mut command, 2 * PATIENCE))
+        .on_host(host_index, || berth_harness::run(&mut command, 2 * TIMEOUT))
 }
 
 /// The number of the host of a container.
@@ -186,43 +195,56 @@ fn host_of(docker: &DockerCli, name: &str) -> u8 {
 }
 
 /// The names of the containers that run on a host, sorted.
-fn running_on(hosts: &Hosts, at: u8) -> Vec<String> {
+fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
     let name = |row: &Value| row["Names"][0].as_str().unwrap()[1..].to_owned();
-    let mut names: Vec<String> = list(hosts, at, "/containers/json").iter().map(name).collect();
+    let mut names: Vec<String> = api_list(hosts, host_index, "/containers/json")
+        .iter()
+        .map(name)
+        .collect();
     names.sort();
     names
 }
 
 /// What `docker ps` prints once these words are in it: a busy host may miss the second that it has for a list.
-fn expect_listed(docker: &DockerCli, flags: &[&str], words: &[&str]) -> String {
-    until(&format!("{words:?} in docker ps"), PATIENCE, || {
+fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
+    until(&format!("{expected:?} in docker ps"), TIMEOUT, || {
         let rows = docker.ok(&[&["ps"], flags].concat());
-        words.iter().all(|word| rows.contains(word)).then_some(rows)
+        expected
+            .iter()
+            .all(|fragment| rows.contains(fragment))
+            .then_some(rows)
     })
 }
 
 /// Waits until `berth why` says something of a container.
-fn expect_why(hosts: &Hosts, at: u8, name: &str, words: &str) {
-    until(&format!("{words:?} of {name}"), PATIENCE, || {
+fn expect_why(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
+    until(&format!("{expected:?} of {name}"), TIMEOUT, || {
         hosts
-            .berth(at, &["why", name])
+            .berth(host_index, &["why", name])
             .stdout
-            .contains(words)
+            .contains(expected)
             .then_some(())
     });
 }
 
 /// The addresses under which a port of a service is registered.
-fn registered(hosts: &Hosts, at: u8, service: &str) -> Vec<String> {
-    let found = keys(hosts, at, "GET", &format!("/v2/keys/services/{service}"), "").unwrap_or_default();
-    let nodes = found["node"]["nodes"].as_array().into_iter().flatten();
+fn registered_addresses(hosts: &Hosts, host_index: u8, service: &str) -> Vec<String> {
+    let response = store_request(
+        hosts,
+        host_index,
+        "GET",
+        &format!("/v2/keys/services/{service}"),
+        "",
+    )
+    .unwrap_or_default();
+    let nodes = response["node"]["nodes"].as_array().into_iter().flatten();
     nodes
         .filter_map(|node| node["value"].as_str().map(str::to_owned))
         .collect()
 }
 
-fn took<T>(work: impl FnOnce() -> T) -> (Duration, T) {
-    let begun = Instant::now();
-    let done = work();
-    (begun.elapsed(), done)
+fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
+    let started = Instant::now();
+    let result = work();
+    (started.elapsed(), result)
 }

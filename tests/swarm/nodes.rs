@@ -2,12 +2,12 @@
 
 use berth_harness::{Hosts, need_root, request_unix, until};
 
-use crate::{PATIENCE, berth, cluster, door, listed};
+use crate::{TIMEOUT, berth, cluster, cluster_socket, host_list};
 
 #[test]
 fn lists_are_filtered_and_an_outdated_update_is_rejected() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     let inspect = |format: &str| docker.ok(&["node", "inspect", "-f", format, "host1"]);
     let version = inspect("{{.Version.Index}}");
     hosts.berth(1, &["hosts", "label", "host1", "zone=eu"]).ok();
@@ -34,22 +34,22 @@ fn lists_are_filtered_and_an_outdated_update_is_rejected() {
     ] {
         assert_eq!(list(filter).ok(), names, "{filter}");
     }
-    list("colour=red").refused("invalid filter 'colour'");
+    list("colour=red").assert_fails("invalid filter 'colour'");
     assert_eq!(activate("1"), 200, "the only version of older builds");
 }
 
 #[test]
-fn a_host_joins_drained_under_a_name_of_its_own_and_is_down_when_stopped() {
+fn host_joins_drained_with_a_unique_name_and_is_down_when_stopped() {
     need_root();
     let (mut hosts, name) = (Hosts::start(&berth(), 2), "n".repeat(59));
-    for at in 0..2 {
-        hosts.process(at).kill();
-        hosts.begin(at, &name);
+    for host_index in 0..2 {
+        hosts.process(host_index).kill();
+        hosts.start_host(host_index, &name);
     }
     let docker = &hosts.docker(0)[0];
     docker
         .run(&["swarm", "init", "--autolock"])
-        .refused("--autolock is not supported");
+        .assert_fails("--autolock is not supported");
     docker.ok(&["swarm", "init"]);
     let token = docker.ok(&["swarm", "join-token", "-q", "worker"]);
     hosts.docker(1)[0].ok(&[
@@ -62,7 +62,7 @@ fn a_host_joins_drained_under_a_name_of_its_own_and_is_down_when_stopped() {
         "192.0.2.1:2377",
     ]);
     let expect = |state: &str| {
-        until(state, PATIENCE, || {
+        until(state, TIMEOUT, || {
             let format = "{{.Spec.Availability}} {{.Status.State}}";
             let node = docker.run(&["node", "inspect", "-f", format, &format!("{name}-2")]);
             (node.stdout.trim() == state).then_some(())
@@ -71,18 +71,18 @@ fn a_host_joins_drained_under_a_name_of_its_own_and_is_down_when_stopped() {
     expect("drain ready");
     assert!(hosts.process(1).stop().success());
     expect("drain down");
-    assert!(listed(&hosts, 0)[1]["silent"].is_u64());
+    assert!(host_list(&hosts, 0)[1]["silent"].is_u64());
 }
 
 #[test]
-fn printing_the_token_brings_no_revoked_one_back() {
+fn reading_the_token_does_not_restore_a_revoked_one() {
     let hosts = cluster(2);
-    let request = |at: u8, method: &str, target: &str| {
-        let response = request_unix(&hosts.path(at, "berth.sock"), method, target, &[], b"").unwrap();
+    let request = |host_index: u8, method: &str, target: &str| {
+        let response = request_unix(&hosts.path(host_index, "berth.sock"), method, target, &[], b"").unwrap();
         assert_eq!(response.status, 200);
         response
     };
-    let token = |at: u8| request(at, "GET", "/swarm").json()["JoinTokens"]["Worker"].clone();
+    let token = |host_index: u8| request(host_index, "GET", "/swarm").json()["JoinTokens"]["Worker"].clone();
     for _ in 0..20 {
         let revoked = token(0);
         std::thread::scope(|scope| {

@@ -2,14 +2,14 @@
 
 use berth_harness::{Hosts, need_root, until};
 
-use crate::processes::{cgroups, end, sleepers};
+use crate::processes::{cgroups, kill_process, sleep_processes};
 use crate::{
-    PATIENCE, berth, cluster, door, expect_lost, expect_voters, expect_why, host_of, keys, only_on,
-    running_on, shell, sleeper,
+    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, expect_why, host_of, run_sleeper,
+    running_on, schedule_only_on, shell, store_request,
 };
 
 #[test]
-fn a_host_without_space_for_the_image_is_no_standby() {
+fn host_without_space_for_the_image_is_not_chosen_as_standby() {
     need_root();
     let hosts = Hosts::start_with_disks(&berth(), 3);
     hosts.join_all();
@@ -17,9 +17,9 @@ fn a_host_without_space_for_the_image_is_no_standby() {
     hosts.berth(1, &["rmi", "app"]).ok();
     hosts.berth(2, &["rmi", "app"]).ok();
     // The engine keeps 1 GiB free.
-    hosts.leave_free(1, 900);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 0, || sleeper(&docker, "web", "--restart always")).ok();
+    hosts.set_free_space(1, 900);
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
     expect_why(&hosts, 0, "web", "host2 keeps its image ready");
 }
 
@@ -27,9 +27,9 @@ fn a_host_without_space_for_the_image_is_no_standby() {
 fn a_host_that_the_others_cannot_reach_gets_no_container() {
     let hosts = cluster(3);
     shell(&hosts, 2, "iptables -A INPUT -p tcp --dport 2377 -j DROP");
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     for name in ["old1", "old2", "old3"] {
-        sleeper(&docker, name, "--restart always -e constraint:node==~host0").ok();
+        run_sleeper(&docker, name, "--restart always -e constraint:node==~host0").ok();
     }
     let planned = hosts.berth(0, &["rebalance", "--dry-run"]);
     assert!(
@@ -37,107 +37,113 @@ fn a_host_that_the_others_cannot_reach_gets_no_container() {
         "{planned:?}"
     );
     for name in ["1", "2", "3", "4"].map(|number| format!("web{number}")) {
-        sleeper(&docker, &name, "").ok();
+        run_sleeper(&docker, &name, "").ok();
         assert_ne!(host_of(&docker, &name), 2);
     }
-    until("no container on host2", PATIENCE, || {
+    until("no container on host2", TIMEOUT, || {
         hosts.docker(2)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
     });
 }
 
 #[test]
-fn a_single_container_ends_with_its_keeper() {
+fn singleton_container_dies_with_its_keeper() {
     let mut hosts = cluster(1);
-    sleeper(
-        &door(&hosts, 0),
+    run_sleeper(
+        &cluster_socket(&hosts, 0),
         "one",
         "--user app --restart always -l berth.single=true",
     )
     .ok();
     let cgroups = cgroups(&hosts, 1);
-    let keeper = sleepers(&cgroups)[0].keeper().unwrap();
+    let keeper = sleep_processes(&cgroups)[0].keeper().unwrap();
     hosts.process(0).kill();
-    end(keeper);
-    until("the end of the container", PATIENCE, || {
-        sleepers(&cgroups).is_empty().then_some(())
+    kill_process(keeper);
+    until("the end of the container", TIMEOUT, || {
+        sleep_processes(&cgroups).is_empty().then_some(())
     });
 }
 
 #[test]
-fn containers_run_again_after_an_outage_whatever_their_restart_policies_say() {
+fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || {
-        sleeper(&docker, "moves", "-e reschedule:on-node-failure").ok();
-        sleeper(&docker, "plain", "").ok();
-        sleeper(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 1, || {
+        run_sleeper(&docker, "moves", "-e reschedule:on-node-failure").ok();
+        run_sleeper(&docker, "plain", "").ok();
+        run_sleeper(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
     });
     expect_why(&hosts, 0, "single", "keeps its image ready");
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     let expect = |hosts: &Hosts, names: &[&str]| {
-        until(&format!("{names:?}"), PATIENCE, || {
+        until(&format!("{names:?}"), TIMEOUT, || {
             (running_on(hosts, 1) == names).then_some(())
         })
     };
     hosts.lan.isolate(1);
     let cgroups = cgroups(&hosts, 2);
-    until("the kill at the deadline", PATIENCE, || {
-        (sleepers(&cgroups).len() == 2).then_some(())
+    until("the kill at the deadline", TIMEOUT, || {
+        (sleep_processes(&cgroups).len() == 2).then_some(())
     });
     expect_lost(&hosts, 0, 1);
     hosts.lan.heal();
-    until("the single container", PATIENCE, || {
-        (sleepers(&cgroups).len() == 3).then_some(())
+    until("the single container", TIMEOUT, || {
+        (sleep_processes(&cgroups).len() == 3).then_some(())
     });
     hosts.power_off(1);
     hosts.lan.heal();
-    hosts.begin_with(1, "host1", &["--stop-containers"]);
+    hosts.start_host_with(1, "host1", &["--stop-containers"]);
     expect(&hosts, &["moves", "single"]);
     assert!(hosts.process(1).stop().success());
-    hosts.begin(1, "host1");
+    hosts.start_host(1, "host1");
     expect(&hosts, &["moves", "single"]);
 }
 
 #[test]
-fn an_announced_shutdown_fails_over_without_the_minute_of_an_upgrade() {
+fn announced_shutdown_fails_over_without_the_upgrade_grace_period() {
     need_root();
     // The marker is in a /run of this thread's own.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
     let mut mount = std::process::Command::new("sh");
     berth_harness::run(
         mount.args(["-ec", "mount --make-rprivate /; mount -t tmpfs run /run"]),
-        PATIENCE,
+        TIMEOUT,
     )
     .ok();
     let mut hosts = cluster(2);
-    only_on(&hosts, 1, || sleeper(&door(&hosts, 0), "web", "--restart always")).ok();
+    schedule_only_on(&hosts, 1, || {
+        run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
+    })
+    .ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
     std::fs::write("/run/berth-shutdown", "").unwrap();
     assert!(hosts.process(1).stop().success());
-    until("web on host0", PATIENCE, || {
+    until("web on host0", TIMEOUT, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())
     });
 }
 
 #[test]
-fn why_promises_no_fail_over_without_a_majority() {
+fn why_reports_that_failover_is_impossible_without_quorum() {
     let hosts = cluster(2);
-    only_on(&hosts, 0, || sleeper(&door(&hosts, 0), "web", "--restart always")).ok();
+    schedule_only_on(&hosts, 0, || {
+        run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
+    })
+    .ok();
     expect_why(&hosts, 1, "web", "without it the store has no majority");
 }
 
 #[test]
-fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_removed() {
+fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     docker.ok(&["network", "create", "site"]);
-    only_on(&hosts, 1, || {
-        sleeper(&docker, "web", "--restart always --network site")
+    schedule_only_on(&hosts, 1, || {
+        run_sleeper(&docker, "web", "--restart always --network site")
     })
     .ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
-    until("the fail-over", PATIENCE, || {
+    until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())
     });
     hosts.berth(0, &["hosts", "rm", "host1"]).ok();
@@ -145,7 +151,7 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     hosts.lan.heal();
     hosts.join_all();
     crate::expect_listed(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
-    until("a drain that passes over host1", PATIENCE, || {
+    until("a drain that passes over host1", TIMEOUT, || {
         let drained = hosts.berth(0, &["drain", "host0"]);
         drained
             .stdout
@@ -155,16 +161,16 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
     docker
         .run(&["rm", "-f", &docker.inspect("web", "/Id")])
-        .refused("an old copy of it on host1");
+        .assert_fails("an old copy of it on host1");
     docker
         .run(&["stop", &docker.inspect("web", "/Id")])
-        .refused("an old copy of it on host1");
+        .assert_fails("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     // It stays a copy while its host has no lease.
-    crate::shell(&hosts, 1, crate::CUT_FROM_STORE);
+    crate::shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     crate::expect_lost(&hosts, 0, 1);
-    until("the removal", PATIENCE, || {
+    until("the removal", TIMEOUT, || {
         (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
     });
     assert_eq!(running_on(&hosts, 0), ["web"]);
@@ -172,34 +178,35 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     docker.ok(&["network", "rm", "site"]);
     hosts.docker(1)[0]
         .run(&["network", "inspect", "site"])
-        .refused("not found");
+        .assert_fails("not found");
 }
 
 #[test]
 fn etcdctl_names_a_member_that_is_down() {
     let mut hosts = cluster(3);
     hosts.power_off(2);
-    until("an unhealthy endpoint", PATIENCE, || {
+    until("an unhealthy endpoint", TIMEOUT, || {
         let mut etcdctl = std::process::Command::new("etcdctl");
         etcdctl
             .env("ETCDCTL_API", "3")
             .args(["--command-timeout=2s", "endpoint", "health", "--cluster"]);
-        let health = hosts.lan.on(0, || berth_harness::run(&mut etcdctl, PATIENCE));
+        let health = hosts.lan.on_host(0, || berth_harness::run(&mut etcdctl, TIMEOUT));
         (health.code != 0 && health.stderr.contains("http://192.0.2.3:2379 is unhealthy")).then_some(())
     });
 }
 
 #[test]
-fn a_run_while_the_leader_loses_power_does_not_ask_for_that_host_back() {
+fn run_during_leader_failure_does_not_report_lost_quorum() {
     let mut hosts = cluster(3);
-    let leads = |at: &u8| {
-        keys(&hosts, *at, "GET", "/v2/stats/self", "").is_some_and(|stats| stats["state"] == "StateLeader")
+    let is_leader = |host_index: &u8| {
+        store_request(&hosts, *host_index, "GET", "/v2/stats/self", "")
+            .is_some_and(|stats| stats["state"] == "StateLeader")
     };
-    let leader = until("a leader", PATIENCE, || (0..3).find(leads));
-    let docker = door(&hosts, (leader + 1) % 3);
-    sleeper(&docker, "before", "").ok();
+    let leader = until("a leader", TIMEOUT, || (0..3).find(is_leader));
+    let docker = cluster_socket(&hosts, (leader + 1) % 3);
+    run_sleeper(&docker, "before", "").ok();
     hosts.power_off(leader);
-    let run = sleeper(&docker, "web", "");
+    let run = run_sleeper(&docker, "web", "");
     assert!(
         !run.stderr.contains(&format!("needs host{leader} back")),
         "{run:?}"

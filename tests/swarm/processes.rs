@@ -8,22 +8,24 @@ use nix::unistd::Pid;
 
 /// A `sleep` in a container. Its last argument tells the containers of a test apart.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sleeper {
+pub(crate) struct SleepProcess {
     pub(crate) pid: i32,
     pub(crate) host: u8,
-    pub(crate) mark: u32,
+    pub(crate) marker: u32,
 }
 
 /// The cgroups of so many hosts.
 pub(crate) fn cgroups(hosts: &Hosts, count: u8) -> Vec<String> {
-    (0..count).map(|at| format!("/{}/", hosts.cgroup(at))).collect()
+    (0..count)
+        .map(|host_index| format!("/{}/", hosts.cgroup(host_index)))
+        .collect()
 }
 
-pub(crate) fn sleepers(cgroups: &[String]) -> Vec<Sleeper> {
+pub(crate) fn sleep_processes(cgroups: &[String]) -> Vec<SleepProcess> {
     let sleeper = |entry: fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let command = fs::read_to_string(entry.path().join("cmdline")).ok()?;
-        let mark = command
+        let marker = command
             .strip_prefix("sleep\0")?
             .trim_end_matches('\0')
             .rsplit('\0')
@@ -32,10 +34,10 @@ pub(crate) fn sleepers(cgroups: &[String]) -> Vec<Sleeper> {
             .ok()?;
         let cgroup = fs::read_to_string(entry.path().join("cgroup")).ok()?;
         let host = cgroups.iter().position(|name| cgroup.contains(name))?;
-        Some(Sleeper {
+        Some(SleepProcess {
             pid,
             host: u8::try_from(host).ok()?,
-            mark,
+            marker,
         })
     };
     fs::read_dir("/proc")
@@ -45,7 +47,7 @@ pub(crate) fn sleepers(cgroups: &[String]) -> Vec<Sleeper> {
         .collect()
 }
 
-impl Sleeper {
+impl SleepProcess {
     /// A file in its container.
     pub(crate) fn read(&self, path: &str) -> Option<String> {
         fs::read_to_string(format!("/proc/{}/root{path}", self.pid)).ok()
@@ -66,6 +68,6 @@ impl Sleeper {
 }
 
 /// SIGKILL; the process may have ended already.
-pub(crate) fn end(pid: i32) {
+pub(crate) fn kill_process(pid: i32) {
     let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
 }

@@ -12,13 +12,13 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Finished, Hosts, need_root, rounds, run, until};
+use berth_harness::{Berth, CommandOutput, Hosts, need_root, rounds, run, until};
 
 use crate::processes::cgroups;
-use crate::{PATIENCE, berth, expect_voters};
+use crate::{TIMEOUT, berth, expect_voters};
 
 /// Two hosts are as frequent as three.
-const SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
+const CLUSTER_SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
 const STEPS: usize = 40;
 /// After this time a user gives a command up, and does not know its outcome.
 const COMMAND_TIMEOUT: &str = "12";
@@ -27,7 +27,7 @@ const THREADS: u64 = 4;
 
 /// What a user believes about a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expected {
+enum ExpectedState {
     Running,
     Stopped,
     Removed,
@@ -37,9 +37,9 @@ enum Expected {
 #[derive(Debug, Clone)]
 struct Container {
     id: String,
-    /// See [`crate::processes::Sleeper`]; odd for `berth.single`.
-    mark: u32,
-    expected: Expected,
+    /// See [`crate::processes::SleepProcess`]; odd for `berth.single`.
+    marker: u32,
+    expected: ExpectedState,
     /// Each is none after a command without a clear outcome.
     name: Option<String>,
     cpu_shares: Option<u32>,
@@ -57,7 +57,7 @@ struct World {
     started: Instant,
     powered_off: BTreeSet<u8>,
     /// Hosts that have left, or whose `leave` or `join` had no clear outcome.
-    outside: BTreeSet<u8>,
+    departed: BTreeSet<u8>,
     /// The last byte of each host's address.
     addresses: Vec<u8>,
     containers: Vec<Container>,
@@ -70,7 +70,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
-        let count = SIZES[random.usize(..SIZES.len())];
+        let count = CLUSTER_SIZES[random.usize(..CLUSTER_SIZES.len())];
         let binary = std::env::var_os("BERTH_RANDOM_BINARY").map_or_else(berth, Berth::new);
         let hosts = Hosts::start_with_disks(&binary, count);
         hosts.join_all();
@@ -82,7 +82,7 @@ impl World {
             random,
             started: Instant::now(),
             powered_off: BTreeSet::new(),
-            outside: BTreeSet::new(),
+            departed: BTreeSet::new(),
             addresses: (1..=count).collect(),
             containers: Vec::new(),
             volumes: Vec::new(),
@@ -101,26 +101,29 @@ impl World {
     }
 
     /// Runs `berth` on a host against one of its sockets, without logging it.
-    fn query(&self, at: u8, socket: &str, arguments: &[&str]) -> Finished {
+    fn query(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
         let mut command = Command::new("timeout");
         command.arg(COMMAND_TIMEOUT).arg(self.hosts.binary().program());
         command
-            .arg(format!("--host=unix://{}", self.hosts.path(at, socket).display()))
+            .arg(format!(
+                "--host=unix://{}",
+                self.hosts.path(host_index, socket).display()
+            ))
             .args(arguments);
-        self.hosts
-            .lan
-            .on(at, || run(command.stdin(std::process::Stdio::null()), PATIENCE))
+        self.hosts.lan.on_host(host_index, || {
+            run(command.stdin(std::process::Stdio::null()), TIMEOUT)
+        })
     }
 
-    fn command(&self, at: u8, socket: &str, arguments: &[&str]) -> Finished {
-        let finished = self.query(at, socket, arguments);
+    fn command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
+        let finished = self.query(host_index, socket, arguments);
         assert!(!finished.stderr.contains("Usage:"), "{finished:?}");
         let line: Vec<&str> = arguments
             .iter()
             .map(|argument| argument.get(..28).unwrap_or(argument))
             .collect();
         self.log(&format!(
-            "host{at}: {} = {} {}",
+            "host{host_index}: {} = {} {}",
             line.join(" "),
             finished.code,
             finished.stderr.trim()
@@ -130,40 +133,38 @@ impl World {
 
     fn step(&mut self) {
         if self.random.u8(..100) < 25 {
-            self.fault();
+            self.inject_fault();
             let end = Instant::now() + Duration::from_millis(self.random.u64(..3_000));
-            until("the next step", PATIENCE, || {
-                (Instant::now() >= end).then_some(())
-            });
+            until("the next step", TIMEOUT, || (Instant::now() >= end).then_some(()));
         } else {
-            self.act();
+            self.random_user_action();
         }
-        for at in (0..self.count).filter(|at| !self.powered_off.contains(at)) {
+        for host_index in (0..self.count).filter(|host_index| !self.powered_off.contains(host_index)) {
             assert_eq!(
-                self.hosts.process(at).ended(),
+                self.hosts.process(host_index).exit_status(),
                 None,
-                "the process of host{at} has ended"
+                "the process of host{host_index} has ended"
             );
         }
     }
 }
 
 /// Sets its flag also when the run panics.
-struct Done<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Done<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn play(seed: u64) {
+fn run_seed(seed: u64) {
     let mut world = World::new(seed);
     world.log(&format!("seed {seed}, {} hosts", world.count));
     let (cgroups, is_done) = (world.cgroups.clone(), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        scope.spawn(|| oracle::watch_singles(&cgroups, &is_done));
-        let _done = Done(&is_done);
+        scope.spawn(|| oracle::watch_singletons(&cgroups, &is_done));
+        let _done = SetOnDrop(&is_done);
         (0..STEPS).for_each(|_| world.step());
         world.repair();
         world.check();
@@ -171,7 +172,7 @@ fn play(seed: u64) {
 }
 
 /// Plays one seed; in the full run fifty, from a new one on.
-fn play_from(fixed: u64) {
+fn run_seeds(fixed: u64) {
     need_root();
     let first = berth_harness::seed(fixed);
     let count = if std::env::var_os("BERTH_FAULT_SEED").is_some() {
@@ -181,11 +182,11 @@ fn play_from(fixed: u64) {
     };
     let next = AtomicU64::new(0);
     let work = || -> Vec<u64> {
-        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+        let offsets = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
             .take_while(|offset| *offset < count);
-        taken
+        offsets
             .map(|offset| first.wrapping_add(offset))
-            .filter(|seed| catch_unwind(|| play(*seed)).is_err())
+            .filter(|seed| catch_unwind(|| run_seed(*seed)).is_err())
             .collect()
     };
     let failed: Vec<u64> = std::thread::scope(|scope| {
@@ -200,10 +201,10 @@ fn play_from(fixed: u64) {
 
 #[test]
 fn acknowledged_commands_hold_with_the_first_seed() {
-    play_from(1);
+    run_seeds(1);
 }
 
 #[test]
 fn acknowledged_commands_hold_with_the_second_seed() {
-    play_from(2);
+    run_seeds(2);
 }

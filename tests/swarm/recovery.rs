@@ -5,50 +5,55 @@ use std::collections::BTreeSet;
 use berth_harness::{Hosts, until};
 
 use crate::{
-    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, only_on, put, registered,
-    running_on, sleeper,
+    TIMEOUT, cluster, cluster_socket, expect_key, expect_why, host_list, host_of, put, registered_addresses,
+    run_sleeper, running_on, schedule_only_on, store_request,
 };
 
 /// This much of the line `berth join TOKEN` covers a part of the secret, and no address.
 const SECRET_END: usize = 75;
 
 /// Runs a container on a host, and returns its process id.
-fn run_on(hosts: &Hosts, at: u8, name: &str) -> String {
-    sleeper(&door(hosts, at), name, &format!("-e constraint:node==host{at}")).ok();
-    pid(hosts, at, name)
+fn run_on(hosts: &Hosts, host_index: u8, name: &str) -> String {
+    run_sleeper(
+        &cluster_socket(hosts, host_index),
+        name,
+        &format!("-e constraint:node==host{host_index}"),
+    )
+    .ok();
+    pid(hosts, host_index, name)
 }
 
-fn pid(hosts: &Hosts, at: u8, name: &str) -> String {
-    hosts.docker(at)[0].inspect(name, "/State/Pid")
+fn pid(hosts: &Hosts, host_index: u8, name: &str) -> String {
+    hosts.docker(host_index)[0].inspect(name, "/State/Pid")
 }
 
 /// Waits until the gateway lists so many hosts, all of them ready.
 fn expect_ready(hosts: &Hosts, count: usize) {
-    until(&format!("{count} ready hosts"), PATIENCE, || {
-        let rows = listed(hosts, 3);
+    until(&format!("{count} ready hosts"), TIMEOUT, || {
+        let rows = host_list(hosts, 3);
         (rows.len() == count && rows.iter().all(|row| row["silent"].is_null())).then_some(())
     });
 }
 
 /// Stops the three members, and restores a backup on each.
 fn restore(hosts: &mut Hosts, backup: &str) {
-    let members = keys(hosts, 0, "GET", "/v2/members", "").unwrap();
+    let members = store_request(hosts, 0, "GET", "/v2/members", "").unwrap();
     let members = members["members"].as_array().unwrap().iter();
     let members: Vec<String> = members
         .map(|member| format!("{}={}", member["name"], member["peerURLs"][0]).replace('"', ""))
         .collect();
-    for at in 0..3 {
-        assert!(hosts.process(at).stop().success());
+    for host_index in 0..3 {
+        assert!(hosts.process(host_index).stop().success());
     }
-    for at in 0..3 {
-        let store = hosts.path(at, "data/store");
-        std::fs::rename(&store, hosts.path(at, "data/store.old")).unwrap();
+    for host_index in 0..3 {
+        let store = hosts.path(host_index, "data/store");
+        std::fs::rename(&store, hosts.path(host_index, "data/store.old")).unwrap();
         let flags = [
             format!("--data-dir={}", store.display()),
-            format!("--name=host{at}"),
+            format!("--name=host{host_index}"),
             format!("--initial-cluster={}", members.join(",")),
         ];
-        let restored = hosts.berth(at, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
+        let restored = hosts.berth(host_index, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
         assert!(
             restored.ok().ends_with("start berth on all of them"),
             "{restored:?}"
@@ -61,16 +66,18 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
     // Of a member and of the gateway.
-    for (at, name) in [(2, "gone"), (3, "also-gone")] {
-        only_on(&hosts, at, || {
-            sleeper(&door(&hosts, at), name, "--restart always")
+    for (host_index, name) in [(2, "gone"), (3, "also-gone")] {
+        schedule_only_on(&hosts, host_index, || {
+            run_sleeper(&cluster_socket(&hosts, host_index), name, "--restart always")
         })
         .ok();
         expect_why(&hosts, 0, name, "keeps its image ready");
     }
     for (name, port) in [("removed", 81), ("kept", 82)] {
-        sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
-        until("its registration", PATIENCE, || registered(&hosts, 0, name).pop());
+        run_sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
+        until("its registration", TIMEOUT, || {
+            registered_addresses(&hosts, 0, name).pop()
+        });
     }
     put(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
@@ -81,42 +88,46 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     put(&hosts, 0, "key", "after");
     expect_key(&hosts, 3, "key", "after");
     let new = run_on(&hosts, 2, "new");
-    door(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
+    cluster_socket(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
     restore(&mut hosts, &backup);
     // The last member and the gateway are late.
     hosts.lan.isolate(3);
-    (0..2).for_each(|at| hosts.begin(at, &format!("host{at}")));
-    let waits = |at: u8| {
-        format!("waits for host host{at}: it has not confirmed its containers since the store was restored")
+    (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
+    let waits = |host_index: u8| {
+        format!(
+            "waits for host host{host_index}: it has not confirmed its containers since the store was restored"
+        )
     };
     expect_why(&hosts, 0, "gone", &waits(2));
-    hosts.begin(2, "host2");
+    hosts.start_host(2, "host2");
     // The scheduler works again, and has not moved it.
     expect_why(&hosts, 0, "new", "placed on host2");
-    let availability = door(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
+    let availability =
+        cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
     assert_eq!(availability, "pause");
     hosts.berth(1, &["drain", "--undo", "host1"]).ok();
     run_on(&hosts, 1, "meanwhile");
-    door(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
+    cluster_socket(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
     expect_why(&hosts, 0, "also-gone", &waits(3));
-    let unknown = door(&hosts, 0).run(&["volume", "create", "late"]);
-    unknown.refused("host3 may have a volume late");
+    let unknown = cluster_socket(&hosts, 0).run(&["volume", "create", "late"]);
+    unknown.assert_fails("host3 may have a volume late");
     hosts
         .berth(0, &["drain", "host3"])
-        .refused("host3 has not confirmed its containers");
+        .assert_fails("host3 has not confirmed its containers");
     hosts.lan.heal();
 
-    (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));
+    (0..4).for_each(|host_index| expect_key(&hosts, host_index, "key", "before"));
     put(&hosts, 3, "later", "yes");
     expect_ready(&hosts, 4);
     assert_ne!(secret(&hosts), old_secret);
     expect_why(&hosts, 3, "new", "placed on host2");
-    let names = door(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
+    let names = cluster_socket(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
-    until("true registrations", PATIENCE, || {
-        (registered(&hosts, 0, "removed").is_empty() && registered(&hosts, 0, "kept").len() == 1)
+    until("true registrations", TIMEOUT, || {
+        (registered_addresses(&hosts, 0, "removed").is_empty()
+            && registered_addresses(&hosts, 0, "kept").len() == 1)
             .then_some(())
     });
     assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
@@ -134,7 +145,7 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     hosts.lan.isolate(2);
     for number in 0..30 {
         let label = format!("late={number}");
-        until("a label", PATIENCE, || {
+        until("a label", TIMEOUT, || {
             (hosts.berth(3, &["hosts", "label", "host3", &label]).code == 0).then_some(())
         });
     }
@@ -143,36 +154,36 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
 
     assert!(hosts.process(2).stop().success());
     hosts.lan.heal();
-    hosts.begin_with(2, "host2", &["--force-new-cluster"]);
+    hosts.start_host_with(2, "host2", &["--force-new-cluster"]);
     assert!(hosts.process(2).stop().success());
-    hosts.begin(2, "host2");
+    hosts.start_host(2, "host2");
     hosts.berth(2, &["hosts", "rm", "--force", "host0", "host1"]).ok();
 
     expect_ready(&hosts, 2);
-    until("the gateway's new view", PATIENCE, || {
+    until("the gateway's new view", TIMEOUT, || {
         let listed = hosts.berth(3, &["hosts"]).stdout;
         (listed.contains("host2") && !listed.contains("host0") && !listed.contains("late=")).then_some(())
     });
     put(&hosts, 3, "later", "yes");
     expect_key(&hosts, 3, "key", "before");
-    assert_eq!(host_of(&door(&hosts, 2), "kept"), 3);
+    assert_eq!(host_of(&cluster_socket(&hosts, 2), "kept"), 3);
     assert_eq!(pid(&hosts, 3, "kept"), kept);
     run_on(&hosts, 3, "later");
 }
 
 #[test]
-fn a_member_without_its_data_serves_no_empty_store_and_is_replaced() {
+fn member_that_lost_its_data_is_replaced_instead_of_serving_an_empty_store() {
     let mut hosts = cluster(3);
     put(&hosts, 0, "kept", "yes");
-    for at in [2, 1] {
-        assert!(hosts.process(at).stop().success());
+    for host_index in [2, 1] {
+        assert!(hosts.process(host_index).stop().success());
     }
     std::fs::remove_dir_all(hosts.path(2, "data/store")).unwrap();
-    hosts.begin(2, "host2");
-    assert_eq!(keys(&hosts, 2, "PUT", "/v2/keys/lost", "value=1"), None);
+    hosts.start_host(2, "host2");
+    assert_eq!(store_request(&hosts, 2, "PUT", "/v2/keys/lost", "value=1"), None);
     assert!(hosts.log(2).contains("the data of this host's member is missing"));
-    hosts.begin(1, "host1");
-    until("its new member", 2 * PATIENCE, || {
+    hosts.start_host(1, "host1");
+    until("its new member", 2 * TIMEOUT, || {
         hosts.path(2, "data/store/member").exists().then_some(())
     });
     crate::expect_voters(&hosts, 3);
@@ -187,8 +198,8 @@ fn lost_records_of_containers_are_recovered_from_the_store() {
     assert!(hosts.process(0).stop().success());
     let records = hosts.path(0, "data/cluster/containers");
     std::fs::remove_dir_all(&records).unwrap();
-    hosts.begin(0, "host0");
-    until("the record", PATIENCE, || {
+    hosts.start_host(0, "host0");
+    until("the record", TIMEOUT, || {
         std::fs::read_dir(&records).ok()?.next()?.ok()
     });
     expect_why(&hosts, 0, "kept", "placed on host0");
@@ -215,6 +226,6 @@ fn a_member_rejects_a_backup_without_hosts() {
                 &cluster_dir,
             ],
         )
-        .refused("a store without hosts");
+        .assert_fails("a store without hosts");
     assert!(!hosts.path(0, "restored").exists());
 }

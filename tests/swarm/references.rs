@@ -2,23 +2,23 @@
 
 use berth_harness::until;
 
-use crate::{PATIENCE, cluster, door, expect_why, only_on, running_on, sleeper};
+use crate::{TIMEOUT, cluster, cluster_socket, expect_why, run_sleeper, running_on, schedule_only_on};
 
 #[test]
 fn references_keep_their_targets_in_a_move() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || {
-        sleeper(&docker, "db", "-v /data").ok();
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 1, || {
+        run_sleeper(&docker, "db", "-v /data").ok();
         docker.ok(&["create", "--name", "files", "-v", "/files", "app", "true"]);
     });
-    sleeper(
+    run_sleeper(
         &docker,
         "web",
         "--link db --link db:dropped --volumes-from db:ro --volumes-from files",
     )
     .ok();
-    sleeper(&docker, "side", "--network container:db").ok();
+    run_sleeper(&docker, "side", "--network container:db").ok();
     docker.ok(&["rename", "db", "store"]);
     docker.ok(&[
         "create",
@@ -33,7 +33,7 @@ fn references_keep_their_targets_in_a_move() {
     ]);
     docker.ok(&["rm", "files"]);
     docker.ok(&["rm", "--link", "/web/dropped"]);
-    sleeper(&docker, "db", "-v /other --volumes-from web").ok();
+    run_sleeper(&docker, "db", "-v /other --volumes-from web").ok();
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["db", "side", "store", "web"]);
     let mounts = docker.ok(&[
@@ -68,9 +68,9 @@ fn references_keep_their_targets_in_a_move() {
 #[test]
 fn a_container_that_could_not_start_again_stays_on_its_host() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || sleeper(&docker, "db", "")).ok();
-    sleeper(&docker, "web", "--restart always --link db").ok();
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 1, || run_sleeper(&docker, "db", "")).ok();
+    run_sleeper(&docker, "web", "--restart always --link db").ok();
     docker.ok(&["stop", "db"]);
     expect_why(&hosts, 0, "web", "waits for that host: stopped container db");
     let drained = hosts.berth(0, &["drain", "host1"]);
@@ -79,7 +79,7 @@ fn a_container_that_could_not_start_again_stays_on_its_host() {
         "{drained:?}"
     );
     docker.ok(&["start", "db"]);
-    until("the move", PATIENCE, || {
+    until("the move", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }
@@ -87,23 +87,23 @@ fn a_container_that_could_not_start_again_stays_on_its_host() {
 #[test]
 fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
     let mut hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || sleeper(&docker, "db", "")).ok();
-    sleeper(&docker, "web", "--restart always --link db").ok();
-    sleeper(&docker, "job", "--link db").ok();
+    let docker = cluster_socket(&hosts, 0);
+    schedule_only_on(&hosts, 1, || run_sleeper(&docker, "db", "")).ok();
+    run_sleeper(&docker, "web", "--restart always --link db").ok();
+    run_sleeper(&docker, "job", "--link db").ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
     // A host that is back first starts the same ones.
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts.power_off(1);
     hosts.lan.heal();
-    hosts.begin(1, "host1");
-    until("the start after the outage", PATIENCE, || {
+    hosts.start_host(1, "host1");
+    until("the start after the outage", TIMEOUT, || {
         (running_on(&hosts, 1) == ["db", "web"]).then_some(())
     });
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
     expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
-    until("the fail-over", PATIENCE, || {
+    until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use berth_harness::{Hosts, Store, need_root, request, run};
 
-use crate::{PATIENCE, berth, cluster, door, keys, listed, put, sleeper};
+use crate::{TIMEOUT, berth, cluster, cluster_socket, host_list, put, run_sleeper, store_request};
 
 fn join_secret(hosts: &Hosts) -> String {
     let line = hosts.berth(0, &["up"]);
@@ -21,7 +21,7 @@ fn join_secret(hosts: &Hosts) -> String {
 }
 
 /// All that the keys port gives to a client without credentials.
-fn visible(hosts: &Hosts) -> String {
+fn unauthenticated_responses(hosts: &Hosts) -> String {
     let keys = [
         "",
         "_berth",
@@ -44,19 +44,19 @@ fn visible(hosts: &Hosts) -> String {
             .unwrap()
             .text()
     };
-    hosts.lan.on(0, || {
+    hosts.lan.on_host(0, || {
         reads.iter().map(String::as_str).chain(others).map(get).collect()
     })
 }
 
 #[test]
-fn no_route_backup_log_or_readable_file_has_a_secret() {
+fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     let hosts = cluster(1);
-    sleeper(&door(&hosts, 0), "db", "-e PASSWORD=sesame4711").ok();
+    run_sleeper(&cluster_socket(&hosts, 0), "db", "-e PASSWORD=sesame4711").ok();
     put(&hosts, 0, "own", "of-a-user");
     let secrets = [join_secret(&hosts), "sesame4711".to_owned()];
     let expect_hidden = || {
-        let text = visible(&hosts) + &hosts.log(0);
+        let text = unauthenticated_responses(&hosts) + &hosts.log(0);
         assert!(text.contains("of-a-user") && !secrets.iter().any(|secret| text.contains(secret)));
     };
     expect_hidden();
@@ -66,7 +66,7 @@ fn no_route_backup_log_or_readable_file_has_a_secret() {
     assert_eq!(
         run(
             search.args(["-e", &secrets[0], "-e", &secrets[1], "{}", ";"]),
-            PATIENCE
+            TIMEOUT
         )
         .ok(),
         ""
@@ -83,7 +83,9 @@ fn no_route_backup_log_or_readable_file_has_a_secret() {
         "--cluster-dir",
         &foreign,
     ];
-    hosts.berth(0, &restore).refused("has no key for this backup");
+    hosts
+        .berth(0, &restore)
+        .assert_fails("has no key for this backup");
     assert!(hosts.berth(0, &restore[..4]).stderr.contains("were left out"));
     let store = Store::start_in(&berth(), restored.as_ref(), &[]);
     let status = |key| {
@@ -99,13 +101,13 @@ fn no_route_backup_log_or_readable_file_has_a_secret() {
 }
 
 #[test]
-fn what_a_user_wrote_before_up_does_not_count() {
+fn up_ignores_internal_keys_planted_by_a_user() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     put(&hosts, 0, "_berth/cluster/tokens/join", "chosen");
     assert_ne!(join_secret(&hosts), "chosen");
-    assert_eq!(listed(&hosts, 0).len(), 1);
-    keys(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
+    assert_eq!(host_list(&hosts, 0).len(), 1);
+    store_request(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
     hosts.berth(1, &["up"]).ok();
-    assert!(keys(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());
+    assert!(store_request(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());
 }

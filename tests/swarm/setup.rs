@@ -1,12 +1,12 @@
 //! Builds older versions. `cargo xtask test` runs this before the first test, and only this with a network.
 
-use crate::upgrading::{FIRST, RELEASED, build_of};
+use crate::rolling_upgrade::{FIRST_CLUSTER_COMMIT, RELEASE_COMMIT, build_commit};
 
 #[test]
 fn older_versions_are_built() {
-    if berth_harness::full() {
-        for commit in [FIRST, RELEASED] {
-            assert!(build_of(commit).program().exists());
+    if berth_harness::is_full_run() {
+        for commit in [FIRST_CLUSTER_COMMIT, RELEASE_COMMIT] {
+            assert!(build_commit(commit).program().exists());
         }
     }
 }

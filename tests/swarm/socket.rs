@@ -5,12 +5,14 @@ use std::os::unix::net::UnixStream;
 
 use berth_harness::{Hosts, Process, need_root, until};
 
-use crate::{PATIENCE, at_cluster, berth, cluster, door, only_on, sleeper};
+use crate::{
+    TIMEOUT, berth, berth_on_cluster_socket, cluster, cluster_socket, run_sleeper, schedule_only_on,
+};
 
 #[test]
-fn one_connection_takes_several_requests_and_every_response_has_the_version() {
+fn pipelined_requests_work_and_every_response_has_version_headers() {
     let hosts = cluster(2);
-    only_on(&hosts, 1, || sleeper(&door(&hosts, 0), "web", "")).ok();
+    schedule_only_on(&hosts, 1, || run_sleeper(&cluster_socket(&hosts, 0), "web", "")).ok();
     let requests = [
         ("HEAD /_ping", ""),
         ("GET /containers/json", ""),
@@ -20,7 +22,7 @@ fn one_connection_takes_several_requests_and_every_response_has_the_version() {
         ("POST /containers/web/pause", ""),
     ];
     let mut client = UnixStream::connect(hosts.path(0, "cluster.sock")).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     for (line, body) in requests {
         let length = body.len();
         write!(client, "{line} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
@@ -55,23 +57,28 @@ fn one_connection_takes_several_requests_and_every_response_has_the_version() {
 }
 
 #[test]
-fn a_build_begins_with_the_image_that_got_its_tag_last_on_any_host() {
+fn build_uses_the_most_recently_tagged_base_image_from_any_host() {
     let hosts = cluster(2);
-    let build = |at: u8, tag: &str, dockerfile: &str| {
-        let context = hosts.path(at, tag);
+    let build = |host_index: u8, tag: &str, dockerfile: &str| {
+        let context = hosts.path(host_index, tag);
         std::fs::create_dir_all(&context).unwrap();
         std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
-        at_cluster(
+        berth_on_cluster_socket(
             &hosts,
-            at,
+            host_index,
             &["build", "-q", "-t", tag, &context.to_string_lossy()],
         )
     };
-    for (at, version) in [(0, "old"), (1, "new")] {
-        build(at, "base", &format!("FROM app\nRUN echo {version} > /version")).ok();
+    for (host_index, version) in [(0, "old"), (1, "new")] {
+        build(
+            host_index,
+            "base",
+            &format!("FROM app\nRUN echo {version} > /version"),
+        )
+        .ok();
     }
     build(1, "tools", "FROM app\nRUN echo tool > /tool").ok();
-    until("a build from the new base", PATIENCE, || {
+    until("a build from the new base", TIMEOUT, || {
         (build(
             0,
             "site",
@@ -84,18 +91,18 @@ fn a_build_begins_with_the_image_that_got_its_tag_last_on_any_host() {
 }
 
 #[test]
-fn a_name_leads_to_the_containers_own_address_on_its_host() {
+fn name_resolves_to_the_container_address_on_its_own_host() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     let serve = "run -d --name web --stop-signal KILL -p 8000:80 app httpd -f -h /www";
     hosts.docker(0)[0].ok(&serve.split(' ').collect::<Vec<_>>());
     hosts.join_all();
-    until("the published address", PATIENCE, || {
-        (crate::registered(&hosts, 1, "web") == ["192.0.2.1:8000"]).then_some(())
+    until("the published address", TIMEOUT, || {
+        (crate::registered_addresses(&hosts, 1, "web") == ["192.0.2.1:8000"]).then_some(())
     });
-    for (at, url) in [(0, "http://web.berth/"), (1, "http://web.berth:8000/")] {
-        until(url, PATIENCE, || {
-            let fetched = hosts.docker(at)[0].run(&["run", "--rm", "app", "wget", "-qO-", url]);
+    for (host_index, url) in [(0, "http://web.berth/"), (1, "http://web.berth:8000/")] {
+        until(url, TIMEOUT, || {
+            let fetched = hosts.docker(host_index)[0].run(&["run", "--rm", "app", "wget", "-qO-", url]);
             fetched.stdout.contains("hello").then_some(())
         });
     }
@@ -104,25 +111,25 @@ fn a_name_leads_to_the_containers_own_address_on_its_host() {
 #[test]
 fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
     let mut hosts = cluster(1);
-    let (own, shared) = (hosts.path(0, "berth.sock"), hosts.path(0, "cluster.sock"));
+    let (local_path, cluster_path) = (hosts.path(0, "berth.sock"), hosts.path(0, "cluster.sock"));
     let flags = format!(
         "-v {}:/own.sock:ro -v {}:/tmp/cluster.sock",
-        own.display(),
-        shared.display()
+        local_path.display(),
+        cluster_path.display()
     );
-    sleeper(&hosts.docker(0)[0], "traefik", &flags).ok();
+    run_sleeper(&hosts.docker(0)[0], "traefik", &flags).ok();
     let pid = hosts.docker(0)[0].inspect("traefik", "/State/Pid");
     for _ in 0..2 {
         assert!(hosts.process(0).stop().success());
-        hosts.begin(0, "host0");
+        hosts.start_host(0, "host0");
         for name in ["own.sock", "tmp/cluster.sock"] {
             let path = std::path::PathBuf::from(format!("/proc/{pid}/root/{name}"));
-            until(name, PATIENCE, || {
+            until(name, TIMEOUT, || {
                 berth_harness::request_unix(&path, "GET", "/_ping", &[], b"").ok()
             });
         }
     }
-    until("a read-only mount", PATIENCE, || {
+    until("a read-only mount", TIMEOUT, || {
         (hosts.docker(0)[0]
             .run(&["exec", "traefik", "touch", "/own.sock"])
             .code
@@ -132,18 +139,18 @@ fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
 }
 
 #[test]
-fn a_range_of_events_that_ends_before_it_begins_is_refused() {
+fn events_with_since_after_until_are_rejected() {
     let hosts = cluster(1);
-    door(&hosts, 0)
+    cluster_socket(&hosts, 0)
         .run(&["events", "--since", "1h", "--until", "2h"])
-        .refused("cannot be after `until` time");
+        .assert_fails("cannot be after `until` time");
 }
 
 #[test]
-fn clients_that_leave_a_silent_container_hold_no_connection() {
+fn clients_killed_while_attached_to_an_idle_container_leak_no_connections() {
     let mut hosts = cluster(1);
-    let docker = door(&hosts, 0);
-    sleeper(&docker, "web", "").ok();
+    let docker = cluster_socket(&hosts, 0);
+    run_sleeper(&docker, "web", "").ok();
     let pid = hosts.process(0).id();
     let descriptors = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let before = descriptors();
@@ -161,11 +168,11 @@ fn clients_that_leave_a_silent_container_hold_no_connection() {
         "--filter",
         "event=attach",
     ];
-    until("ten clients", PATIENCE, || {
+    until("ten clients", TIMEOUT, || {
         (hosts.docker(0)[0].ok(&attached).lines().count() == 10).then_some(())
     });
     clients.iter_mut().for_each(Process::kill);
-    until("their connections to close", PATIENCE, || {
+    until("their connections to close", TIMEOUT, || {
         (descriptors() < before + 10).then_some(())
     });
 }

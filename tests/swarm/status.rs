@@ -2,41 +2,47 @@
 
 use berth_harness::{Hosts, Process, need_root, until};
 
-use crate::{PATIENCE, berth, cluster, door, expect_lost, expect_voters, keys, listed, registered, sleeper};
+use crate::{
+    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, host_list, registered_addresses,
+    run_sleeper, store_request,
+};
 
 #[test]
-fn a_member_without_a_majority_names_the_silent_hosts_and_lists_its_containers() {
+fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
     let mut hosts = cluster(3);
-    sleeper(&door(&hosts, 0), "web", "-e constraint:node==host0").ok();
+    run_sleeper(&cluster_socket(&hosts, 0), "web", "-e constraint:node==host0").ok();
     hosts.process(1).kill();
     hosts.process(2).kill();
     for is_restarted in [false, true] {
         if is_restarted {
             hosts.process(0).kill();
-            hosts.begin(0, "host0");
+            hosts.start_host(0, "host0");
         }
         expect_lost(&hosts, 0, 1);
         expect_lost(&hosts, 0, 2);
-        assert_eq!(listed(&hosts, 0).len(), 3);
+        assert_eq!(host_list(&hosts, 0).len(), 3);
         assert!(hosts.berth(0, &["hosts"]).stderr.contains("no majority"));
-        assert_eq!(door(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]), "web");
+        assert_eq!(
+            cluster_socket(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]),
+            "web"
+        );
     }
     for command in [["volume", "create", "data"], ["rm", "-f", "elsewhere"]] {
-        door(&hosts, 0)
+        cluster_socket(&hosts, 0)
             .run(&command)
-            .refused("has not reached a majority");
+            .assert_fails("has not reached a majority");
     }
 }
 
 #[test]
-fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
+fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
     let mut hosts = cluster(3);
     // Its registrations would last for long by themselves.
     assert!(hosts.process(2).stop().success());
-    hosts.begin_with(2, "host2", &["--ttl", "600"]);
-    sleeper(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
-    until("its registration", PATIENCE, || {
-        registered(&hosts, 0, "web").pop()
+    hosts.start_host_with(2, "host2", &["--ttl", "600"]);
+    run_sleeper(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
+    until("its registration", TIMEOUT, || {
+        registered_addresses(&hosts, 0, "web").pop()
     });
     crate::expect_why(&hosts, 0, "web.host2", "found at");
     let id = hosts.docker(2)[0].ok(&["ps", "-q"]);
@@ -50,8 +56,8 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
     );
     // Its kernel still accepts connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);
-    until("no registration", PATIENCE, || {
-        registered(&hosts, 0, "web").is_empty().then_some(())
+    until("no registration", TIMEOUT, || {
+        registered_addresses(&hosts, 0, "web").is_empty().then_some(())
     });
     let health = hosts.berth(0, &["cluster-health"]);
     assert_eq!(
@@ -67,12 +73,18 @@ fn a_member_with_a_full_disk_is_unhealthy_on_every_host() {
     let hosts = Hosts::start_with_disks(&berth(), 3);
     hosts.join_all();
     expect_voters(&hosts, 3);
-    hosts.leave_free(2, 0);
+    hosts.set_free_space(2, 0);
     let value = "x".repeat(200_000);
-    for at in [0, 1] {
-        until("one unhealthy member", PATIENCE, || {
-            keys(&hosts, at, "PUT", "/v2/keys/large", &format!("value={value}"));
-            let health = hosts.berth(at, &["cluster-health"]);
+    for host_index in [0, 1] {
+        until("one unhealthy member", TIMEOUT, || {
+            store_request(
+                &hosts,
+                host_index,
+                "PUT",
+                "/v2/keys/large",
+                &format!("value={value}"),
+            );
+            let health = hosts.berth(host_index, &["cluster-health"]);
             let is_named = health.stdout.contains("got unhealthy result from host host2");
             (is_named && health.code == 5 && health.stdout.matches(" is healthy").count() == 2).then_some(())
         });
@@ -85,7 +97,7 @@ fn events_follow_hosts_that_restart_and_join() {
 }
 
 #[test]
-fn events_with_an_end_in_the_future_follow_them_too() {
+fn events_with_future_until_follow_hosts_that_restart_and_join() {
     follow_events("2100-01-01");
 }
 
@@ -96,7 +108,7 @@ fn follow_events(end: &str) {
     let join: Vec<&str> = line.split(' ').skip(1).collect();
     hosts.berth(1, &join).ok();
     let format = "{{.Actor.Attributes.name}}";
-    let mut events = door(&hosts, 0).command(&[
+    let mut events = cluster_socket(&hosts, 0).command(&[
         "events",
         "--since",
         "1",
@@ -108,40 +120,40 @@ fn follow_events(end: &str) {
         format,
     ]);
     let events = Process::start(&mut events, &hosts.path(0, "events"));
-    let mut wanted = String::new();
-    let mut expect_event = |hosts: &Hosts, at: u8, name: &str| {
-        sleeper(&hosts.docker(at)[0], name, "").ok();
-        wanted += &format!("{name}\n");
-        until(&format!("only {wanted:?}"), PATIENCE, || {
-            (events.output() == wanted).then_some(())
+    let mut expected = String::new();
+    let mut expect_event = |hosts: &Hosts, host_index: u8, name: &str| {
+        run_sleeper(&hosts.docker(host_index)[0], name, "").ok();
+        expected += &format!("{name}\n");
+        until(&format!("only {expected:?}"), TIMEOUT, || {
+            (events.output() == expected).then_some(())
         });
     };
     expect_event(&hosts, 1, "before");
     hosts.process(1).kill();
-    hosts.begin(1, "host1");
+    hosts.start_host(1, "host1");
     expect_event(&hosts, 1, "restarted");
     hosts.berth(2, &join).ok();
     expect_event(&hosts, 2, "joined");
     hosts.berth(1, &["leave", "--force"]).ok();
-    until("host1 to join again", PATIENCE, || {
+    until("host1 to join again", TIMEOUT, || {
         (hosts.berth(1, &join).code == 0).then_some(())
     });
     expect_event(&hosts, 1, "rejoined");
 }
 
 #[test]
-fn dockers_questions_get_true_answers() {
+fn inspect_port_and_unsupported_commands_give_accurate_responses() {
     let hosts = cluster(2);
-    let docker = door(&hosts, 0);
+    let docker = cluster_socket(&hosts, 0);
     for docker in hosts.cluster(0).into_iter().chain(hosts.docker(0)) {
         let missing = docker.run(&["inspect", "nothing"]);
         assert!(
             missing.stderr.to_lowercase().contains("no such object"),
             "{missing:?}"
         );
-        docker.run(&["service", "ls"]).refused("not supported yet");
+        docker.run(&["service", "ls"]).assert_fails("not supported yet");
     }
-    sleeper(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
+    run_sleeper(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
     assert_eq!(docker.ok(&["port", "web", "80"]), "192.0.2.2:8000");
     docker.ok(&["system", "prune", "-f", "--filter", "node=host1"]);
     let mut compose = berth().command(&["compose", "ls"]);
@@ -150,6 +162,6 @@ fn dockers_questions_get_true_answers() {
         "BERTH_HOST",
         format!("unix://{}", hosts.path(0, "berth.sock").display()),
     );
-    let listed = berth_harness::run(&mut compose, PATIENCE);
+    let listed = berth_harness::run(&mut compose, TIMEOUT);
     assert!(listed.stderr.contains("berth -H cluster compose"), "{listed:?}");
 }

@@ -2,35 +2,45 @@
 
 use std::time::Duration;
 
-use berth_harness::{Hosts, full, need_root, rounds, until};
+use berth_harness::{Hosts, is_full_run, need_root, rounds, until};
 
-use crate::{PATIENCE, berth, expect_key, keys, put, took};
+use crate::{TIMEOUT, berth, expect_key, put, store_request, timed};
 
 #[test]
 fn containers_are_reached_from_every_host() {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
     let script = "echo begun; trap 'echo asked; exit 3' TERM; while :; do sleep 0.1; done";
-    for at in 0..3 {
-        let name = format!("web{at}");
-        let words = [
+    for host_index in 0..3 {
+        let name = format!("web{host_index}");
+        let args = [
             "run", "-d", "--name", &name, "-p", "8080:80", "app", "sh", "-c", script,
         ];
-        hosts.docker(at)[0].ok(&words);
+        hosts.docker(host_index)[0].ok(&args);
     }
-    let begun =
-        |at: u8| hosts.docker(at)[0].ok(&["inspect", "-f", "{{.State.StartedAt}}", &format!("web{at}")]);
-    let before: Vec<String> = (0..3).map(begun).collect();
-    let (time, ()) = took(|| hosts.join_all());
+    let started_at = |host_index: u8| {
+        hosts.docker(host_index)[0].ok(&[
+            "inspect",
+            "-f",
+            "{{.State.StartedAt}}",
+            &format!("web{host_index}"),
+        ])
+    };
+    let before: Vec<String> = (0..3).map(started_at).collect();
+    let (time, ()) = timed(|| hosts.join_all());
     // A join that waits out the start timeout of its store takes 10 s.
     assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
-    assert_eq!((0..3).map(begun).collect::<Vec<_>>(), before, "containers go on");
-    for at in 0..3 {
+    assert_eq!(
+        (0..3).map(started_at).collect::<Vec<_>>(),
+        before,
+        "containers go on"
+    );
+    for host_index in 0..3 {
         // The hosts' clients take turns, unless the run is full.
-        let clients = hosts.cluster(at);
-        let own = usize::from(at) % clients.len();
-        for docker in rounds(&clients[own..=own], &clients[..]) {
-            until("all containers", PATIENCE, || {
+        let clients = hosts.cluster(host_index);
+        let client_index = usize::from(host_index) % clients.len();
+        for docker in rounds(&clients[client_index..=client_index], &clients[..]) {
+            until("all containers", TIMEOUT, || {
                 let names = docker.ok(&["ps", "--format", "{{.Names}} {{.Ports}}"]);
                 (names.lines().count() == 3 && names.contains("192.0.2.2:8080->80/tcp")).then_some(())
             });
@@ -42,24 +52,27 @@ fn containers_are_reached_from_every_host() {
                 let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", &name]);
                 assert_eq!(host, format!("host{other}"));
                 // It takes seconds.
-                if full() || other == (at + 1) % 3 {
+                if is_full_run() || other == (host_index + 1) % 3 {
                     assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
                 }
                 assert!(docker.ok(&["top", &name]).contains("sleep"));
             }
-            let file = hosts.path(at, "copied");
+            let file = hosts.path(host_index, "copied");
             let file = file.to_string_lossy();
             docker.ok(&["cp", "web2:/etc/passwd", &file]);
             docker.ok(&["cp", &file, "web0:/tmp/there"]);
             assert!(docker.ok(&["exec", "web0", "cat", "/tmp/there"]).contains("root"));
         }
     }
-    let far = &hosts.cluster(0)[0];
-    far.ok(&["stop", "web2"]);
-    assert!(far.ok(&["logs", "web2"]).contains("asked"), "it ended by itself");
+    let remote = &hosts.cluster(0)[0];
+    remote.ok(&["stop", "web2"]);
+    assert!(
+        remote.ok(&["logs", "web2"]).contains("asked"),
+        "it ended by itself"
+    );
     // Docker's client asks for whole seconds.
-    until("the event of its stop", PATIENCE, || {
-        let words = [
+    until("the event of its stop", TIMEOUT, || {
+        let args = [
             "events",
             "--since",
             "1m",
@@ -68,28 +81,28 @@ fn containers_are_reached_from_every_host() {
             "--filter",
             "container=web2",
         ];
-        let events = far.ok(&words);
+        let events = remote.ok(&args);
         (events.contains("container stop") && events.contains("node.name=host2")).then_some(())
     });
-    far.ok(&["rm", "web2"]);
+    remote.ok(&["rm", "web2"]);
     assert!(
         !hosts.docker(2)[0]
             .ok(&["ps", "-a", "--format", "{{.Names}}"])
             .contains("web2")
     );
-    assert_eq!(far.run(&["logs", "web2"]).code, 1);
-    let info = far.ok(&["info"]);
+    assert_eq!(remote.run(&["logs", "web2"]).code, 1);
+    let info = remote.ok(&["info"]);
     assert!(info.contains("Nodes: 3") && info.contains("CPUs: 6"), "{info}");
 }
 
 #[test]
-fn a_name_is_given_once_at_the_clusters_socket() {
+fn container_names_are_unique_at_the_cluster_socket() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
     let (one, other) = (&hosts.cluster(0)[0], &hosts.cluster(1)[0]);
-    crate::sleeper(one, "web", "-e constraint:node==host0").ok();
-    let sleeper = |docker: &berth_harness::DockerCli, name| crate::sleeper(docker, name, "");
+    crate::run_sleeper(one, "web", "-e constraint:node==host0").ok();
+    let sleeper = |docker: &berth_harness::DockerCli, name| crate::run_sleeper(docker, name, "");
     let refused = sleeper(other, "web");
     assert!(
         refused.code == 125 && refused.stderr.contains("already in use"),
@@ -104,7 +117,7 @@ fn a_name_is_given_once_at_the_clusters_socket() {
     other.ok(&["rm", "-f", "free"]);
     // A host's own socket goes on as before. Others know that one by its host's name.
     sleeper(&hosts.docker(1)[0], "web").ok();
-    until("both names", PATIENCE, || {
+    until("both names", TIMEOUT, || {
         let names = one.ok(&["ps", "--format", "{{.Names}}"]);
         (names.lines().count() == 2 && names.contains("web.host1")).then_some(())
     });
@@ -142,17 +155,17 @@ fn a_name_is_given_once_at_the_clusters_socket() {
 }
 
 #[test]
-fn the_keys_are_those_of_the_cluster_on_every_host() {
+fn every_host_serves_the_cluster_keyspace() {
     need_root();
     let hosts = Hosts::start(&berth(), 4);
     put(&hosts, 0, "first", "kept");
     hosts.join_all();
-    for at in 0..4 {
-        expect_key(&hosts, at, "first", "kept");
-        put(&hosts, at, &format!("of{at}"), "x");
-        expect_key(&hosts, 3 - at, &format!("of{at}"), "x");
+    for host_index in 0..4 {
+        expect_key(&hosts, host_index, "first", "kept");
+        put(&hosts, host_index, &format!("of{host_index}"), "x");
+        expect_key(&hosts, 3 - host_index, &format!("of{host_index}"), "x");
     }
-    let members = keys(&hosts, 3, "GET", "/v2/members", "").unwrap();
+    let members = store_request(&hosts, 3, "GET", "/v2/members", "").unwrap();
     assert_eq!(
         members["members"].as_array().unwrap().len(),
         3,
@@ -163,9 +176,9 @@ fn the_keys_are_those_of_the_cluster_on_every_host() {
         ("PUT", "/v2/keys/_berth/cluster/hosts/x"),
         ("DELETE", "/v2/keys/_berth?recursive=true"),
     ] {
-        for at in [0, 3] {
+        for host_index in [0, 3] {
             assert_eq!(
-                keys(&hosts, at, method, target, "value=x"),
+                store_request(&hosts, host_index, method, target, "value=x"),
                 None,
                 "{method} {target}"
             );
@@ -179,7 +192,7 @@ fn the_keys_are_those_of_the_cluster_on_every_host() {
 }
 
 #[test]
-fn a_socket_in_use_stays_connected_with_the_other_hosts() {
+fn active_cluster_socket_keeps_connections_to_other_hosts_open() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
@@ -187,13 +200,13 @@ fn a_socket_in_use_stays_connected_with_the_other_hosts() {
     let is_connected = || {
         let lines = hosts
             .lan
-            .on(0, || std::fs::read_to_string("/proc/thread-self/net/tcp"));
+            .on_host(0, || std::fs::read_to_string("/proc/thread-self/net/tcp"));
         lines.unwrap().contains(":0949 01 ")
     };
     assert!(!is_connected());
     // This host answers it alone.
     hosts.cluster(0)[0].ok(&["version"]);
-    until("a connection with the other host", PATIENCE, || {
+    until("a connection with the other host", TIMEOUT, || {
         is_connected().then_some(())
     });
 }
@@ -201,9 +214,9 @@ fn a_socket_in_use_stays_connected_with_the_other_hosts() {
 #[test]
 fn filters_of_a_list_work_across_hosts() {
     let hosts = crate::cluster(2);
-    let docker = crate::door(&hosts, 0);
-    for (name, at) in [("first", 0), ("second", 1), ("third", 0), ("fourth", 1)] {
-        let constraint = format!("constraint:node==host{at}");
+    let docker = crate::cluster_socket(&hosts, 0);
+    for (name, host_index) in [("first", 0), ("second", 1), ("third", 0), ("fourth", 1)] {
+        let constraint = format!("constraint:node==host{host_index}");
         docker.ok(&["create", "--name", name, "-e", &constraint, "app", "true"]);
     }
     let list = |flags: &str| {

@@ -1,9 +1,9 @@
 //! The house rules that a machine can see, stated as tests.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
+mod crate_dependencies;
 mod documents;
-mod edges;
-mod levels;
+mod layering;
 mod sources;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn files() -> Vec<PathBuf> {
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
         .output();
-    let mut found: Vec<PathBuf> = match listed {
+    let mut paths: Vec<PathBuf> = match listed {
         Ok(output) if output.status.success() && !output.stdout.is_empty() => {
             String::from_utf8_lossy(&output.stdout)
                 .lines()
@@ -29,27 +29,27 @@ fn files() -> Vec<PathBuf> {
         }
         _ => walk(root()),
     };
-    found.retain(|path| root().join(path).is_file());
-    found.sort();
-    assert!(found.len() > 50, "the list of files looks wrong: {found:?}");
-    found
+    paths.retain(|path| root().join(path).is_file());
+    paths.sort();
+    assert!(paths.len() > 50, "the list of files looks wrong: {paths:?}");
+    paths
 }
 
-fn walk(folder: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+fn walk(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let path = entry.path();
         let name = entry.file_name();
         if name == "target" || name == ".git" {
             continue;
         }
         if entry.file_type().unwrap().is_dir() {
-            found.extend(walk(&path));
+            paths.extend(walk(&path));
         } else {
-            found.push(path.strip_prefix(root()).unwrap().to_path_buf());
+            paths.push(path.strip_prefix(root()).unwrap().to_path_buf());
         }
     }
-    found
+    paths
 }
 
 fn read(path: &Path) -> String {
@@ -57,6 +57,6 @@ fn read(path: &Path) -> String {
 }
 
 /// Fails with every finding at once, so that one run shows the whole list.
-fn expect_none(rule: &str, findings: &[String]) {
-    assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
+fn expect_none(rule: &str, violations: &[String]) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use crate::{expect_none, files, read, root};
 
 /// Longest source file, tests not counted.
-const LONGEST_FILE: usize = 800;
+const MAX_FILE_LINES: usize = 800;
 
 fn rust_files() -> Vec<PathBuf> {
     files()
         .into_iter()
-        .filter(|path| path.extension().is_some_and(|end| end == "rs"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
         .collect()
 }
 
@@ -19,40 +19,40 @@ fn is_test(path: &Path) -> bool {
 }
 
 /// The file without its `#[cfg(test)]` tail.
-fn product_lines(text: &str) -> usize {
+fn non_test_lines(text: &str) -> usize {
     text.lines()
         .take_while(|line| line.trim() != "#[cfg(test)]")
         .count()
 }
 
 #[test]
-fn every_source_file_says_what_it_is_for() {
-    let findings: Vec<String> = rust_files()
+fn every_source_file_has_a_module_doc_comment() {
+    let violations: Vec<String> = rust_files()
         .iter()
         .filter(|path| !read(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
     expect_none(
         "these files do not begin with a line that says what they are for",
-        &findings,
+        &violations,
     );
 }
 
 #[test]
 fn files_stay_short_enough_to_read() {
-    let findings: Vec<String> = rust_files()
+    let violations: Vec<String> = rust_files()
         .iter()
         .filter(|path| !is_test(path))
-        .map(|path| (path, product_lines(&read(path))))
-        .filter(|(_, lines)| *lines > LONGEST_FILE)
+        .map(|path| (path, non_test_lines(&read(path))))
+        .filter(|(_, lines)| *lines > MAX_FILE_LINES)
         .map(|(path, lines)| format!("{}: {lines} lines", path.display()))
         .collect();
-    expect_none("these files are longer than 800 lines", &findings);
+    expect_none("these files are longer than 800 lines", &violations);
 }
 
 #[test]
-fn no_file_has_a_name_without_meaning() {
-    let empty = [
+fn no_file_has_a_generic_name() {
+    let generic_names = [
         "utils.rs",
         "util.rs",
         "helpers.rs",
@@ -60,20 +60,20 @@ fn no_file_has_a_name_without_meaning() {
         "misc.rs",
         "mod.rs",
     ];
-    let findings: Vec<String> = rust_files()
+    let violations: Vec<String> = rust_files()
         .iter()
         .filter(|path| {
             path.file_name()
-                .is_some_and(|name| empty.iter().any(|bad| name == *bad))
+                .is_some_and(|name| generic_names.iter().any(|bad| name == *bad))
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these names say nothing", &findings);
+    expect_none("these names say nothing", &violations);
 }
 
 #[test]
-fn unsafe_code_stands_in_one_module() {
-    let mut findings = Vec::new();
+fn unsafe_code_is_confined_to_one_module() {
+    let mut violations = Vec::new();
     for path in rust_files() {
         let text = read(&path);
         let allowed = path.with_extension("").starts_with("runtime/exec/src/sys");
@@ -83,11 +83,11 @@ fn unsafe_code_stands_in_one_module() {
                 .iter()
                 .any(|word| code.trim_start().starts_with(word) || code.contains(&format!(" {word}")));
             if word && !allowed && !path.starts_with("tests/tidy") {
-                findings.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
+                violations.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
             }
         }
     }
-    expect_none("unsafe code outside the module runtime/exec/src/sys", &findings);
+    expect_none("unsafe code outside the module runtime/exec/src/sys", &violations);
 }
 
 #[test]
@@ -98,39 +98,42 @@ fn every_crate_forbids_unsafe_code() {
             path.ends_with("src/lib.rs") || path.ends_with("src/main.rs") || path.ends_with("cli/main.rs")
         })
         .collect();
-    let findings: Vec<String> = roots
+    let violations: Vec<String> = roots
         .iter()
         .filter(|path| !path.starts_with("runtime/exec"))
         .filter(|path| !read(path).contains("#![forbid(unsafe_code)]"))
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these crates do not forbid unsafe code", &findings);
+    expect_none("these crates do not forbid unsafe code", &violations);
 }
 
 #[test]
-fn nothing_unfinished_and_nothing_of_one_machine() {
+fn no_todo_markers_or_machine_specific_paths() {
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
     // Where this very checkout is, by paths into it: its bare name may be a word of ours.
-    let here = ["client", "server", "runtime", "tests", "docs", "target"];
-    let here = here.map(|folder| root().join(folder).display().to_string());
-    let marks: Vec<&str> = marks.into_iter().chain(here.iter().map(String::as_str)).collect();
-    let mut findings = Vec::new();
+    let checkout_paths = ["client", "server", "runtime", "tests", "docs", "target"];
+    let checkout_paths = checkout_paths.map(|dir| root().join(dir).display().to_string());
+    let marks: Vec<&str> = marks
+        .into_iter()
+        .chain(checkout_paths.iter().map(String::as_str))
+        .collect();
+    let mut violations = Vec::new();
     for path in files() {
         if path.starts_with("tests/tidy") || path == Path::new("Cargo.lock") {
             continue;
         }
         for (number, line) in read(&path).lines().enumerate() {
             if let Some(mark) = marks.iter().find(|mark| line.contains(**mark)) {
-                findings.push(format!("{}:{}: {mark}", path.display(), number + 1));
+                violations.push(format!("{}:{}: {mark}", path.display(), number + 1));
             }
         }
     }
-    expect_none("unfinished marks and paths of one machine", &findings);
+    expect_none("unfinished marks and paths of one machine", &violations);
 }
 
 #[test]
 fn tests_wait_for_conditions_and_never_sleep() {
-    let mut findings = Vec::new();
+    let mut violations = Vec::new();
     for path in rust_files()
         .iter()
         .filter(|path| path.starts_with("tests") && !path.starts_with("tests/tidy"))
@@ -141,17 +144,17 @@ fn tests_wait_for_conditions_and_never_sleep() {
         }
         for (number, line) in read(path).lines().enumerate() {
             if line.contains("sleep(") {
-                findings.push(format!("{}:{}", path.display(), number + 1));
+                violations.push(format!("{}:{}", path.display(), number + 1));
             }
         }
     }
-    expect_none("sleeps in tests", &findings);
+    expect_none("sleeps in tests", &violations);
 }
 
 /// Nothing runs the examples in comments, so none may look as if it were tested.
 #[test]
-fn blocks_in_comments_are_text() {
-    let mut findings = Vec::new();
+fn doc_comment_code_blocks_are_marked_as_text() {
+    let mut violations = Vec::new();
     for path in rust_files() {
         let mut open = false;
         for (number, line) in read(&path).lines().enumerate() {
@@ -163,17 +166,17 @@ fn blocks_in_comments_are_text() {
                 continue;
             };
             if !open && fence != "text" {
-                findings.push(format!("{}:{}", path.display(), number + 1));
+                violations.push(format!("{}:{}", path.display(), number + 1));
             }
             open = !open;
         }
     }
-    expect_none("blocks in comments that are not marked as text", &findings);
+    expect_none("blocks in comments that are not marked as text", &violations);
 }
 
 #[test]
 fn raft_rs_is_driven_in_one_file() {
-    let findings: Vec<String> = rust_files()
+    let violations: Vec<String> = rust_files()
         .iter()
         .filter(|path| !path.starts_with("tests/tidy") && !path.ends_with("replica/src/ready.rs"))
         .filter(|path| {
@@ -183,32 +186,32 @@ fn raft_rs_is_driven_in_one_file() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("RawNode named outside server/replica/src/ready.rs", &findings);
+    expect_none("RawNode named outside server/replica/src/ready.rs", &violations);
 }
 
 /// `Cargo.toml` turns debug assertions off for some crates, where one would silently check nothing.
 #[test]
-fn no_debug_assertion_stands_where_the_tests_ignore_it() {
+fn no_debug_assertions_in_crates_that_disable_them() {
     let manifest = read(Path::new("Cargo.toml"));
     let overrides = manifest.split("[profile.test.package.").skip(1);
     let unchecked = overrides.filter_map(|rest| Some(rest.split_once("]\ndebug-assertions = false")?.0));
-    let folder = |package: &str| package.strip_prefix("berth-").unwrap_or("cli").to_owned();
-    let folders: Vec<String> = unchecked.map(folder).collect();
-    assert!(!folders.is_empty());
-    let mut findings = Vec::new();
+    let dir = |package: &str| package.strip_prefix("berth-").unwrap_or("cli").to_owned();
+    let dirs: Vec<String> = unchecked.map(dir).collect();
+    assert!(!dirs.is_empty());
+    let mut violations = Vec::new();
     for path in rust_files().iter().filter(|path| !path.starts_with("tests")) {
         let is_unchecked = path
             .iter()
             .nth(1)
-            .is_some_and(|name| folders.iter().any(|folder| name == folder.as_str()));
+            .is_some_and(|name| dirs.iter().any(|dir| name == dir.as_str()));
         let text = read(path);
         if is_unchecked
             && ["debug_assert!", "debug_assert_", "debug_assertions"]
                 .iter()
                 .any(|word| text.contains(word))
         {
-            findings.push(path.display().to_string());
+            violations.push(path.display().to_string());
         }
     }
-    expect_none("debug assertions that no test checks", &findings);
+    expect_none("debug assertions that no test checks", &violations);
 }

@@ -9,30 +9,30 @@ use berth_harness::Scratch;
 use crate::berth;
 use crate::member::{Member, curl, flags, status};
 
-fn cert(dir: &Path, words: &[&str]) -> berth_harness::Finished {
+fn cert(dir: &Path, args: &[&str]) -> berth_harness::CommandOutput {
     let dir = dir.display().to_string();
-    berth().run(&[&["cert"][..], words, &["--dir", &dir]].concat())
+    berth().run(&[&["cert"][..], args, &["--dir", &dir]].concat())
 }
 
 #[test]
-fn a_working_set_in_one_command_each() {
+fn generated_certificates_form_a_working_tls_setup() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
-    let made = cert(&dir, &["server", "--hosts", "127.0.0.1,store.example.com"]);
+    let output = cert(&dir, &["server", "--hosts", "127.0.0.1,store.example.com"]);
     let path = |name: &str| dir.join(name);
-    let wanted = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem"];
-    let wanted: Vec<String> = wanted
+    let expected = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem"];
+    let expected: Vec<String> = expected
         .iter()
         .map(|name| path(name).display().to_string())
         .collect();
-    assert_eq!(made.ok().lines().collect::<Vec<_>>(), wanted);
+    assert_eq!(output.ok().lines().collect::<Vec<_>>(), expected);
     cert(&dir, &["client", "--name", "alice", "--days", "30"]).ok();
     cert(&dir, &["peer"]).ok();
     for file in fs::read_dir(&dir).unwrap() {
         let file = file.unwrap();
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600, "{file:?}");
     }
-    let mut words = flags(&[
+    let mut args = flags(&[
         ("cert-file", &path("server.pem")),
         ("key-file", &path("server-key.pem")),
         ("trusted-ca-file", &path("ca.pem")),
@@ -40,8 +40,8 @@ fn a_working_set_in_one_command_each() {
         ("peer-key-file", &path("peer-key.pem")),
         ("peer-ca-file", &path("ca.pem")),
     ]);
-    words.extend(["--client-cert-auth", "--client-cert-allowed-cn=alice"].map(str::to_owned));
-    let member = Member::start(&scratch, "m0", &words);
+    args.extend(["--client-cert-auth", "--client-cert-allowed-cn=alice"].map(str::to_owned));
+    let member = Member::start(&scratch, "m0", &args);
     let file = |name: &str| path(name).display().to_string();
     let got = berth().run(&[
         "--endpoints",
@@ -58,7 +58,7 @@ fn a_working_set_in_one_command_each() {
     ]);
     assert_eq!(got.ok(), "1");
     // A member's certificate lets in at the members' port, and only there.
-    let shown = |name: &str| {
+    let cert_args = |name: &str| {
         [
             "--cert".to_owned(),
             file(&format!("{name}.pem")),
@@ -66,18 +66,18 @@ fn a_working_set_in_one_command_each() {
             file(&format!("{name}-key.pem")),
         ]
     };
-    let ask = |name: &str, url: &str| {
-        let words: Vec<String> = shown(name).into_iter().chain([url.to_owned()]).collect();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        status(&curl(&path("ca.pem"), None, &words)).to_owned()
+    let status_with = |name: &str, url: &str| {
+        let args: Vec<String> = cert_args(name).into_iter().chain([url.to_owned()]).collect();
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        status(&curl(&path("ca.pem"), None, &args)).to_owned()
     };
-    assert_eq!(ask("peer", &member.peer_url()), "501");
-    assert_eq!(ask("peer", &member.url("/version")), "000");
-    assert_eq!(ask("server", &member.url("/version")), "000");
+    assert_eq!(status_with("peer", &member.peer_url()), "501");
+    assert_eq!(status_with("peer", &member.url("/version")), "000");
+    assert_eq!(status_with("server", &member.url("/version")), "000");
 }
 
 #[test]
-fn nothing_is_written_over() {
+fn existing_files_are_never_overwritten() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
     cert(&dir, &["ca", "--name", "Example CA", "--days", "10"]).ok();
@@ -90,17 +90,17 @@ fn nothing_is_written_over() {
         all.iter().map(read).collect::<Vec<_>>()
     };
     let before = all();
-    for (words, said) in [
+    for (args, expected_error) in [
         (&["client"][..], "client-key.pem is there already"),
         (&["ca"], "ca-key.pem is there already"),
         (&["server", "--name", "ca"], "--name \"ca\""),
         (&["server", "--name", "../x"], "--name \"../x\""),
         (&["peer", "--hosts", "é"], "--hosts"),
     ] {
-        let refused = cert(&dir, words);
+        let refused = cert(&dir, args);
         assert!(
-            refused.code == 1 && refused.stderr.contains(said),
-            "{words:?}: {refused:?}"
+            refused.code == 1 && refused.stderr.contains(expected_error),
+            "{args:?}: {refused:?}"
         );
     }
     // Half of a pair is not made.
@@ -125,21 +125,21 @@ fn nothing_is_written_over() {
 }
 
 #[test]
-fn a_certificate_that_ends_soon_is_in_the_log_and_in_the_metrics() {
+fn expiring_certificate_is_reported_in_log_and_metrics() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
     cert(&dir, &["server", "--hosts", "127.0.0.1", "--days", "10"]).ok();
     cert(&dir, &["peer"]).ok();
-    let words = flags(&[
+    let args = flags(&[
         ("cert-file", &dir.join("server.pem")),
         ("key-file", &dir.join("server-key.pem")),
         ("peer-cert-file", &dir.join("peer.pem")),
         ("peer-key-file", &dir.join("peer-key.pem")),
         ("peer-trusted-ca-file", &dir.join("ca.pem")),
     ]);
-    let member = Member::start(&scratch, "m0", &words);
+    let member = Member::start(&scratch, "m0", &args);
     let log = member.log();
-    let told: Vec<&str> = log
+    let warnings: Vec<&str> = log
         .lines()
         .filter(|line| line.contains("the certificate ends soon"))
         .collect();
@@ -148,7 +148,7 @@ fn a_certificate_that_ends_soon_is_in_the_log_and_in_the_metrics() {
         let days = ["days=9", "days=10"].iter().any(|days| line.contains(days));
         days && line.contains("port=\"clients\"")
     };
-    assert!(matches!(told[..], [line] if is_right(line)), "{log}");
+    assert!(matches!(warnings[..], [line] if is_right(line)), "{log}");
     let metrics = curl(&dir.join("ca.pem"), None, &[&member.url("/metrics")]).stdout;
     for port in ["clients", "members"] {
         let name = format!("berth_certificate_end_seconds{{port=\"{port}\"}} ");

@@ -2,94 +2,101 @@
 
 use std::process::Command;
 
-use berth_harness::{Finished, Scratch, run};
+use berth_harness::{CommandOutput, Scratch, run};
 
-use crate::authority::{Authority, Pair, Use, VALID};
 use crate::berth;
-use crate::member::{Member, PATIENCE, flags};
+use crate::member::{Member, TIMEOUT, flags};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
-struct World {
+struct Fixture {
     scratch: Scratch,
-    authority: Authority,
-    client: Pair,
+    test_ca: TestCa,
+    client: CertPair,
     member: Member,
 }
 
 /// A store that demands certificates.
-fn world() -> World {
+fn fixture() -> Fixture {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
-    let pair = authority.sign("store", "store", &["127.0.0.1"], Use::Server, VALID);
-    let client = authority.sign("alice", "alice", &[], Use::Client, VALID);
-    let mut words = flags(&[
+    let test_ca = TestCa::new(scratch.path(), "ca");
+    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
+    let client = test_ca.sign("alice", "alice", &[], CertUsage::Client, VALID);
+    let mut args = flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    let member = Member::start(&scratch, "m0", &words);
-    World {
+    args.push("--client-cert-auth".to_owned());
+    let member = Member::start(&scratch, "m0", &args);
+    Fixture {
         scratch,
-        authority,
+        test_ca,
         client,
         member,
     }
 }
 
-impl World {
+impl Fixture {
     fn files(&self) -> [String; 3] {
-        [&self.authority.pem, &self.client.cert, &self.client.key].map(|path| path.display().to_string())
+        [&self.test_ca.pem, &self.client.cert, &self.client.key].map(|path| path.display().to_string())
     }
 
     /// A program with etcdctl's flags in front.
-    fn etcdctl(&self, program: &std::path::Path, files: &[&str], words: &[&str]) -> Finished {
+    fn etcdctl(&self, program: &std::path::Path, files: &[&str], args: &[&str]) -> CommandOutput {
         let mut command = Command::new(program);
         command
             .env("ETCDCTL_API", "2")
             .args(["--endpoints", &self.member.url("")])
             .args(files)
-            .args(words);
-        run(&mut command, PATIENCE)
+            .args(args);
+        run(&mut command, TIMEOUT)
     }
 }
 
 #[test]
-fn etcdctl_and_its_stand_in_do_the_same() {
-    let world = world();
-    let [ca, cert, key] = world.files();
-    let own = world.scratch.join("etcdctl");
-    std::os::unix::fs::symlink(berth().program(), &own).unwrap();
-    for program in [std::path::Path::new("/usr/bin/etcdctl"), &own] {
+fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
+    let fixture = fixture();
+    let [ca, cert, key] = fixture.files();
+    let berth_as_etcdctl = fixture.scratch.join("etcdctl");
+    std::os::unix::fs::symlink(berth().program(), &berth_as_etcdctl).unwrap();
+    for program in [std::path::Path::new("/usr/bin/etcdctl"), &berth_as_etcdctl] {
         let files = ["--ca-file", &ca, "--cert-file", &cert, "--key-file", &key];
-        let do_it = |words: &[&str]| world.etcdctl(program, &files, words);
-        assert_eq!(do_it(&["set", "/a", "1"]).ok(), "1");
-        assert_eq!(do_it(&["get", "/a"]).ok(), "1");
-        assert!(do_it(&["ls"]).ok().contains("/a"));
-        assert!(do_it(&["member", "list"]).ok().contains("https://"));
-        assert!(do_it(&["cluster-health"]).ok().contains("cluster is healthy"));
-        let watched = do_it(&["watch", "--after-index", "1", "/a"]);
+        let run_etcdctl = |args: &[&str]| fixture.etcdctl(program, &files, args);
+        assert_eq!(run_etcdctl(&["set", "/a", "1"]).ok(), "1");
+        assert_eq!(run_etcdctl(&["get", "/a"]).ok(), "1");
+        assert!(run_etcdctl(&["ls"]).ok().contains("/a"));
+        assert!(run_etcdctl(&["member", "list"]).ok().contains("https://"));
+        assert!(
+            run_etcdctl(&["cluster-health"])
+                .ok()
+                .contains("cluster is healthy")
+        );
+        let watched = run_etcdctl(&["watch", "--after-index", "1", "/a"]);
         assert_eq!(watched.ok(), "1");
-        assert_eq!(do_it(&["rm", "/a"]).code, 0);
+        assert_eq!(run_etcdctl(&["rm", "/a"]).code, 0);
         for files in [&["--ca-file", &ca][..], &[]] {
-            let failed = world.etcdctl(program, files, &["get", "/a"]);
+            let failed = fixture.etcdctl(program, files, &["get", "/a"]);
             assert_ne!(failed.code, 0, "{program:?} {files:?}");
-            let said = if files.is_empty() {
+            let expected_error = if files.is_empty() {
                 "x509: certificate signed by unknown authority"
             } else {
                 "tls: "
             };
-            assert!(failed.stderr.contains(said), "{program:?} {files:?}: {failed:?}");
+            assert!(
+                failed.stderr.contains(expected_error),
+                "{program:?} {files:?}: {failed:?}"
+            );
         }
     }
 }
 
 #[test]
 fn every_key_command_takes_certificates_from_flags_or_variables() {
-    let world = world();
-    let [ca, cert, key] = world.files();
-    let endpoint = world.member.url("");
-    let by_flags = |words: &[&str]| {
-        let front = [
+    let fixture = fixture();
+    let [ca, cert, key] = fixture.files();
+    let endpoint = fixture.member.url("");
+    let by_flags = |args: &[&str]| {
+        let tls_flags = [
             "--endpoints",
             &endpoint,
             "--ca-file",
@@ -99,19 +106,19 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
             "--key-file",
             &key,
         ];
-        berth().run(&[&front[..], words].concat())
+        berth().run(&[&tls_flags[..], args].concat())
     };
-    let by_variables = |words: &[&str]| {
-        let mut command = berth().command(&[&["--endpoints", &endpoint][..], words].concat());
+    let by_variables = |args: &[&str]| {
+        let mut command = berth().command(&[&["--endpoints", &endpoint][..], args].concat());
         command
             .env("ETCDCTL_CA_FILE", &ca)
             .env("ETCDCTL_CERT_FILE", &cert)
             .env("ETCDCTL_KEY_FILE", &key);
-        run(command.stdin(std::process::Stdio::null()), PATIENCE)
+        run(command.stdin(std::process::Stdio::null()), TIMEOUT)
     };
     assert_eq!(by_flags(&["set", "/a/b", "1"]).ok(), "1");
     assert_eq!(by_variables(&["get", "/a/b"]).ok(), "1");
-    for words in [
+    for args in [
         &["tree", "/a"][..],
         &["export", "/a"],
         &["update", "/a/b", "2"],
@@ -124,14 +131,14 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
         &["rmdir", "/a/d"],
         &["rm", "/a/b"],
     ] {
-        by_flags(words).ok();
+        by_flags(args).ok();
     }
     assert!(by_flags(&["version"]).stdout.contains("store: "));
-    let bare = berth().run(&["--endpoints", &endpoint, "--ca-file", &ca, "get", "/a"]);
-    assert_eq!(bare.code, 2);
+    let without_cert = berth().run(&["--endpoints", &endpoint, "--ca-file", &ca, "get", "/a"]);
+    assert_eq!(without_cert.code, 2);
     assert!(
-        bare.stderr.contains("it demands a client certificate"),
-        "{bare:?}"
+        without_cert.stderr.contains("it demands a client certificate"),
+        "{without_cert:?}"
     );
     let unchecked = berth().run(&[
         "--endpoints",
@@ -144,22 +151,25 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
         unchecked.stderr.contains("it demands a client certificate"),
         "{unchecked:?}"
     );
-    for (words, said) in [
+    for (args, expected_error) in [
         (&["--cert-file", &cert][..], "needed together"),
         (&["--ca-file", "/nonexistent"], "cannot read /nonexistent"),
         (&["--ca-file", &key], "holds no certificate"),
     ] {
-        let words = [&["--endpoints", &endpoint][..], words, &["get", "/a"]].concat();
-        let refused = berth().run(&words);
-        assert!(refused.code == 1 && refused.stderr.contains(said), "{refused:?}");
+        let args = [&["--endpoints", &endpoint][..], args, &["get", "/a"]].concat();
+        let refused = berth().run(&args);
+        assert!(
+            refused.code == 1 && refused.stderr.contains(expected_error),
+            "{refused:?}"
+        );
     }
 }
 
 #[test]
-fn the_guides_curl_lines_work() {
-    let world = world();
-    let [ca, cert, key] = world.files();
-    let url = world.member.url("/v2/keys/foo");
+fn curl_examples_from_the_guide_work() {
+    let fixture = fixture();
+    let [ca, cert, key] = fixture.files();
+    let url = fixture.member.url("/v2/keys/foo");
     let mut command = Command::new("curl");
     command.args([
         "-sSL",
@@ -175,43 +185,44 @@ fn the_guides_curl_lines_work() {
         "value=bar",
         "-v",
     ]);
-    let done = run(&mut command, PATIENCE);
+    let output = run(&mut command, TIMEOUT);
     assert!(
-        done.stdout
+        output
+            .stdout
             .contains("\"action\":\"set\",\"node\":{\"key\":\"/foo\",\"value\":\"bar\""),
-        "{done:?}"
+        "{output:?}"
     );
     let mut command = Command::new("curl");
     command.args(["-sS", "--cacert", &ca, &url]);
-    assert_ne!(run(&mut command, PATIENCE).code, 0, "without a certificate");
+    assert_ne!(run(&mut command, TIMEOUT).code, 0, "without a certificate");
 }
 
 #[test]
-fn large_and_many_answers_come_whole() {
-    let world = world();
-    let [ca, cert, key] = world.files();
-    let front = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+fn large_responses_arrive_complete_over_tls() {
+    let fixture = fixture();
+    let [ca, cert, key] = fixture.files();
+    let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     let value = "v".repeat(700_000);
-    let file = world.scratch.join("body");
+    let file = fixture.scratch.join("body");
     std::fs::write(&file, format!("value={value}")).unwrap();
     let body = format!("@{}", file.display());
-    let url = |at: usize| world.member.url(&format!("/v2/keys/big/{at}"));
-    for at in 0..4 {
+    let url = |index: usize| fixture.member.url(&format!("/v2/keys/big/{index}"));
+    for index in 0..4 {
         let mut command = Command::new("curl");
         command
             .args(["-sS", "-o", "/dev/null", "-w", "%{http_code}"])
-            .args(front);
-        command.args(["-XPUT", "--data", &body, &url(at)]);
-        assert_eq!(run(&mut command, PATIENCE).ok(), "201");
+            .args(tls_flags);
+        command.args(["-XPUT", "--data", &body, &url(index)]);
+        assert_eq!(run(&mut command, TIMEOUT).ok(), "201");
     }
     // One connection, several answers, one of them far beyond what a socket takes at once.
     let mut command = Command::new("curl");
-    command.args(["-sS"]).args(front).args([
+    command.args(["-sS"]).args(tls_flags).args([
         &url(0),
-        &world.member.url("/v2/keys/big?recursive=true"),
+        &fixture.member.url("/v2/keys/big?recursive=true"),
         &url(3),
     ]);
-    let got = run(&mut command, PATIENCE);
+    let got = run(&mut command, TIMEOUT);
     assert_eq!(got.ok().matches(&value).count(), 6);
     assert_eq!(got.stdout.matches("\"action\":\"get\"").count(), 3);
 }

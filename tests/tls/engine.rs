@@ -6,9 +6,9 @@ use berth_harness::{
     Berth, DockerCli, Engine, Leftovers, Process, Scratch, busybox_rootfs, clients, need_root, until,
 };
 
-use crate::authority::{Authority, Pair, Use, VALID};
 use crate::berth;
-use crate::member::{Member, PATIENCE, curl, flags, place};
+use crate::member::{Member, TIMEOUT, curl, flags, free_address};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 fn docker(scratch: &Scratch, socket: &Path) -> DockerCli {
     let docker = clients(socket, &scratch.join("docker-config")).remove(0);
@@ -17,54 +17,58 @@ fn docker(scratch: &Scratch, socket: &Path) -> DockerCli {
 }
 
 /// Runs a container, and waits until its key is in the store.
-fn registers(docker: &DockerCli, ca: &Path, shown: &Pair, url: &str) {
+fn expect_container_registers(docker: &DockerCli, ca: &Path, client_cert: &CertPair, url: &str) {
     docker.ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let address = docker.ok(&["inspect", "--format", "{{.NetworkSettings.IPAddress}}", "web"]);
-    let wanted = format!("\"value\":\"{address}:80\"");
-    until("the key of web", PATIENCE, || {
-        let answer = curl(ca, Some(shown), &[&format!("{url}/v2/keys/services/web/80-tcp")]);
-        answer.stdout.contains(&wanted).then_some(())
+    let expected = format!("\"value\":\"{address}:80\"");
+    until("the key of web", TIMEOUT, || {
+        let response = curl(
+            ca,
+            Some(client_cert),
+            &[&format!("{url}/v2/keys/services/web/80-tcp")],
+        );
+        response.stdout.contains(&expected).then_some(())
     });
 }
 
 #[test]
-fn an_engine_registers_in_a_store_that_demands_certificates() {
+fn engine_registers_in_a_store_that_requires_client_certificates() {
     need_root();
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
-    let pair = authority.sign("store", "store", &["127.0.0.1"], Use::Server, VALID);
-    let client = authority.sign("engine", "engine", &[], Use::Client, VALID);
-    let mut words = flags(&[
+    let test_ca = TestCa::new(scratch.path(), "ca");
+    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
+    let client = test_ca.sign("engine", "engine", &[], CertUsage::Client, VALID);
+    let mut args = flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    let member = Member::start(&scratch, "m0", &words);
+    args.push("--client-cert-auth".to_owned());
+    let member = Member::start(&scratch, "m0", &args);
     let url = member.url("");
-    let mut words = vec!["--store".to_owned(), url.clone()];
-    words.extend(flags(&[
-        ("store-ca-file", &authority.pem),
+    let mut args = vec!["--store".to_owned(), url.clone()];
+    args.extend(flags(&[
+        ("store-ca-file", &test_ca.pem),
         ("store-cert-file", &client.cert),
         ("store-key-file", &client.key),
     ]));
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let mut engine = Engine::start(&berth(), &scratch, &words);
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let mut engine = Engine::start(&berth(), &scratch, &args);
     let docker = docker(&scratch, &engine.socket());
-    registers(&docker, &authority.pem, &client, &url);
+    expect_container_registers(&docker, &test_ca.pem, &client, &url);
     drop(member);
     engine.teardown();
     engine.leftovers().expect_none();
 }
 
 /// A `berth dev` with names of its own. Dropping it takes its containers down.
-struct Dev {
+struct DevProcess {
     process: Process,
     leftovers: Box<dyn Fn() -> Leftovers>,
 }
 
-impl Dev {
-    fn start(berth: &Berth, scratch: &Scratch, client: &str, more: &[String]) -> Dev {
+impl DevProcess {
+    fn start(berth: &Berth, scratch: &Scratch, client: &str, extra_args: &[String]) -> DevProcess {
         let name = scratch.name();
         let mut command = berth.command(&["dev", "--stop-containers", "--listen-peer", "127.0.0.1:0"]);
         command
@@ -77,19 +81,19 @@ impl Dev {
             .arg(scratch.join("berth.sock"))
             .args(["--bridge", &name, "--table", &name, "--cgroup-parent", &name])
             .args(["--subnet", &scratch.subnet()])
-            .args(more);
+            .args(extra_args);
         let process = Process::start(&mut command, &scratch.join("dev.log"));
         let path = scratch.path().to_string_lossy().into_owned();
-        Dev {
+        DevProcess {
             process,
             leftovers: Box::new(move || Leftovers::of(&[&name, &path])),
         }
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevProcess {
     fn drop(&mut self) {
-        if self.process.ended().is_none() {
+        if self.process.exit_status().is_none() {
             self.process.stop();
         }
     }
@@ -99,23 +103,23 @@ impl Drop for Dev {
 fn dev_registers_in_its_own_store_over_tls() {
     need_root();
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
-    let pair = authority.good("both", "dev");
-    let mut words = flags(&[
+    let test_ca = TestCa::new(scratch.path(), "ca");
+    let pair = test_ca.issue_valid("both", "dev");
+    let mut args = flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    let client = place().to_string();
-    let mut dev = Dev::start(&berth(), &scratch, &client, &words);
-    until("both halves", PATIENCE, || {
+    args.push("--client-cert-auth".to_owned());
+    let client = free_address().to_string();
+    let mut dev = DevProcess::start(&berth(), &scratch, &client, &args);
+    until("both halves", TIMEOUT, || {
         let output = dev.process.output();
-        assert!(dev.process.ended().is_none(), "dev ended:\n{output}");
+        assert!(dev.process.exit_status().is_none(), "dev ended:\n{output}");
         (output.contains("store ready") && output.contains("engine ready")).then_some(())
     });
     let docker = docker(&scratch, &scratch.join("berth.sock"));
-    registers(&docker, &authority.pem, &pair, &format!("https://{client}"));
+    expect_container_registers(&docker, &test_ca.pem, &pair, &format!("https://{client}"));
     assert!(dev.process.stop().success(), "{}", dev.process.output());
     (dev.leftovers)().expect_none();
 }

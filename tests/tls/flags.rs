@@ -5,18 +5,18 @@ use std::path::Path;
 
 use berth_harness::Scratch;
 
-use crate::authority::Authority;
-use crate::member::{Member, place};
+use crate::member::{Member, free_address};
+use crate::test_ca::TestCa;
 
 /// Words, and what is said about them.
-fn cases(authority: &Authority) -> Vec<(String, &'static str)> {
-    let pair = authority.good("good", "a");
-    let other = authority.good("other", "b");
+fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
+    let pair = test_ca.issue_valid("good", "a");
+    let other = test_ca.issue_valid("other", "b");
     let (cert, key) = (pair.cert.display(), pair.key.display());
-    let ca = authority.pem.display();
-    let both = format!("--cert-file={cert} --key-file={key}");
-    let peers = format!("--peer-cert-file={cert} --peer-key-file={key}");
-    let nowhere = Path::new("/nonexistent/x.pem").display();
+    let ca = test_ca.pem.display();
+    let client_flags = format!("--cert-file={cert} --key-file={key}");
+    let peer_flags = format!("--peer-cert-file={cert} --peer-key-file={key}");
+    let missing_file = Path::new("/nonexistent/x.pem").display();
     vec![
         (
             format!("--cert-file={cert}"),
@@ -27,7 +27,7 @@ fn cases(authority: &Authority) -> Vec<(String, &'static str)> {
             "--key-file: --cert-file is needed with it",
         ),
         (
-            format!("{both} --client-cert-auth"),
+            format!("{client_flags} --client-cert-auth"),
             "--client-cert-auth: it has no effect without --trusted-ca-file",
         ),
         (
@@ -35,27 +35,29 @@ fn cases(authority: &Authority) -> Vec<(String, &'static str)> {
             "--client-cert-auth: it has no effect without --cert-file",
         ),
         (
-            format!("{both} --trusted-ca-file={ca} --client-crl-file={ca}"),
+            format!("{client_flags} --trusted-ca-file={ca} --client-crl-file={ca}"),
             "--client-crl-file: it has no effect without --client-cert-auth",
         ),
         (
-            format!("{both} --trusted-ca-file={ca} --ca-file={ca}"),
+            format!("{client_flags} --trusted-ca-file={ca} --ca-file={ca}"),
             "--ca-file: not together with --trusted-ca-file",
         ),
         (
-            format!("{both} --auto-tls"),
+            format!("{client_flags} --auto-tls"),
             "--auto-tls: not together with --cert-file",
         ),
         (
-            peers.clone(),
+            peer_flags.clone(),
             "--peer-cert-file: it has no effect without --peer-trusted-ca-file",
         ),
         (
-            format!("{peers} --peer-ca-file={ca} --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a"),
+            format!(
+                "{peer_flags} --peer-ca-file={ca} --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a"
+            ),
             "--peer-cert-allowed-cn: not together with --peer-cert-allowed-hostname",
         ),
         (
-            format!("--cert-file={nowhere} --key-file={key}"),
+            format!("--cert-file={missing_file} --key-file={key}"),
             "--cert-file: cannot read /nonexistent/x.pem",
         ),
         (
@@ -67,7 +69,7 @@ fn cases(authority: &Authority) -> Vec<(String, &'static str)> {
             "--key-file: ",
         ),
         (
-            format!("{both} --trusted-ca-file={key} --client-cert-auth"),
+            format!("{client_flags} --trusted-ca-file={key} --client-cert-auth"),
             "--trusted-ca-file: ",
         ),
         (
@@ -79,16 +81,24 @@ fn cases(authority: &Authority) -> Vec<(String, &'static str)> {
 
 /// The listening addresses are in use: who tries to bind them says so, and not what the test looks for.
 #[test]
-fn contradictions_name_their_flag() {
+fn conflicting_flags_are_named_in_the_error() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
+    let test_ca = TestCa::new(scratch.path(), "ca");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    for (words, said) in cases(&authority) {
-        let flags: Vec<String> = words.split(' ').map(str::to_owned).collect();
-        let mut member = Member::spawn(&scratch, "m0", (taken.local_addr().unwrap(), place()), &flags);
-        assert_eq!(member.wait_end(), 1, "{words}");
+    for (args, expected_error) in cases(&test_ca) {
+        let flags: Vec<String> = args.split(' ').map(str::to_owned).collect();
+        let mut member = Member::spawn(
+            &scratch,
+            "m0",
+            (taken.local_addr().unwrap(), free_address()),
+            &flags,
+        );
+        assert_eq!(member.wait_exit(), 1, "{args}");
         let log = member.log();
-        assert!(log.contains(said), "{words}: no {said:?} in {log}");
+        assert!(
+            log.contains(expected_error),
+            "{args}: no {expected_error:?} in {log}"
+        );
         std::fs::remove_file(scratch.join("m0.log")).unwrap();
     }
 }
@@ -96,33 +106,36 @@ fn contradictions_name_their_flag() {
 #[test]
 fn schemes_choose_tls_for_each_address() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
-    let pair = authority.good("good", "a");
-    let spawn = |listen: &str, more: &[String]| {
+    let test_ca = TestCa::new(scratch.path(), "ca");
+    let pair = test_ca.issue_valid("good", "a");
+    let spawn = |listen: &str, extra_args: &[String]| {
         let mut command = crate::berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
         command
             .arg("--data-dir")
             .arg(scratch.join("store"))
             .args(["--listen-client", listen])
-            .args(more);
-        berth_harness::run(&mut command, crate::member::PATIENCE)
+            .args(extra_args);
+        berth_harness::run(&mut command, crate::member::TIMEOUT)
     };
     let files = crate::member::flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
-    let idle = spawn("http://127.0.0.1:0", &files);
+    let unused_cert = spawn("http://127.0.0.1:0", &files);
     assert!(
-        idle.code == 1
-            && idle
+        unused_cert.code == 1
+            && unused_cert
                 .stderr
                 .contains("--cert-file: given, but none of the addresses"),
-        "{idle:?}"
+        "{unused_cert:?}"
     );
-    let bare = spawn("https://127.0.0.1:0", &[]);
+    let missing_cert = spawn("https://127.0.0.1:0", &[]);
     assert!(
-        bare.code == 1 && bare.stderr.contains("--cert-file: needed, since the addresses"),
-        "{bare:?}"
+        missing_cert.code == 1
+            && missing_cert
+                .stderr
+                .contains("--cert-file: needed, since the addresses"),
+        "{missing_cert:?}"
     );
     // One of each.
-    let (plain, secure) = (place(), place());
+    let (plain, secure) = (free_address(), free_address());
     let mut command = crate::berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
     command
         .arg("--data-dir")
@@ -131,13 +144,13 @@ fn schemes_choose_tls_for_each_address() {
         .arg(format!("http://{plain},https://{secure}"))
         .args(files);
     let process = berth_harness::Process::start(&mut command, &scratch.join("both.log"));
-    berth_harness::until("the ready line", crate::member::PATIENCE, || {
+    berth_harness::until("the ready line", crate::member::TIMEOUT, || {
         process.output().contains("store ready").then_some(())
     });
     let machines = berth_harness::request(plain, "GET", "/v2/machines", &[], b"").unwrap();
-    let wanted = format!("http://{plain}, https://{secure}");
-    assert_eq!(machines.text(), wanted);
+    let expected = format!("http://{plain}, https://{secure}");
+    assert_eq!(machines.text(), expected);
     let url = format!("https://{secure}/v2/machines");
-    let over = crate::member::curl(&authority.pem, None, &[&url]);
-    assert_eq!(over.stdout, format!("{wanted}\n200"));
+    let over_tls = crate::member::curl(&test_ca.pem, None, &[&url]);
+    assert_eq!(over_tls.stdout, format!("{expected}\n200"));
 }

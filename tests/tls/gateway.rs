@@ -5,224 +5,224 @@ use std::process::Command;
 
 use berth_harness::{Process, Scratch, until};
 
-use crate::authority::{Authority, Pair};
 use crate::berth;
-use crate::member::{Member, PATIENCE, curl, flags, place, status};
+use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+use crate::test_ca::{CertPair, TestCa};
 
 /// A gateway. Dropping it kills it.
 struct Gateway {
-    at: SocketAddr,
+    address: SocketAddr,
     process: Process,
 }
 
 impl Gateway {
-    fn spawn(scratch: &Scratch, words: &[String]) -> Gateway {
-        let at = place();
-        let mut command = berth().command(&["proxy", "--listen-client", &at.to_string()]);
+    fn spawn(scratch: &Scratch, args: &[String]) -> Gateway {
+        let address = free_address();
+        let mut command = berth().command(&["proxy", "--listen-client", &address.to_string()]);
         command
             .args(["--refresh-interval", "300", "--failure-wait", "500"])
-            .args(words);
-        Gateway::run(at, &mut command, scratch)
+            .args(args);
+        Gateway::run(address, &mut command, scratch)
     }
 
-    fn run(at: SocketAddr, command: &mut Command, scratch: &Scratch) -> Gateway {
-        let log = scratch.join(&format!("gateway-{}.log", at.port()));
+    fn run(address: SocketAddr, command: &mut Command, scratch: &Scratch) -> Gateway {
+        let log = scratch.join(&format!("gateway-{}.log", address.port()));
         let process = Process::start(command, &log);
-        Gateway { at, process }
+        Gateway { address, process }
     }
 
     fn url(&self, path: &str) -> String {
-        format!("https://{}{path}", self.at)
+        format!("https://{}{path}", self.address)
     }
 
     fn wait_ready(&mut self) {
-        until("the gateway's ready line", PATIENCE, || {
+        until("the gateway's ready line", TIMEOUT, || {
             let log = self.process.output();
-            assert!(self.process.ended().is_none(), "{log}");
+            assert!(self.process.exit_status().is_none(), "{log}");
             log.contains("gateway ready").then_some(())
         });
     }
 }
 
 /// What a gateway is called with, and shows the members.
-struct World {
+struct Fixture {
     scratch: Scratch,
-    clients: Authority,
-    members: Authority,
-    alice: Pair,
-    gate: Pair,
+    client_ca: TestCa,
+    member_ca: TestCa,
+    alice: CertPair,
+    gateway_cert: CertPair,
     member: Member,
 }
 
 /// A member that demands certificates of one authority, for a gateway whose clients have certificates of another one.
-fn world() -> World {
+fn fixture() -> Fixture {
     let scratch = Scratch::new();
-    let clients = Authority::new(scratch.path(), "clients");
-    let members = Authority::new(scratch.path(), "members");
-    let shown = members.good("member", "member");
-    let mut words = flags(&[
-        ("cert-file", &shown.cert),
-        ("key-file", &shown.key),
-        ("trusted-ca-file", &members.pem),
+    let client_ca = TestCa::new(scratch.path(), "clients");
+    let member_ca = TestCa::new(scratch.path(), "members");
+    let server_cert = member_ca.issue_valid("member", "member");
+    let mut args = flags(&[
+        ("cert-file", &server_cert.cert),
+        ("key-file", &server_cert.key),
+        ("trusted-ca-file", &member_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    World {
-        alice: clients.good("alice", "alice"),
-        gate: members.good("gate", "gate"),
-        member: Member::start(&scratch, "m", &words),
+    args.push("--client-cert-auth".to_owned());
+    Fixture {
+        alice: client_ca.issue_valid("alice", "alice"),
+        gateway_cert: member_ca.issue_valid("gate", "gate"),
+        member: Member::start(&scratch, "m", &args),
         scratch,
-        clients,
-        members,
+        client_ca,
+        member_ca,
     }
 }
 
 #[test]
-fn both_sides_of_a_gateway_are_encrypted_and_each_demands_its_own_certificates() {
-    let world = world();
-    let own = world.clients.good("own", "own");
-    let mut words = flags(&[
-        ("cert-file", &own.cert),
-        ("key-file", &own.key),
-        ("trusted-ca-file", &world.clients.pem),
-        ("store-ca-file", &world.members.pem),
-        ("store-cert-file", &world.gate.cert),
-        ("store-key-file", &world.gate.key),
+fn gateway_uses_separate_mutual_tls_on_each_side() {
+    let fixture = fixture();
+    let server_cert = fixture.client_ca.issue_valid("own", "own");
+    let mut args = flags(&[
+        ("cert-file", &server_cert.cert),
+        ("key-file", &server_cert.key),
+        ("trusted-ca-file", &fixture.client_ca.pem),
+        ("store-ca-file", &fixture.member_ca.pem),
+        ("store-cert-file", &fixture.gateway_cert.cert),
+        ("store-key-file", &fixture.gateway_cert.key),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    words.push(format!("--endpoints={}", world.member.url("")));
-    let mut gateway = Gateway::spawn(&world.scratch, &words);
+    args.push("--client-cert-auth".to_owned());
+    args.push(format!("--endpoints={}", fixture.member.url("")));
+    let mut gateway = Gateway::spawn(&fixture.scratch, &args);
     gateway.wait_ready();
     let key = gateway.url("/v2/keys/k");
     let put = curl(
-        &world.clients.pem,
-        Some(&world.alice),
+        &fixture.client_ca.pem,
+        Some(&fixture.alice),
         &["-XPUT", "-d", "value=1", &key],
     );
     assert_eq!(status(&put), "201", "{}{}", put.stdout, put.stderr);
     let read = curl(
-        &world.members.pem,
-        Some(&world.gate),
-        &[&world.member.url("/v2/keys/k")],
+        &fixture.member_ca.pem,
+        Some(&fixture.gateway_cert),
+        &[&fixture.member.url("/v2/keys/k")],
     );
     assert!(read.stdout.contains("\"value\":\"1\""), "{}", read.stdout);
     // A client of the members, and one without a certificate, are no clients of the gateway.
-    for shown in [None, Some(&world.gate)] {
-        let refused = curl(&world.clients.pem, shown, &[&key]);
+    for client_cert in [None, Some(&fixture.gateway_cert)] {
+        let refused = curl(&fixture.client_ca.pem, client_cert, &[&key]);
         assert_eq!(status(&refused), "000", "{}", refused.stdout);
     }
-    let plain = format!("http://{}/v2/keys/k", gateway.at);
-    assert_eq!(status(&curl(&world.clients.pem, None, &[&plain])), "400");
+    let plain = format!("http://{}/v2/keys/k", gateway.address);
+    assert_eq!(status(&curl(&fixture.client_ca.pem, None, &[&plain])), "400");
     // A watch goes through both.
     let watch = gateway.url("/v2/keys/k?wait=true&waitIndex=1");
-    let seen = curl(&world.clients.pem, Some(&world.alice), &[&watch]);
-    assert!(seen.stdout.contains("\"value\":\"1\""), "{}", seen.stdout);
+    let event = curl(&fixture.client_ca.pem, Some(&fixture.alice), &[&watch]);
+    assert!(event.stdout.contains("\"value\":\"1\""), "{}", event.stdout);
 }
 
 #[test]
-fn members_that_are_not_known_by_their_certificates_get_no_request() {
-    let world = world();
-    let ask = |words: &[String]| {
-        let mut words = words.to_vec();
-        words.push(format!("--endpoints={}", world.member.url("")));
-        let mut gateway = Gateway::spawn(&world.scratch, &words);
+fn gateway_returns_502_when_tls_to_the_member_fails() {
+    let fixture = fixture();
+    let request_via_gateway = |args: &[String]| {
+        let mut args = args.to_vec();
+        args.push(format!("--endpoints={}", fixture.member.url("")));
+        let mut gateway = Gateway::spawn(&fixture.scratch, &args);
         gateway.wait_ready();
-        let answer = curl(
-            &world.clients.pem,
+        let response = curl(
+            &fixture.client_ca.pem,
             None,
-            &[&format!("http://{}/v2/keys/", gateway.at)],
+            &[&format!("http://{}/v2/keys/", gateway.address)],
         );
-        (status(&answer).to_owned(), gateway.process.output())
+        (status(&response).to_owned(), gateway.process.output())
     };
     // Another authority is believed than the member's.
-    let (told, log) = ask(&flags(&[("store-ca-file", &world.clients.pem)]));
-    assert_eq!(told, "502", "{log}");
+    let (code, log) = request_via_gateway(&flags(&[("store-ca-file", &fixture.client_ca.pem)]));
+    assert_eq!(code, "502", "{log}");
     assert!(log.contains("UnknownIssuer"), "{log}");
     // The member demands a certificate, and gets none.
-    let (told, _) = ask(&flags(&[("store-ca-file", &world.members.pem)]));
-    assert_eq!(told, "502");
+    let (code, _) = request_via_gateway(&flags(&[("store-ca-file", &fixture.member_ca.pem)]));
+    assert_eq!(code, "502");
     // With one, it answers.
-    let (told, _) = ask(&flags(&[
-        ("store-ca-file", &world.members.pem),
-        ("store-cert-file", &world.gate.cert),
-        ("store-key-file", &world.gate.key),
+    let (code, _) = request_via_gateway(&flags(&[
+        ("store-ca-file", &fixture.member_ca.pem),
+        ("store-cert-file", &fixture.gateway_cert.cert),
+        ("store-key-file", &fixture.gateway_cert.key),
     ]));
-    assert_eq!(told, "200");
+    assert_eq!(code, "200");
 }
 
 #[test]
-fn a_new_certificate_for_the_members_counts_without_a_restart() {
-    let world = world();
-    let shown = world.clients.good("shown", "stranger");
-    let mut words = flags(&[
-        ("store-ca-file", &world.members.pem),
-        ("store-cert-file", &shown.cert),
-        ("store-key-file", &shown.key),
+fn gateway_reloads_its_client_certificate_without_a_restart() {
+    let fixture = fixture();
+    let client_cert = fixture.client_ca.issue_valid("shown", "stranger");
+    let mut args = flags(&[
+        ("store-ca-file", &fixture.member_ca.pem),
+        ("store-cert-file", &client_cert.cert),
+        ("store-key-file", &client_cert.key),
     ]);
-    words.push(format!("--endpoints={}", world.member.url("")));
-    let mut gateway = Gateway::spawn(&world.scratch, &words);
+    args.push(format!("--endpoints={}", fixture.member.url("")));
+    let mut gateway = Gateway::spawn(&fixture.scratch, &args);
     gateway.wait_ready();
-    let target = format!("http://{}/v2/keys/", gateway.at);
-    let ask = || status(&curl(&world.clients.pem, None, &[&target])).to_owned();
-    assert_eq!(ask(), "502");
-    world.gate.replace(&shown);
-    until("an answer with the new certificate", PATIENCE, || {
-        (ask() == "200").then_some(())
+    let target = format!("http://{}/v2/keys/", gateway.address);
+    let get_status = || status(&curl(&fixture.client_ca.pem, None, &[&target])).to_owned();
+    assert_eq!(get_status(), "502");
+    fixture.gateway_cert.replace(&client_cert);
+    until("an answer with the new certificate", TIMEOUT, || {
+        (get_status() == "200").then_some(())
     });
 }
 
 #[test]
-fn the_old_name_takes_one_certificate_for_both_sides_and_peers_by_tls() {
+fn etcd_proxy_mode_uses_one_certificate_for_both_sides_and_peer_tls() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "all");
-    let pair = authority.good("pair", "pair");
-    let all = flags(&[
+    let test_ca = TestCa::new(scratch.path(), "all");
+    let pair = test_ca.issue_valid("pair", "pair");
+    let tls_flags = flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
         ("peer-cert-file", &pair.cert),
         ("peer-key-file", &pair.key),
-        ("peer-trusted-ca-file", &authority.pem),
+        ("peer-trusted-ca-file", &test_ca.pem),
     ]);
-    let mut words = all.clone();
-    let demands = [
+    let mut args = tls_flags.clone();
+    let auth_flags = [
         "--client-cert-auth".to_owned(),
         "--peer-client-cert-auth".to_owned(),
     ];
-    words.extend(demands.clone());
-    let member = Member::start(&scratch, "m", &words);
+    args.extend(auth_flags.clone());
+    let member = Member::start(&scratch, "m", &args);
     let etcd = scratch.join("etcd");
     std::os::unix::fs::symlink(berth().program(), &etcd).unwrap();
-    let at = place();
+    let address = free_address();
     let mut command = Command::new(&etcd);
     command
         .args(["--proxy", "on", "--data-dir"])
         .arg(scratch.join("gateway"))
-        .args(["--listen-client-urls", &format!("https://{at}")])
+        .args(["--listen-client-urls", &format!("https://{address}")])
         .args(["--initial-cluster", &format!("m={}", member.peer_url())])
-        .args(&all)
-        .args(demands);
-    let mut gateway = Gateway::run(at, &mut command, &scratch);
+        .args(&tls_flags)
+        .args(auth_flags);
+    let mut gateway = Gateway::run(address, &mut command, &scratch);
     gateway.wait_ready();
     let key = gateway.url("/v2/keys/k");
-    until("a write through the gateway", PATIENCE, || {
-        let put = curl(&authority.pem, Some(&pair), &["-XPUT", "-d", "value=1", &key]);
+    until("a write through the gateway", TIMEOUT, || {
+        let put = curl(&test_ca.pem, Some(&pair), &["-XPUT", "-d", "value=1", &key]);
         ["200", "201"].contains(&status(&put)).then_some(())
     });
-    assert_eq!(status(&curl(&authority.pem, None, &[&key])), "000");
+    assert_eq!(status(&curl(&test_ca.pem, None, &[&key])), "000");
 }
 
 #[test]
-fn contradictions_are_refused_before_anything_is_served() {
+fn conflicting_gateway_flags_are_rejected_at_startup() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "all");
-    let pair = authority.good("pair", "pair");
-    let refused = |words: &[String], wanted: &str| {
-        let at = place().to_string();
-        let mut all = vec!["proxy", "--listen-client", &at];
-        all.extend(words.iter().map(String::as_str));
+    let test_ca = TestCa::new(scratch.path(), "all");
+    let pair = test_ca.issue_valid("pair", "pair");
+    let refused = |args: &[String], expected: &str| {
+        let address = free_address().to_string();
+        let mut all = vec!["proxy", "--listen-client", &address];
+        all.extend(args.iter().map(String::as_str));
         let finished = berth().run(&all);
         assert_ne!(finished.code, 0);
-        assert!(finished.stderr.contains(wanted), "{}", finished.stderr);
+        assert!(finished.stderr.contains(expected), "{}", finished.stderr);
     };
     let endpoint = "--endpoints=https://127.0.0.1:1".to_owned();
     refused(
@@ -246,50 +246,50 @@ fn contradictions_are_refused_before_anything_is_served() {
 #[test]
 fn a_cluster_forms_by_a_discovery_service_over_https() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "service");
-    let pair = authority.good("pair", "keys");
-    let words = flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
-    let service = Member::start(&scratch, "service", &words);
+    let test_ca = TestCa::new(scratch.path(), "service");
+    let pair = test_ca.issue_valid("pair", "keys");
+    let args = flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
+    let service = Member::start(&scratch, "service", &args);
     let directory = service.url("/v2/keys/token");
     let size = format!("{directory}/_config/size");
-    let put = curl(&authority.pem, None, &["-XPUT", "-d", "value=2", &size]);
+    let put = curl(&test_ca.pem, None, &["-XPUT", "-d", "value=2", &size]);
     assert_eq!(status(&put), "201", "{}{}", put.stdout, put.stderr);
     let started: Vec<(SocketAddr, Process)> = ["a", "b"]
         .into_iter()
         .map(|name| {
-            let (client, peer) = (place(), place());
+            let (client, peer) = (free_address(), free_address());
             let mut command = berth().command(&["store", "--name", name, "--discovery", &directory]);
             command
                 .arg("--data-dir")
                 .arg(scratch.join(name))
                 .args(["--listen-client", &client.to_string()])
                 .args(["--listen-peer", &peer.to_string()])
-                .env("SSL_CERT_FILE", &authority.pem);
+                .env("SSL_CERT_FILE", &test_ca.pem);
             (
                 client,
                 Process::start(&mut command, &scratch.join(&format!("{name}.log"))),
             )
         })
         .collect();
-    until("two members", PATIENCE, || {
-        let answer = curl(
-            &authority.pem,
+    until("two members", TIMEOUT, || {
+        let response = curl(
+            &test_ca.pem,
             None,
             &[&format!("http://{}/v2/members", started[0].0)],
         );
-        (answer.stdout.matches("peerURLs").count() == 2 && status(&answer) == "200").then_some(())
+        (response.stdout.matches("peerURLs").count() == 2 && status(&response) == "200").then_some(())
     });
     // A service that nobody vouches for is not spoken to.
-    let other = Authority::new(scratch.path(), "other");
+    let other = TestCa::new(scratch.path(), "other");
     let mut command = berth().command(&["store", "--name", "c", "--discovery", &directory]);
     command
         .arg("--data-dir")
         .arg(scratch.join("c"))
         .args(["--listen-client", "127.0.0.1:0"])
-        .args(["--listen-peer", &place().to_string()])
+        .args(["--listen-peer", &free_address().to_string()])
         .env("SSL_CERT_FILE", &other.pem);
     let stranger = Process::start(&mut command, &scratch.join("c.log"));
-    until("a word about the service's certificate", PATIENCE, || {
+    until("a word about the service's certificate", TIMEOUT, || {
         stranger.output().contains("UnknownIssuer").then_some(())
     });
 }

@@ -2,24 +2,24 @@
 
 use std::process::Command;
 
-use berth_harness::{Finished, Scratch, run};
+use berth_harness::{CommandOutput, Scratch, run};
 
-use crate::authority::{Authority, Pair, Use, VALID};
-use crate::member::{Member, PATIENCE, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 /// A member that lets in only those with a certificate of its authority.
-fn guarded(scratch: &Scratch, authority: &Authority) -> Member {
-    let server = authority.good("server", "server");
-    let mut words = flags(&[
+fn start_with_client_auth(scratch: &Scratch, test_ca: &TestCa) -> Member {
+    let server = test_ca.issue_valid("server", "server");
+    let mut args = flags(&[
         ("cert-file", &server.cert),
         ("key-file", &server.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    Member::start(scratch, "m0", &words)
+    args.push("--client-cert-auth".to_owned());
+    Member::start(scratch, "m0", &args)
 }
 
-fn etcdctl(member: &Member, authority: &Authority, shown: Option<&Pair>, line: &str) -> Finished {
+fn etcdctl(member: &Member, test_ca: &TestCa, client_cert: Option<&CertPair>, line: &str) -> CommandOutput {
     let mut command = Command::new("/usr/bin/etcdctl");
     command
         .env_clear()
@@ -30,26 +30,34 @@ fn etcdctl(member: &Member, authority: &Authority, shown: Option<&Pair>, line: &
             "--command-timeout=30s",
         ])
         .arg("--cacert")
-        .arg(&authority.pem);
-    if let Some(pair) = shown {
+        .arg(&test_ca.pem);
+    if let Some(pair) = client_cert {
         command.arg("--cert").arg(&pair.cert).arg("--key").arg(&pair.key);
     }
-    run(command.args(line.split(' ')), PATIENCE)
+    run(command.args(line.split(' ')), TIMEOUT)
 }
 
 #[test]
-fn grpc_gets_http_2_and_who_offers_both_gets_http_1() {
+fn alpn_selects_http2_for_grpc_and_http1_when_both_are_offered() {
     let scratch = Scratch::new();
-    let (authority, other) = (
-        Authority::new(scratch.path(), "ours"),
-        Authority::new(scratch.path(), "other"),
+    let (test_ca, other) = (
+        TestCa::new(scratch.path(), "ours"),
+        TestCa::new(scratch.path(), "other"),
     );
-    let member = guarded(&scratch, &authority);
-    let (alice, stranger) = (authority.good("alice", "alice"), other.good("stranger", "alice"));
-    assert_eq!(etcdctl(&member, &authority, Some(&alice), "put k go").ok(), "OK");
-    for shown in [None, Some(&stranger)] {
-        let refused = etcdctl(&member, &authority, shown, "--command-timeout=1s put k stranger");
-        refused.refused("deadline exceeded");
+    let member = start_with_client_auth(&scratch, &test_ca);
+    let (alice, stranger) = (
+        test_ca.issue_valid("alice", "alice"),
+        other.issue_valid("stranger", "alice"),
+    );
+    assert_eq!(etcdctl(&member, &test_ca, Some(&alice), "put k go").ok(), "OK");
+    for client_cert in [None, Some(&stranger)] {
+        let refused = etcdctl(
+            &member,
+            &test_ca,
+            client_cert,
+            "--command-timeout=1s put k stranger",
+        );
+        refused.assert_fails("deadline exceeded");
     }
 
     // gRPC's C library refuses a server that does not name the protocol.
@@ -59,24 +67,24 @@ fn grpc_gets_http_2_and_who_offers_both_gets_http_1() {
     python
         .env_clear()
         .args(["-c", script, &member.client.port().to_string()])
-        .args([&authority.pem, &alice.key, &alice.cert]);
-    assert_eq!(run(&mut python, PATIENCE).ok(), "go");
+        .args([&test_ca.pem, &alice.key, &alice.cert]);
+    assert_eq!(run(&mut python, TIMEOUT).ok(), "go");
 
     let range = member.url("/v3/kv/range");
-    let words = ["--http2", "--include", "-d", r#"{"key":"aw=="}"#, &range];
-    let answer = curl(&authority.pem, Some(&alice), &words);
-    assert!(answer.ok().starts_with("HTTP/1.1 200"), "{answer:?}");
-    assert!(answer.ok().contains(r#""value":"Z28=""#), "{answer:?}");
+    let args = ["--http2", "--include", "-d", r#"{"key":"aw=="}"#, &range];
+    let response = curl(&test_ca.pem, Some(&alice), &args);
+    assert!(response.ok().starts_with("HTTP/1.1 200"), "{response:?}");
+    assert!(response.ok().contains(r#""value":"Z28=""#), "{response:?}");
 }
 
 #[test]
-fn a_certificate_stands_for_the_user_of_its_name_in_v3() {
+fn certificate_cn_authenticates_the_user_in_v3() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ours");
-    let member = guarded(&scratch, &authority);
-    let client = |name: &str| authority.sign(name, name, &[], Use::Client, VALID);
+    let test_ca = TestCa::new(scratch.path(), "ours");
+    let member = start_with_client_auth(&scratch, &test_ca);
+    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID);
     let (root, alice, stranger) = (client("root"), client("alice"), client("stranger"));
-    let by = |who: &Pair, line: &str| etcdctl(&member, &authority, Some(who), line);
+    let run_as = |client_cert: &CertPair, line: &str| etcdctl(&member, &test_ca, Some(client_cert), line);
     for line in [
         "user add root:pw",
         "user add alice --no-password",
@@ -85,23 +93,23 @@ fn a_certificate_stands_for_the_user_of_its_name_in_v3() {
         "user grant-role alice app",
         "auth enable",
     ] {
-        by(&stranger, line).ok();
+        run_as(&stranger, line).ok();
     }
-    assert_eq!(by(&alice, "put /app/k 1").ok(), "OK");
-    assert_eq!(by(&root, "put /other 2").ok(), "OK");
-    for (who, line) in [
+    assert_eq!(run_as(&alice, "put /app/k 1").ok(), "OK");
+    assert_eq!(run_as(&root, "put /other 2").ok(), "OK");
+    for (client_cert, line) in [
         (&alice, "get /other"),
         (&alice, "user list"),
         (&stranger, "get /app/k"),
     ] {
-        by(who, line).refused("permission denied");
+        run_as(client_cert, line).assert_fails("permission denied");
     }
     // A password comes before the certificate, and a user without one has no empty one.
-    assert_eq!(by(&stranger, "--user root:pw get /other").ok(), "/other\n2");
-    by(&root, "--user root:bad get /other").refused("authentication failed");
+    assert_eq!(run_as(&stranger, "--user root:pw get /other").ok(), "/other\n2");
+    run_as(&root, "--user root:bad get /other").assert_fails("authentication failed");
     let log_in = member.url("/v3/auth/authenticate");
     let empty = curl(
-        &authority.pem,
+        &test_ca.pem,
         Some(&stranger),
         &["-d", r#"{"name":"alice"}"#, &log_in],
     );
@@ -112,9 +120,9 @@ fn a_certificate_stands_for_the_user_of_its_name_in_v3() {
 
     let range = member.url("/v3/kv/range");
     let other = ["-d", r#"{"key":"L290aGVy"}"#, &range];
-    assert_eq!(status(&curl(&authority.pem, Some(&root), &other)), "200");
-    assert_eq!(status(&curl(&authority.pem, Some(&alice), &other)), "403");
+    assert_eq!(status(&curl(&test_ca.pem, Some(&root), &other)), "200");
+    assert_eq!(status(&curl(&test_ca.pem, Some(&alice), &other)), "403");
 
-    by(&root, "user delete alice").ok();
-    by(&alice, "get /app/k").refused("permission denied");
+    run_as(&root, "user delete alice").ok();
+    run_as(&alice, "get /app/k").assert_fails("permission denied");
 }

@@ -1,10 +1,9 @@
 //! Black-box tests of TLS: what gets in, and what is kept out.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
-mod authority;
-mod brought;
-mod callers;
 mod certificates;
+mod cipher_suites;
+mod client_auth;
 mod commands;
 mod engine;
 mod engine_reload;
@@ -13,10 +12,11 @@ mod gateway;
 mod grpc;
 mod hostile;
 mod member;
-mod members;
+mod openssl_certs;
+mod peer_tls;
 mod reload;
-mod servers;
-mod suites;
+mod server_verification;
+mod test_ca;
 mod users;
 
 use berth_harness::Berth;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, Process, Scratch, free_port, run, until};
+use berth_harness::{CommandOutput, Process, Scratch, free_port, run, until};
 
-use crate::authority::Pair;
 use crate::berth;
+use crate::test_ca::CertPair;
 
 /// Longest start, and longest wait for anything, on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A store. Dropping it kills it.
 pub(crate) struct Member {
@@ -21,16 +21,16 @@ pub(crate) struct Member {
 }
 
 /// An address that is free.
-pub(crate) fn place() -> SocketAddr {
+pub(crate) fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port()))
 }
 
 /// Flags of files: `--NAME FILE` of each pair.
 pub(crate) fn flags(files: &[(&str, &Path)]) -> Vec<String> {
-    let words = files
+    let args = files
         .iter()
         .map(|(name, path)| [format!("--{name}"), path.display().to_string()]);
-    words.flatten().collect()
+    args.flatten().collect()
 }
 
 impl Member {
@@ -38,17 +38,17 @@ impl Member {
     pub(crate) fn spawn(
         scratch: &Scratch,
         name: &str,
-        at: (SocketAddr, SocketAddr),
-        more: &[String],
+        addresses: (SocketAddr, SocketAddr),
+        extra_args: &[String],
     ) -> Member {
-        let (client, peer) = at;
+        let (client, peer) = addresses;
         let mut command = berth().command(&["store", "--name", name]);
         command
             .arg("--data-dir")
             .arg(scratch.join(name))
             .args(["--listen-client", &client.to_string()])
             .args(["--listen-peer", &peer.to_string()])
-            .args(more);
+            .args(extra_args);
         let process = Process::start(&mut command, &scratch.join(&format!("{name}.log")));
         Member {
             client,
@@ -58,16 +58,16 @@ impl Member {
     }
 
     /// The same on free addresses, and waits until it serves.
-    pub(crate) fn start(scratch: &Scratch, name: &str, more: &[String]) -> Member {
-        let mut member = Member::spawn(scratch, name, (place(), place()), more);
+    pub(crate) fn start(scratch: &Scratch, name: &str, extra_args: &[String]) -> Member {
+        let mut member = Member::spawn(scratch, name, (free_address(), free_address()), extra_args);
         member.wait_ready();
         member
     }
 
     pub(crate) fn wait_ready(&mut self) {
-        until("the store's ready line", PATIENCE, || {
+        until("the store's ready line", TIMEOUT, || {
             let log = self.process.output();
-            if let Some(status) = self.process.ended() {
+            if let Some(status) = self.process.exit_status() {
                 panic!("the store ended with {status}:\n{log}");
             }
             log.contains("store ready").then_some(())
@@ -75,8 +75,8 @@ impl Member {
     }
 
     /// Waits for its end; its exit code.
-    pub(crate) fn wait_end(&mut self) -> i32 {
-        self.process.wait(PATIENCE).code().unwrap()
+    pub(crate) fn wait_exit(&mut self) -> i32 {
+        self.process.wait(TIMEOUT).code().unwrap()
     }
 
     pub(crate) fn log(&self) -> String {
@@ -88,9 +88,9 @@ impl Member {
     }
 
     /// Waits until it has said something.
-    pub(crate) fn wait_log(&self, words: &str) {
-        until(&format!("{words:?} in the log"), PATIENCE, || {
-            self.log().contains(words).then_some(())
+    pub(crate) fn wait_log(&self, text: &str) {
+        until(&format!("{text:?} in the log"), TIMEOUT, || {
+            self.log().contains(text).then_some(())
         });
     }
 
@@ -106,18 +106,18 @@ impl Member {
 }
 
 /// curl with an authority and perhaps a certificate: the status (000 for none) at the end of its output.
-pub(crate) fn curl(ca: &Path, shown: Option<&Pair>, words: &[&str]) -> Finished {
+pub(crate) fn curl(ca: &Path, client_cert: Option<&CertPair>, args: &[&str]) -> CommandOutput {
     let mut command = Command::new("curl");
     command
         .args(["-sS", "--max-time", "30", "-w", "\n%{http_code}", "--cacert"])
         .arg(ca);
-    if let Some(pair) = shown {
+    if let Some(pair) = client_cert {
         command.arg("--cert").arg(&pair.cert).arg("--key").arg(&pair.key);
     }
-    run(command.args(words), PATIENCE)
+    run(command.args(args), TIMEOUT)
 }
 
 /// The status of an answer.
-pub(crate) fn status(finished: &Finished) -> &str {
+pub(crate) fn status(finished: &CommandOutput) -> &str {
     finished.stdout.rsplit('\n').next().unwrap_or_default()
 }

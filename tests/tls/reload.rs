@@ -5,27 +5,27 @@ use std::process::Command;
 
 use berth_harness::{Process, Scratch, until};
 
-use crate::authority::{Authority, Pair};
-use crate::member::{Member, PATIENCE, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::test_ca::{CertPair, TestCa};
 
-fn put(ca: &std::path::Path, shown: Option<&Pair>, member: &Member, value: &str) {
+fn put(ca: &std::path::Path, client_cert: Option<&CertPair>, member: &Member, value: &str) {
     let body = format!("value={value}");
-    let answer = curl(
+    let response = curl(
         ca,
-        shown,
+        client_cert,
         &["-XPUT", "-d", &body, &member.url("/v2/keys/watched")],
     );
-    assert!(["200", "201"].contains(&status(&answer)), "{answer:?}");
+    assert!(["200", "201"].contains(&status(&response)), "{response:?}");
 }
 
 #[test]
-fn a_new_certificate_is_shown_while_a_watch_stays_open() {
+fn certificate_reloads_while_a_watch_stays_open() {
     let scratch = Scratch::new();
-    let old = Authority::new(scratch.path(), "old");
-    let new = Authority::new(scratch.path(), "new");
-    let served = old.good("served", "m0");
-    let next = new.good("next", "m0");
-    let files = flags(&[("cert-file", &served.cert), ("key-file", &served.key)]);
+    let old = TestCa::new(scratch.path(), "old");
+    let new = TestCa::new(scratch.path(), "new");
+    let server_cert = old.issue_valid("served", "m0");
+    let next = new.issue_valid("next", "m0");
+    let files = flags(&[("cert-file", &server_cert.cert), ("key-file", &server_cert.key)]);
     let member = Member::start(&scratch, "m0", &files);
     let mut command = Command::new("curl");
     command
@@ -33,8 +33,8 @@ fn a_new_certificate_is_shown_while_a_watch_stays_open() {
         .arg(&old.pem)
         .arg(member.url("/v2/keys/watched?wait=true&stream=true"));
     let mut watch = Process::start(&mut command, &scratch.join("watch.out"));
-    let seen = |value: &str| {
-        until(&format!("the event of {value}"), PATIENCE, || {
+    let expect_event = |value: &str| {
+        until(&format!("the event of {value}"), TIMEOUT, || {
             let out = watch.output();
             if !out.contains(&format!("\"value\":\"{value}\"")) {
                 return None;
@@ -42,14 +42,14 @@ fn a_new_certificate_is_shown_while_a_watch_stays_open() {
             Some(())
         });
     };
-    until("the open watch", PATIENCE, || {
+    until("the open watch", TIMEOUT, || {
         put(&old.pem, None, &member, "first");
         watch.output().contains("first").then_some(())
     });
-    next.replace(&served);
-    until("the new certificate", PATIENCE, || {
-        let answer = curl(&new.pem, None, &[&member.url("/version")]);
-        (status(&answer) == "200").then_some(())
+    next.replace(&server_cert);
+    until("the new certificate", TIMEOUT, || {
+        let response = curl(&new.pem, None, &[&member.url("/version")]);
+        (status(&response) == "200").then_some(())
     });
     let by_old = curl(&old.pem, None, &[&member.url("/version")]);
     assert_eq!(
@@ -58,46 +58,49 @@ fn a_new_certificate_is_shown_while_a_watch_stays_open() {
         "the old authority has nothing to do with it"
     );
     put(&new.pem, None, &member, "second");
-    seen("second");
+    expect_event("second");
     // What is broken changes nothing, and is told once.
-    fs::write(&served.cert, "no certificate").unwrap();
-    until("a word about it", PATIENCE, || {
+    fs::write(&server_cert.cert, "no certificate").unwrap();
+    until("a word about it", TIMEOUT, || {
         put(&new.pem, None, &member, "third");
         member.log().contains("going on with the old ones").then_some(())
     });
     put(&new.pem, None, &member, "fourth");
-    seen("fourth");
+    expect_event("fourth");
     assert_eq!(member.log().matches("going on with the old ones").count(), 1);
-    assert!(watch.ended().is_none(), "the watch is open");
+    assert!(watch.exit_status().is_none(), "the watch is open");
     // What is mended counts again.
-    let last = old.good("last", "m0");
-    last.replace(&served);
-    until("the mended certificate", PATIENCE, || {
-        let answer = curl(&old.pem, None, &[&member.url("/version")]);
-        (status(&answer) == "200").then_some(())
+    let last = old.issue_valid("last", "m0");
+    last.replace(&server_cert);
+    until("the mended certificate", TIMEOUT, || {
+        let response = curl(&old.pem, None, &[&member.url("/version")]);
+        (status(&response) == "200").then_some(())
     });
 }
 
 #[test]
-fn who_is_revoked_comes_in_no_more() {
+fn revoked_client_is_rejected_after_crl_reload() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ca");
-    let pair = authority.good("store", "m0");
-    let client = authority.good("alice", "alice");
-    let other = authority.good("bob", "bob");
+    let test_ca = TestCa::new(scratch.path(), "ca");
+    let pair = test_ca.issue_valid("store", "m0");
+    let client = test_ca.issue_valid("alice", "alice");
+    let other = test_ca.issue_valid("bob", "bob");
     let crl = scratch.join("crl.pem");
-    authority.revoke(&crl, &[]);
+    test_ca.revoke(&crl, &[]);
     let mut files = flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
         ("client-crl-file", &crl),
     ]);
     files.push("--client-cert-auth".to_owned());
     let member = Member::start(&scratch, "m0", &files);
-    let ask = |shown| status(&curl(&authority.pem, Some(shown), &[&member.url("/version")])).to_owned();
-    assert_eq!(ask(&client), "200");
-    authority.revoke(&crl, &[&client]);
-    until("the refusal", PATIENCE, || (ask(&client) == "000").then_some(()));
-    assert_eq!(ask(&other), "200");
+    let status_with =
+        |client_cert| status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
+    assert_eq!(status_with(&client), "200");
+    test_ca.revoke(&crl, &[&client]);
+    until("the refusal", TIMEOUT, || {
+        (status_with(&client) == "000").then_some(())
+    });
+    assert_eq!(status_with(&other), "200");
 }

@@ -2,51 +2,69 @@
 
 use berth_harness::Scratch;
 
-use crate::authority::{Authority, Pair, Use, VALID};
 use crate::member::{Member, curl, flags, status};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 #[test]
-fn a_certificate_stands_for_the_user_of_its_name() {
+fn certificate_cn_authenticates_the_user() {
     let scratch = Scratch::new();
-    let authority = Authority::new(scratch.path(), "ours");
-    let server = authority.good("server", "server");
-    let client = |name: &str| authority.sign(name, name, &[], Use::Client, VALID);
+    let test_ca = TestCa::new(scratch.path(), "ours");
+    let server = test_ca.issue_valid("server", "server");
+    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID);
     let (root, alice, stranger) = (client("root"), client("alice"), client("stranger"));
-    let mut words = flags(&[
+    let mut args = flags(&[
         ("cert-file", &server.cert),
         ("key-file", &server.key),
-        ("trusted-ca-file", &authority.pem),
+        ("trusted-ca-file", &test_ca.pem),
     ]);
-    words.push("--client-cert-auth".to_owned());
-    let member = Member::start(&scratch, "m0", &words);
-    let ask = |who: &Pair, method: &str, path: &str, more: &[&str]| {
+    args.push("--client-cert-auth".to_owned());
+    let member = Member::start(&scratch, "m0", &args);
+    let status_as = |client_cert: &CertPair, method: &str, path: &str, extra_args: &[&str]| {
         let url = member.url(path);
-        let words = [&["-X", method, &url][..], more].concat();
-        status(&curl(&authority.pem, Some(who), &words)).to_owned()
+        let args = [&["-X", method, &url][..], extra_args].concat();
+        status(&curl(&test_ca.pem, Some(client_cert), &args)).to_owned()
     };
     let role = r#"{"role":"r","permissions":{"kv":{"read":["/a/*"],"write":["/a/*"]}}}"#;
-    assert_eq!(ask(&stranger, "PUT", "/v2/auth/roles/r", &["-d", role]), "201");
+    assert_eq!(
+        status_as(&stranger, "PUT", "/v2/auth/roles/r", &["-d", role]),
+        "201"
+    );
     let user = r#"{"user":"alice","password":"pw","roles":["r"]}"#;
     assert_eq!(
-        ask(&stranger, "PUT", "/v2/auth/users/alice", &["-d", user]),
+        status_as(&stranger, "PUT", "/v2/auth/users/alice", &["-d", user]),
         "200"
     );
     let user = r#"{"user":"root","password":"pw"}"#;
-    assert_eq!(ask(&stranger, "PUT", "/v2/auth/users/root", &["-d", user]), "201");
-    assert_eq!(ask(&stranger, "PUT", "/v2/auth/enable", &[]), "200");
+    assert_eq!(
+        status_as(&stranger, "PUT", "/v2/auth/users/root", &["-d", user]),
+        "201"
+    );
+    assert_eq!(status_as(&stranger, "PUT", "/v2/auth/enable", &[]), "200");
     // The certificate of nobody is that of a guest, who may do everything with keys for now, but nothing else.
-    assert_eq!(ask(&stranger, "PUT", "/v2/keys/b", &["-d", "value=1"]), "201");
-    assert_eq!(ask(&stranger, "GET", "/v2/auth/users", &[]), "401");
-    assert_eq!(ask(&alice, "DELETE", "/v2/auth/roles/guest", &[]), "401");
-    assert_eq!(ask(&root, "DELETE", "/v2/auth/roles/guest", &[]), "200");
-    assert_eq!(ask(&stranger, "GET", "/v2/keys/b", &[]), "401");
-    assert_eq!(ask(&alice, "PUT", "/v2/keys/a/k", &["-d", "value=1"]), "201");
-    assert_eq!(ask(&alice, "GET", "/v2/keys/b", &[]), "401");
-    assert_eq!(ask(&root, "GET", "/v2/keys/b", &[]), "200");
+    assert_eq!(
+        status_as(&stranger, "PUT", "/v2/keys/b", &["-d", "value=1"]),
+        "201"
+    );
+    assert_eq!(status_as(&stranger, "GET", "/v2/auth/users", &[]), "401");
+    assert_eq!(status_as(&alice, "DELETE", "/v2/auth/roles/guest", &[]), "401");
+    assert_eq!(status_as(&root, "DELETE", "/v2/auth/roles/guest", &[]), "200");
+    assert_eq!(status_as(&stranger, "GET", "/v2/keys/b", &[]), "401");
+    assert_eq!(
+        status_as(&alice, "PUT", "/v2/keys/a/k", &["-d", "value=1"]),
+        "201"
+    );
+    assert_eq!(status_as(&alice, "GET", "/v2/keys/b", &[]), "401");
+    assert_eq!(status_as(&root, "GET", "/v2/keys/b", &[]), "200");
     // A password comes before the certificate, a wrong one too.
-    assert_eq!(ask(&stranger, "GET", "/v2/keys/b", &["-u", "root:pw"]), "200");
-    assert_eq!(ask(&root, "GET", "/v2/keys/b", &["-u", "alice:pw"]), "401");
-    assert_eq!(ask(&root, "GET", "/v2/keys/b", &["-u", "root:bad"]), "401");
-    assert_eq!(ask(&root, "DELETE", "/v2/members/1", &["-u", "alice:pw"]), "401");
-    assert_eq!(ask(&root, "DELETE", "/v2/members/1", &[]), "404");
+    assert_eq!(
+        status_as(&stranger, "GET", "/v2/keys/b", &["-u", "root:pw"]),
+        "200"
+    );
+    assert_eq!(status_as(&root, "GET", "/v2/keys/b", &["-u", "alice:pw"]), "401");
+    assert_eq!(status_as(&root, "GET", "/v2/keys/b", &["-u", "root:bad"]), "401");
+    assert_eq!(
+        status_as(&root, "DELETE", "/v2/members/1", &["-u", "alice:pw"]),
+        "401"
+    );
+    assert_eq!(status_as(&root, "DELETE", "/v2/members/1", &[]), "404");
 }

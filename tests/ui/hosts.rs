@@ -2,22 +2,22 @@
 
 use berth_harness::{Hosts, Scratch, need_root};
 
+use crate::access::add_users;
 use crate::berth;
 use crate::browser::Browser;
-use crate::ways::add_users;
 
 #[test]
 fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    let said = "<b>it works</b>";
-    let script = format!("echo '{said}'; exec sleep 1000");
+    let message = "<b>it works</b>";
+    let script = format!("echo '{message}'; exec sleep 1000");
     // One without ports: no service tells of it.
-    let words = ["run", "-d", "--name", "worker", "app", "sh", "-c", &script];
-    hosts.docker(1)[0].ok(&words);
+    let args = ["run", "-d", "--name", "worker", "app", "sh", "-c", &script];
+    hosts.docker(1)[0].ok(&args);
     let scratch = Scratch::new();
-    let browser = hosts.lan.on(0, || {
+    let browser = hosts.lan.on_host(0, || {
         let browser = Browser::start(&scratch);
         browser.open("http://127.0.0.1:2379/ui/#/hosts");
         browser.wait_text(".group h2", "host0");
@@ -34,9 +34,11 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
         browser.wait_text("#user", "root");
         browser.run("location.hash = '#/hosts'");
         browser.click(".container .quiet");
-        browser.wait_text(".container .log", said);
+        browser.wait_text(".container .log", message);
         browser
     });
     hosts.process(1).kill();
-    hosts.lan.on(0, || browser.wait_text(".group .bad", "silent for"));
+    hosts
+        .lan
+        .on_host(0, || browser.wait_text(".group .bad", "silent for"));
 }

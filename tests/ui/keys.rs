@@ -1,82 +1,87 @@
 //! The tree of keys: changes, conflicts, hostile names and large things.
 
-use crate::Stage;
+use crate::UiFixture;
 
-const SAVE: &str = ".panel .first";
-const VALUE: &str = ".panel textarea";
+const SAVE_BUTTON: &str = ".panel .first";
+const VALUE_FIELD: &str = ".panel textarea";
 
 /// Entries of a large directory, and the threads that write them.
 const ENTRIES: usize = 300;
 const WRITERS: usize = 20;
 
-pub(crate) fn a_key_is_made_edited_and_deleted(stage: &Stage) {
-    let browser = &stage.browser;
-    stage.show("keys");
+pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    fixture.show("keys");
     browser.click(".bar .new");
     browser.fill(".panel input.mono", "/notes/a b/50%?#");
-    browser.fill(VALUE, "1&2;3+4 5%");
-    browser.click(SAVE);
+    browser.fill(VALUE_FIELD, "1&2;3+4 5%");
+    browser.click(SAVE_BUTTON);
     browser.wait_text(".panel h2", "50%?#");
-    assert_eq!(stage.value("/notes/a%20b/50%25%3F%23"), "1&2;3+4 5%");
-    browser.fill(VALUE, "a\n\u{fc}");
+    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "1&2;3+4 5%");
+    browser.fill(VALUE_FIELD, "a\n\u{fc}");
     browser.fill(".panel .lifetime input", "500");
-    browser.click(SAVE);
+    browser.click(SAVE_BUTTON);
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(stage.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
-    let node = stage.ask("GET", "/v2/keys/notes/a%20b/50%25%3F%23", "").json()["node"].clone();
+    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
+    let node = fixture
+        .request("GET", "/v2/keys/notes/a%20b/50%25%3F%23", "")
+        .json()["node"]
+        .clone();
     assert!((400..=500).contains(&node["ttl"].as_u64().unwrap()), "{node}");
     // Nothing is deleted before the question is answered.
     browser.click(".panel .danger");
     browser.click("dialog .quiet");
     browser.wait("!document.querySelector('dialog')");
-    assert_eq!(stage.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
+    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
     browser.click(".panel .danger");
     browser.click("dialog .danger");
     browser.wait("document.querySelector('.panel').hidden");
-    assert_eq!(stage.value("/notes/a%20b/50%25%3F%23"), "");
+    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "");
 }
 
 /// The page cannot count what is hidden; the store knows.
-pub(crate) fn a_directory_of_hidden_keys_goes_after_a_second_question(stage: &Stage) {
-    let browser = &stage.browser;
-    stage.put("/cellar/_wine", "value=1");
-    stage.show("keys/cellar");
+pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    fixture.put("/cellar/_wine", "value=1");
+    fixture.show("keys/cellar");
     browser.wait_text(".panel h2", "cellar");
     browser.click(".panel .danger");
     browser.click("dialog .danger");
     browser.wait_text("dialog .trouble", "hidden");
-    assert_eq!(stage.value("/cellar/_wine"), "1");
+    assert_eq!(fixture.value("/cellar/_wine"), "1");
     browser.click("dialog .danger");
     browser.wait("document.querySelector('.panel').hidden");
-    assert_eq!(stage.ask("GET", "/v2/keys/cellar", "").status, 404);
+    assert_eq!(fixture.request("GET", "/v2/keys/cellar", "").status, 404);
 }
 
-pub(crate) fn nobody_is_written_over(stage: &Stage) {
-    let browser = &stage.browser;
-    stage.put("/shared", "value=first");
-    stage.show("keys/shared");
+pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    fixture.put("/shared", "value=first");
+    fixture.show("keys/shared");
     browser.wait_text("#state", "live");
-    browser.fill(VALUE, "mine");
+    browser.fill(VALUE_FIELD, "mine");
     // What the page does not hear of is found by the save.
     browser.run("window.dispatchEvent(new Event('pagehide'))");
-    stage.put("/shared", "value=theirs");
-    browser.click(SAVE);
+    fixture.put("/shared", "value=theirs");
+    browser.click(SAVE_BUTTON);
     browser.wait_text(".conflict pre", "theirs");
-    assert_eq!(stage.value("/shared"), "theirs");
+    assert_eq!(fixture.value("/shared"), "theirs");
     browser.click(".conflict .danger");
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(stage.value("/shared"), "mine");
+    assert_eq!(fixture.value("/shared"), "mine");
     // And what it hears of is shown at once.
     browser.run("window.dispatchEvent(new Event('pageshow'))");
-    browser.fill(VALUE, "more");
-    stage.put("/shared", "value=yours");
+    browser.fill(VALUE_FIELD, "more");
+    fixture.put("/shared", "value=yours");
     browser.wait_text(".conflict pre", "yours");
     browser.click(".conflict button");
-    browser.wait(&format!("document.querySelector('{VALUE}').value === 'yours'"));
+    browser.wait(&format!(
+        "document.querySelector('{VALUE_FIELD}').value === 'yours'"
+    ));
 }
 
-pub(crate) fn hostile_names_and_values_stay_text(stage: &Stage) {
-    let browser = &stage.browser;
+pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixture) {
+    let browser = &fixture.browser;
     let name = "%3Cimg%20src=x%20onerror=%22document.title='taken'%22%3E";
     let value = "<script>document.title='taken'</script><img src=x onerror=\"document.title='taken'\">";
     for key in [
@@ -84,55 +89,57 @@ pub(crate) fn hostile_names_and_values_stay_text(stage: &Stage) {
         format!("/services/{name}/80-tcp"),
         "/hostile/%E2%80%AEexe".to_owned(),
     ] {
-        stage.put(&key, &format!("value={value}"));
+        fixture.put(&key, &format!("value={value}"));
     }
     let document = r#"{"name":"NAME","state":"__proto__","tags":{},"ports":[null],"attributes":{"__proto__":"NAME"},"host":"javascript:1"}"#;
     let document = document.replace("NAME", &value.replace('"', "\\\""));
-    stage.put(
+    fixture.put(
         &format!("/services/_instances/{name}/1"),
         &format!("value={document}"),
     );
-    stage.put("/services/_instances/none/1", "value=[");
-    let lure = r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
-    stage.put("/services/_instances/lure/1", &format!("value={lure}"));
-    stage.show(&format!("keys/hostile/{name}"));
+    fixture.put("/services/_instances/none/1", "value=[");
+    let javascript_link =
+        r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
+    fixture.put("/services/_instances/lure/1", &format!("value={javascript_link}"));
+    fixture.show(&format!("keys/hostile/{name}"));
     browser.wait_text(".row .name", "<img src=x");
     browser.wait_text(".row .name", "\\u{202e}exe");
     browser.wait(&format!(
-        "document.querySelector('{VALUE}').value.startsWith('<script>')"
+        "document.querySelector('{VALUE_FIELD}').value.startsWith('<script>')"
     ));
     browser.press("1");
     browser.wait_text(".group h2", "<img src=x");
     browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait_text(".facts dd", "<script>");
     assert_eq!(browser.run("return document.title"), "Services · Berth");
-    let made = "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
-    assert_eq!(browser.run(made), 0);
+    let count_injected =
+        "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
+    assert_eq!(browser.run(count_injected), 0);
 }
 
-pub(crate) fn large_directories_and_values_are_shown_in_parts(stage: &Stage) {
-    let browser = &stage.browser;
+pub(crate) fn large_directories_and_values_are_shown_in_parts(fixture: &UiFixture) {
+    let browser = &fixture.browser;
     std::thread::scope(|scope| {
-        for tens in 0..WRITERS {
+        for writer in 0..WRITERS {
             scope.spawn(move || {
                 for number in 0..ENTRIES / WRITERS {
-                    stage.put(&format!("/large/{tens}-{number}"), "value=1");
+                    fixture.put(&format!("/large/{writer}-{number}"), "value=1");
                 }
             });
         }
     });
-    stage.put("/long", &format!("value={}", "0123456789".repeat(100_000)));
-    stage.show("keys/large/1-1");
+    fixture.put("/long", &format!("value={}", "0123456789".repeat(100_000)));
+    fixture.show("keys/large/1-1");
     browser.wait_text(".row.more", "100 left");
     browser.click(".row.more");
     browser.wait("!document.querySelector('.row.more')");
-    stage.show("keys/long");
+    fixture.show("keys/long");
     browser.wait_text(".panel .value", "The beginning of 1.0 MB");
-    let file = stage.scratch.join("value");
+    let file = fixture.scratch.join("value");
     std::fs::write(&file, "a line; 100% & more\r\n".repeat(6_000)).unwrap();
-    browser.choose(".panel [type=file]", &file);
+    browser.select_file(".panel [type=file]", &file);
     browser.wait_text(".beginning", "a line; 100% & more");
-    browser.click(SAVE);
+    browser.click(SAVE_BUTTON);
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(stage.value("/long"), std::fs::read_to_string(&file).unwrap());
+    assert_eq!(fixture.value("/long"), std::fs::read_to_string(&file).unwrap());
 }

@@ -1,16 +1,16 @@
 //! The page `/ui` in Chromium: how it looks, and what people do with it.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
+mod access;
 mod browser;
 mod hosts;
 mod keys;
-mod looks;
-mod ways;
+mod rendering;
 
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
 
-use berth_harness::{Berth, Response, Scratch, Store, need_root, own_network, request};
+use berth_harness::{Berth, Response, Scratch, Store, enter_new_netns, need_root, request};
 use browser::Browser;
 use serde_json::json;
 
@@ -19,19 +19,19 @@ fn berth() -> Berth {
 }
 
 /// What all steps share.
-struct Stage {
+struct UiFixture {
     browser: Browser,
     store: Store,
     scratch: Scratch,
 }
 
-impl Stage {
-    fn new() -> Stage {
+impl UiFixture {
+    fn new() -> UiFixture {
         let scratch = Scratch::new();
-        let both = "127.0.0.1:0,[::1]:0";
-        let store = Store::start_at(&berth(), &scratch.join("store"), both, &[]);
+        let listen = "127.0.0.1:0,[::1]:0";
+        let store = Store::start_at(&berth(), &scratch.join("store"), listen, &[]);
         let browser = Browser::start(&scratch);
-        Stage {
+        UiFixture {
             browser,
             store,
             scratch,
@@ -52,26 +52,26 @@ impl Stage {
             .run(&format!("location.hash = {}", json!(format!("#/{view}"))));
     }
 
-    fn ask(&self, method: &str, target: &str, body: &str) -> Response {
-        ask(self.store.address(), method, target, body)
+    fn request(&self, method: &str, target: &str, body: &str) -> Response {
+        form_request(self.store.address(), method, target, body)
     }
 
     fn put(&self, key: &str, fields: &str) {
-        let answer = self.ask("PUT", &format!("/v2/keys{key}"), fields);
-        assert!(matches!(answer.status, 200 | 201), "{key}: {}", answer.text());
+        let response = self.request("PUT", &format!("/v2/keys{key}"), fields);
+        assert!(matches!(response.status, 200 | 201), "{key}: {}", response.text());
     }
 
     /// The value of a key; empty if there is none.
     fn value(&self, key: &str) -> String {
-        let node = &self.ask("GET", &format!("/v2/keys{key}"), "").json()["node"];
+        let node = &self.request("GET", &format!("/v2/keys{key}"), "").json()["node"];
         node["value"].as_str().unwrap_or_default().to_owned()
     }
 }
 
 /// A request as by curl.
-fn ask(at: SocketAddr, method: &str, target: &str, body: &str) -> Response {
+fn form_request(address: SocketAddr, method: &str, target: &str, body: &str) -> Response {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    request(at, method, target, &form, body.as_bytes()).unwrap()
+    request(address, method, target, &form, body.as_bytes()).unwrap()
 }
 
 /// One browser for all, since its start is what takes longest; users come last, for they lock the others out. All of it has a
@@ -79,21 +79,21 @@ fn ask(at: SocketAddr, method: &str, target: &str, body: &str) -> Response {
 #[test]
 fn the_page_shows_and_changes_what_is_in_the_store() {
     need_root();
-    let all = || {
-        own_network();
-        let stage = Stage::new();
-        looks::an_empty_store_says_what_to_type(&stage);
-        looks::all_views_fit_on_every_screen(&stage);
-        looks::changes_come_without_a_reload(&stage);
-        keys::a_key_is_made_edited_and_deleted(&stage);
-        keys::a_directory_of_hidden_keys_goes_after_a_second_question(&stage);
-        keys::nobody_is_written_over(&stage);
-        keys::hostile_names_and_values_stay_text(&stage);
-        keys::large_directories_and_values_are_shown_in_parts(&stage);
-        ways::the_page_comes_through_a_gateway_and_finds_a_lost_store(stage);
+    let run_steps = || {
+        enter_new_netns();
+        let fixture = UiFixture::new();
+        rendering::empty_store_shows_example_commands(&fixture);
+        rendering::all_views_fit_on_every_screen(&fixture);
+        rendering::changes_appear_without_a_reload(&fixture);
+        keys::key_is_created_edited_and_deleted(&fixture);
+        keys::deleting_directory_with_hidden_keys_needs_second_confirmation(&fixture);
+        keys::concurrent_changes_are_not_overwritten(&fixture);
+        keys::malicious_names_and_values_are_rendered_as_text(&fixture);
+        keys::large_directories_and_values_are_shown_in_parts(&fixture);
+        access::page_works_through_a_gateway_and_reconnects_to_the_store(fixture);
     };
-    let ended = std::thread::scope(|scope| scope.spawn(all).join());
-    if let Err(panic) = ended {
+    let result = std::thread::scope(|scope| scope.spawn(run_steps).join());
+    if let Err(panic) = result {
         resume_unwind(panic);
     }
 }

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use berth_discovery::announce::why_no_segment;
+use berth_discovery::announce::key_segment_error;
 
 /// Forward connections to the instances of a service
 ///
@@ -19,7 +19,7 @@ pub(crate) struct AmbassadorArgs {
     /// Services, with the port of their containers and the address to listen on; without PORT it is that of LISTEN if the service
     /// has it, or else its lowest
     #[arg(value_name = "NAME[:PORT[/udp]][=LISTEN]", required = true)]
-    pub(crate) services: Vec<WantedService>,
+    pub(crate) services: Vec<ServiceArg>,
     /// Where to listen, for one service without LISTEN
     #[arg(short, long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
@@ -42,7 +42,7 @@ pub(crate) struct AmbassadorArgs {
 
 /// A service as it is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct WantedService {
+pub(crate) struct ServiceArg {
     pub(crate) name: String,
     pub(crate) port: Option<u16>,
     /// `tcp` or `udp`
@@ -50,7 +50,7 @@ pub(crate) struct WantedService {
     pub(crate) listen: Option<String>,
 }
 
-impl FromStr for WantedService {
+impl FromStr for ServiceArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -62,7 +62,7 @@ impl FromStr for WantedService {
             Some((name, port)) => (name, Some(port)),
             None => (service, None),
         };
-        if let Some(reason) = why_no_segment(name) {
+        if let Some(reason) = key_segment_error(name) {
             return Err(format!("{name:?} cannot be the name of a service: {reason}"));
         }
         if name.contains('.') {
@@ -92,20 +92,23 @@ impl FromStr for WantedService {
 
 #[cfg(test)]
 mod tests {
-    use super::WantedService;
+    use super::ServiceArg;
 
     #[test]
-    fn services_are_read() {
-        for (text, wanted) in [
+    fn parses_service_args() {
+        for (text, expected) in [
             ("redis", ("redis", None, "tcp", None)),
             ("redis:6379", ("redis", Some(6379), "tcp", None)),
             ("redis=:1", ("redis", None, "tcp", Some(":1"))),
             ("a:80/tcp=h:1", ("a", Some(80), "tcp", Some("h:1"))),
             ("a:53/udp=[::1]:53", ("a", Some(53), "udp", Some("[::1]:53"))),
         ] {
-            let found: WantedService = text.parse().expect(text);
-            let listen = found.listen.as_deref();
-            assert_eq!((found.name.as_str(), found.port, found.protocol, listen), wanted);
+            let parsed: ServiceArg = text.parse().expect(text);
+            let listen = parsed.listen.as_deref();
+            assert_eq!(
+                (parsed.name.as_str(), parsed.port, parsed.protocol, listen),
+                expected
+            );
         }
         for text in [
             "",
@@ -119,7 +122,7 @@ mod tests {
             "a:80/tcp/tcp",
             "=:1",
         ] {
-            assert!(text.parse::<WantedService>().is_err(), "{text:?}");
+            assert!(text.parse::<ServiceArg>().is_err(), "{text:?}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
-use super::docker_words::FileOutput;
+use super::output_flag::FileOutput;
 
 /// Give a container another name
 #[derive(Debug, Clone, Args)]

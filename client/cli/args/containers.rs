@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
-use super::run::MoreRunArgs;
+use super::run::ExtraRunArgs;
 
 /// Run a command in a new container.
 ///
@@ -235,7 +235,7 @@ pub(crate) struct RunArgs {
     #[arg(long, help_heading = "Rights")]
     pub(crate) privileged: bool,
     #[command(flatten)]
-    pub(crate) more: MoreRunArgs,
+    pub(crate) more: ExtraRunArgs,
 }
 
 impl RunArgs {

@@ -2,42 +2,42 @@
 
 mod flags;
 
-pub(crate) use flags::{CLIENTS, PEERS, described};
+pub(crate) use flags::{DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS, documented_flags};
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use flags::{FLAGS, Kind};
+use flags::{FLAGS, FlagKind};
 
 /// The words cannot be read.
-pub(crate) const UNREADABLE: u8 = 2;
+pub(crate) const EXIT_PARSE_ERROR: u8 = 2;
 
 /// The words can be read, but not carried out.
-pub(crate) const CONTRADICTORY: u8 = 1;
+pub(crate) const EXIT_CONFIG_ERROR: u8 = 1;
 
 /// What is in front of the name of each variable.
-const PREFIX: &str = "ETCD_";
+const ENV_PREFIX: &str = "ETCD_";
 
 /// Why nothing is started: the exit code and the reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct FlagError {
     pub(crate) code: u8,
-    pub(crate) text: String,
+    pub(crate) message: String,
 }
 
 /// A refusal of what can be read.
-pub(crate) fn refuse(text: impl Into<String>) -> Refused {
-    Refused {
-        code: CONTRADICTORY,
-        text: text.into(),
+pub(crate) fn config_error(message: impl Into<String>) -> FlagError {
+    FlagError {
+        code: EXIT_CONFIG_ERROR,
+        message: message.into(),
     }
 }
 
-fn unreadable(text: String) -> Refused {
-    Refused {
-        code: UNREADABLE,
-        text,
+fn parse_error(message: String) -> FlagError {
+    FlagError {
+        code: EXIT_PARSE_ERROR,
+        message,
     }
 }
 
@@ -49,112 +49,116 @@ pub(crate) struct Setting {
     /// Its value as a flag would have it.
     pub(crate) value: String,
     /// File, line and key, for people.
-    pub(crate) place: String,
+    pub(crate) location: String,
 }
 
 /// What a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Request {
-    Serve(Line),
+pub(crate) enum EtcdAction {
+    Serve(ParsedFlags),
     Version,
     Help,
 }
 
 /// Flags with their values, of the command line or of the environment.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Line {
-    given: BTreeMap<&'static str, String>,
+pub(crate) struct ParsedFlags {
+    values: BTreeMap<&'static str, String>,
     /// What was given and has no effect.
     pub(crate) warnings: Vec<String>,
 }
 
-impl Line {
+impl ParsedFlags {
     /// The value of a flag that was given.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.given.get(name).map(String::as_str)
+        self.values.get(name).map(String::as_str)
     }
 }
 
 /// Reads a command line without the program's name, and the environment.
 ///
 /// The file that they name is read by `load`.
-pub(crate) fn read(
-    words: &[OsString],
+pub(crate) fn parse(
+    args: &[OsString],
     environment: &[(String, String)],
     load: &dyn Fn(&Path) -> Result<Vec<Setting>, String>,
-) -> Result<Request, Refused> {
-    let mut line = Line::default();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let text = text_of(word)?;
-        if let Some((_, why)) = flags::COMMANDS.iter().find(|(command, _)| *command == text) {
-            return Err(refuse(format!("'etcd {text}' is not supported: {why}")));
+) -> Result<EtcdAction, FlagError> {
+    let mut parsed = ParsedFlags::default();
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let text = to_utf8(arg)?;
+        if let Some((_, reason)) = flags::UNSUPPORTED_COMMANDS
+            .iter()
+            .find(|(command, _)| *command == text)
+        {
+            return Err(config_error(format!("'etcd {text}' is not supported: {reason}")));
         }
         let bare = text
             .strip_prefix("--")
             .or_else(|| text.strip_prefix('-'))
             .filter(|bare| !bare.is_empty());
         let Some(bare) = bare else {
-            return Err(unreadable(format!("'{text}' is not a valid flag")));
+            return Err(parse_error(format!("'{text}' is not a valid flag")));
         };
         if bare.starts_with(['-', '=']) {
-            return Err(unreadable(format!("bad flag syntax: {text}")));
+            return Err(parse_error(format!("bad flag syntax: {text}")));
         }
         let (name, value) = match bare.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (bare, None),
         };
         if matches!(name, "help" | "h") {
-            return Ok(Request::Help);
+            return Ok(EtcdAction::Help);
         }
         let Some((name, kind, _)) = FLAGS.iter().find(|(known, _, _)| known == name) else {
-            return Err(unreadable(format!("flag provided but not defined: -{name}")));
+            return Err(parse_error(format!("flag provided but not defined: -{name}")));
         };
         let value = match value {
             Some(value) => value,
             None if kind.is_bool(name) => "true",
-            None => match words.next() {
-                Some(word) => text_of(word)?,
-                None => return Err(unreadable(format!("flag needs an argument: -{name}"))),
+            None => match args.next() {
+                Some(arg) => to_utf8(arg)?,
+                None => return Err(parse_error(format!("flag needs an argument: -{name}"))),
             },
         };
-        line.take(name, *kind, value)
-            .map_err(|why| unreadable(format!("{why} for -{name}: parse error")))?;
+        parsed
+            .set(name, *kind, value)
+            .map_err(|reason| parse_error(format!("{reason} for -{name}: parse error")))?;
     }
-    if line.get("version") == Some("true") {
-        return Ok(Request::Version);
+    if parsed.get("version") == Some("true") {
+        return Ok(EtcdAction::Version);
     }
-    line.take_environment(environment)?;
-    let file = line.get("config-file").filter(|file| !file.is_empty());
+    parsed.apply_environment(environment)?;
+    let file = parsed.get("config-file").filter(|file| !file.is_empty());
     if let Some(file) = file.map(PathBuf::from) {
-        line.take_file(load(&file).map_err(refuse)?)?;
+        parsed.apply_config_file(load(&file).map_err(config_error)?)?;
     }
-    line.check()?;
-    Ok(Request::Serve(line))
+    parsed.validate()?;
+    Ok(EtcdAction::Serve(parsed))
 }
 
-fn text_of(word: &OsString) -> Result<&str, Refused> {
-    let word = word.to_str();
-    word.ok_or_else(|| unreadable("a word of the command line is not UTF-8".to_owned()))
+fn to_utf8(arg: &OsString) -> Result<&str, FlagError> {
+    let arg = arg.to_str();
+    arg.ok_or_else(|| parse_error("a word of the command line is not UTF-8".to_owned()))
 }
 
-impl Line {
+impl ParsedFlags {
     /// The last value of a flag counts.
-    fn take(&mut self, name: &'static str, kind: Kind, value: &str) -> Result<(), String> {
+    fn set(&mut self, name: &'static str, kind: FlagKind, value: &str) -> Result<(), String> {
         let value = match value {
             _ if !kind.is_bool(name) => value,
             "1" | "t" | "T" | "TRUE" | "true" | "True" => "true",
             "0" | "f" | "F" | "FALSE" | "false" | "False" => "false",
             _ => return Err(format!("invalid boolean value {value:?}")),
         };
-        self.given.insert(name, value.to_owned());
+        self.values.insert(name, value.to_owned());
         Ok(())
     }
 
     /// Variables count where no flag was given; an empty one counts as none.
-    fn take_environment(&mut self, environment: &[(String, String)]) -> Result<(), Refused> {
+    fn apply_environment(&mut self, environment: &[(String, String)]) -> Result<(), FlagError> {
         for (variable, value) in environment {
-            let Some(name) = variable.strip_prefix(PREFIX) else {
+            let Some(name) = variable.strip_prefix(ENV_PREFIX) else {
                 continue;
             };
             let name = name.to_ascii_lowercase().replace('_', "-");
@@ -166,19 +170,19 @@ impl Line {
                 None => self
                     .warnings
                     .push(format!("unrecognized environment variable {variable}")),
-                Some((name, _, _)) if self.given.contains_key(name.as_str()) => {}
+                Some((name, _, _)) if self.values.contains_key(name.as_str()) => {}
                 Some((name, kind, _)) => self
-                    .take(name, *kind, value)
-                    .map_err(|why| unreadable(format!("{why} for {variable}: parse error")))?,
+                    .set(name, *kind, value)
+                    .map_err(|reason| parse_error(format!("{reason} for {variable}: parse error")))?,
             }
         }
         Ok(())
     }
 
     /// A file counts alone, as in etcd.
-    fn take_file(&mut self, settings: Vec<Setting>) -> Result<(), Refused> {
+    fn apply_config_file(&mut self, settings: Vec<Setting>) -> Result<(), FlagError> {
         let ignored: Vec<String> = self
-            .given
+            .values
             .keys()
             .filter(|name| **name != "config-file")
             .map(|name| format!("--{name}"))
@@ -189,48 +193,54 @@ impl Line {
                 "--config-file: the file counts alone, {ignored} is ignored"
             ));
         }
-        self.given.clear();
+        self.values.clear();
         for setting in settings {
-            let Setting { name, value, place } = setting;
+            let Setting {
+                name,
+                value,
+                location,
+            } = setting;
             let known = FLAGS
                 .iter()
-                .find(|(known, kind, _)| *known == name && !matches!(kind, Kind::Gone(_)));
+                .find(|(known, kind, _)| *known == name && !matches!(kind, FlagKind::Removed(_)));
             let known = known.filter(|(known, _, _)| !matches!(known.as_str(), "config-file" | "version"));
             let Some((name, kind, _)) = known else {
-                return Err(refuse(format!("{place}: there is no such setting")));
+                return Err(config_error(format!("{location}: there is no such setting")));
             };
-            self.take(name, *kind, &value)
-                .map_err(|why| refuse(format!("{place}: {why}")))?;
+            self.set(name, *kind, &value)
+                .map_err(|reason| config_error(format!("{location}: {reason}")))?;
         }
         Ok(())
     }
 
     /// Refuses what is not supported, and notes what has no effect.
-    fn check(&mut self) -> Result<(), Refused> {
+    fn validate(&mut self) -> Result<(), FlagError> {
         for (name, kind, _) in FLAGS.iter() {
-            let Some(value) = self.given.get(name.as_str()) else {
+            let Some(value) = self.values.get(name.as_str()) else {
                 continue;
             };
             match kind {
-                Kind::Text | Kind::Bool => {}
-                Kind::Only(values, _) if values.contains(&value.as_str()) => {}
-                Kind::Only(values, why) => {
+                FlagKind::Text | FlagKind::Bool => {}
+                FlagKind::OneOf(values, _) if values.contains(&value.as_str()) => {}
+                FlagKind::OneOf(values, reason) => {
                     let known: Vec<&str> = values.iter().copied().filter(|known| !known.is_empty()).collect();
                     let known = known.join(", ");
-                    return Err(refuse(format!(
-                        "--{name} {value:?} is not supported: it can be {known}; {why}"
+                    return Err(config_error(format!(
+                        "--{name} {value:?} is not supported: it can be {known}; {reason}"
                     )));
                 }
-                Kind::Never(_) if value.is_empty() => {}
-                Kind::Never(why) => {
-                    return Err(refuse(format!("--{name} is not supported: {why}")));
+                FlagKind::Unsupported(_) if value.is_empty() => {}
+                FlagKind::Unsupported(reason) => {
+                    return Err(config_error(format!("--{name} is not supported: {reason}")));
                 }
-                Kind::Always(_) if value == "true" => {}
-                Kind::Always(why) | Kind::Idle(why) | Kind::IdleBool(why) => {
-                    self.warnings.push(format!("--{name} has no effect: {why}"));
+                FlagKind::AlwaysOn(_) if value == "true" => {}
+                FlagKind::AlwaysOn(reason) | FlagKind::Ignored(reason) | FlagKind::IgnoredBool(reason) => {
+                    self.warnings.push(format!("--{name} has no effect: {reason}"));
                 }
-                Kind::Gone(hint) => {
-                    return Err(refuse(format!("--{name} is not supported any more: {hint}")));
+                FlagKind::Removed(hint) => {
+                    return Err(config_error(format!(
+                        "--{name} is not supported any more: {hint}"
+                    )));
                 }
             }
         }
@@ -242,17 +252,17 @@ impl Line {
 mod tests {
     use super::*;
 
-    fn line(words: &str, environment: &[(&str, &str)]) -> Result<Request, Refused> {
-        let words: Vec<OsString> = words.split_whitespace().map(OsString::from).collect();
+    fn parse_args(args: &str, environment: &[(&str, &str)]) -> Result<EtcdAction, FlagError> {
+        let args: Vec<OsString> = args.split_whitespace().map(OsString::from).collect();
         let environment: Vec<(String, String)> = environment
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        read(&words, &environment, &|file| {
+        parse(&args, &environment, &|file| {
             let setting = |name: &str, value: &str| Setting {
                 name: name.to_owned(),
                 value: value.to_owned(),
-                place: format!("{} line 1: {name}", file.display()),
+                location: format!("{} line 1: {name}", file.display()),
             };
             match file.to_str() {
                 Some("sound") => Ok(vec![setting("name", "file"), setting("debug", "true")]),
@@ -263,19 +273,19 @@ mod tests {
         })
     }
 
-    fn served(words: &str, environment: &[(&str, &str)]) -> Line {
-        match line(words, environment) {
-            Ok(Request::Serve(line)) => line,
-            other => panic!("{words}: {other:?}"),
+    fn server_flags(args: &str, environment: &[(&str, &str)]) -> ParsedFlags {
+        match parse_args(args, environment) {
+            Ok(EtcdAction::Serve(line)) => line,
+            other => panic!("{args}: {other:?}"),
         }
     }
 
     #[test]
-    fn one_dash_or_two_and_an_equals_sign_or_a_blank() {
-        for words in ["--name a", "-name a", "--name=a", "-name=a", "-name b -name a"] {
-            assert_eq!(served(words, &[]).get("name"), Some("a"), "{words}");
+    fn accepts_go_flag_syntax() {
+        for args in ["--name a", "-name a", "--name=a", "-name=a", "-name b -name a"] {
+            assert_eq!(server_flags(args, &[]).get("name"), Some("a"), "{args}");
         }
-        let line = served("--debug --enable-v2=T --name --odd -snapshot=false", &[]);
+        let line = server_flags("--debug --enable-v2=T --name --odd -snapshot=false", &[]);
         assert_eq!(
             (line.get("debug"), line.get("name")),
             (Some("true"), Some("--odd"))
@@ -284,14 +294,14 @@ mod tests {
             line.warnings,
             ["--snapshot has no effect: 2.x takes it from command lines of 0.4, and ignores it as well"]
         );
-        for words in ["-version", "--version", "--version=1 --name x"] {
-            assert_eq!(self::line(words, &[]), Ok(Request::Version), "{words}");
+        for args in ["-version", "--version", "--version=1 --name x"] {
+            assert_eq!(self::parse_args(args, &[]), Ok(EtcdAction::Version), "{args}");
         }
-        assert_eq!(self::line("--help --nonsense", &[]), Ok(Request::Help));
+        assert_eq!(self::parse_args("--help --nonsense", &[]), Ok(EtcdAction::Help));
     }
 
     #[test]
-    fn the_environment_counts_where_no_flag_is_given() {
+    fn flags_override_environment() {
         let environment = [
             ("ETCD_NAME", "env"),
             ("ETCD_SNAPSHOT_COUNT", "5"),
@@ -300,15 +310,15 @@ mod tests {
             ("ETCD_NONSENSE", "1"),
             ("ETCDCTL_API", "2"),
         ];
-        let line = served("--name flag", &environment);
+        let line = server_flags("--name flag", &environment);
         assert_eq!((line.get("name"), line.get("cors")), (Some("flag"), None));
         assert_eq!(line.get("snapshot-count"), Some("5"));
         assert_eq!(line.warnings, ["unrecognized environment variable ETCD_NONSENSE"]);
     }
 
     #[test]
-    fn a_file_counts_alone() {
-        let line = served("--name flag --config-file sound", &[("ETCD_CORS", "*")]);
+    fn config_file_replaces_flags_and_environment() {
+        let line = server_flags("--name flag --config-file sound", &[("ETCD_CORS", "*")]);
         assert_eq!(
             (line.get("name"), line.get("debug"), line.get("cors")),
             (Some("file"), Some("true"), None)
@@ -317,13 +327,13 @@ mod tests {
             line.warnings,
             ["--config-file: the file counts alone, --cors, --name is ignored"]
         );
-        let line = served("", &[("ETCD_CONFIG_FILE", "sound")]);
+        let line = server_flags("", &[("ETCD_CONFIG_FILE", "sound")]);
         assert_eq!((line.get("name"), line.warnings.len()), (Some("file"), 0));
     }
 
     #[test]
-    fn what_is_not_there_is_refused_by_name() {
-        for (words, code, text) in [
+    fn errors_name_the_invalid_or_unsupported_flag() {
+        for (args, code, text) in [
             ("--nonsense", 2, "flag provided but not defined: -nonsense"),
             ("start", 2, "'start' is not a valid flag"),
             ("--debug true", 2, "'true' is not a valid flag"),
@@ -373,16 +383,16 @@ mod tests {
                 "--peers is not supported any more: name the members with --initial-cluster",
             ),
         ] {
-            let refused = line(words, &[]).expect_err(words);
-            assert_eq!((refused.code, refused.text.as_str()), (code, text));
+            let error = parse_args(args, &[]).expect_err(args);
+            assert_eq!((error.code, error.message.as_str()), (code, text));
         }
-        served(
+        server_flags(
             "--proxy off --client-cert-auth=false --cert-file= --logger zap",
             &[],
         );
-        let refused = line("", &[("ETCD_DEBUG", "x")]).expect_err("a bad variable");
+        let error = parse_args("", &[("ETCD_DEBUG", "x")]).expect_err("a bad variable");
         assert_eq!(
-            refused.text,
+            error.message,
             "invalid boolean value \"x\" for ETCD_DEBUG: parse error"
         );
     }

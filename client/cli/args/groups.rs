@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::docker_words::DriverOptions;
+use super::output_flag::DriverOptions;
 use super::{
     AttachArgs, BuildArgs, CommitArgs, CpArgs, DiffArgs, EventsArgs, ExecArgs, ExportContainerArgs,
     HistoryArgs, ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs,
@@ -13,7 +13,7 @@ use super::{
 
 /// docker's commands that no other part of berth has, too.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum MoreCommand {
+pub(crate) enum DockerCommand {
     Pause(PauseArgs),
     Unpause(UnpauseArgs),
     Top(TopArgs),

@@ -12,7 +12,7 @@ use super::containers::ImportArgs;
 /// How to speak to the store. These stand in front of the command, as etcdctl has them.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Store connections (in front of a key command)")]
-pub(crate) struct StoreClient {
+pub(crate) struct StoreClientFlags {
     /// Members of the store, as --endpoints
     #[arg(short = 'C', long, value_name = "URL[,URL]")]
     pub(crate) peers: Option<String>,
@@ -20,10 +20,10 @@ pub(crate) struct StoreClient {
     #[arg(long)]
     pub(crate) no_sync: bool,
     /// Longest wait for one member, such as 500ms or 10s
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) timeout: Option<std::time::Duration>,
     /// Longest wait for the whole command, except a watch
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) total_timeout: Option<std::time::Duration>,
     /// Print every request as a curl command line to standard error
     #[arg(long)]
@@ -52,7 +52,7 @@ pub(crate) struct StoreClient {
 }
 
 /// As Go writes durations.
-pub(crate) fn duration(text: &str) -> Result<std::time::Duration, &'static str> {
+pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, &'static str> {
     nanoseconds(text)
         .map(|nanos| std::time::Duration::from_nanos(nanos.unsigned_abs()))
         .ok_or("it must be a duration such as 500ms, 10s or 1m30s")
@@ -245,8 +245,8 @@ pub(crate) struct TreeArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LookupArgs {
     /// Only this port of the containers
-    #[arg(short, long, value_name = "PORT[/PROTO]", value_parser = port_choice)]
-    pub(crate) port: Option<PortChoice>,
+    #[arg(short, long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter)]
+    pub(crate) port: Option<PortFilter>,
     /// Only instances with this tag, such as the project of a compose file
     #[arg(long)]
     pub(crate) tag: Option<String>,
@@ -283,20 +283,20 @@ pub(crate) struct WhyArgs {
 
 /// A port of containers, for one protocol or for all.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PortChoice {
+pub(crate) struct PortFilter {
     pub(crate) port: u16,
     pub(crate) protocol: Option<String>,
 }
 
-impl PortChoice {
+impl PortFilter {
     /// Whether a port is meant.
-    pub(crate) fn fits(&self, port: u16, protocol: &str) -> bool {
-        let known = self.protocol.as_deref();
-        self.port == port && known.is_none_or(|known| known == protocol)
+    pub(crate) fn matches(&self, port: u16, protocol: &str) -> bool {
+        let expected = self.protocol.as_deref();
+        self.port == port && expected.is_none_or(|expected| expected == protocol)
     }
 }
 
-impl fmt::Display for PortChoice {
+impl fmt::Display for PortFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.protocol {
             Some(protocol) => write!(f, "{}/{protocol}", self.port),
@@ -306,15 +306,15 @@ impl fmt::Display for PortChoice {
 }
 
 /// Reads a port such as 80 or 53/udp.
-pub(crate) fn port_choice(text: &str) -> Result<PortChoice, &'static str> {
+pub(crate) fn parse_port_filter(text: &str) -> Result<PortFilter, &'static str> {
     let (port, protocol) = match text.split_once('/') {
         Some((port, protocol)) => (port, Some(protocol)),
         None => (text, None),
     };
-    let known = protocol.is_none_or(|protocol| ["tcp", "udp", "sctp"].contains(&protocol));
-    let port = port.parse().ok().filter(|port| *port > 0 && known);
+    let valid_protocol = protocol.is_none_or(|protocol| ["tcp", "udp", "sctp"].contains(&protocol));
+    let port = port.parse().ok().filter(|port| *port > 0 && valid_protocol);
     let port = port.ok_or("it must be a port such as 80 or 53/udp")?;
-    Ok(PortChoice {
+    Ok(PortFilter {
         port,
         protocol: protocol.map(str::to_owned),
     })
@@ -342,8 +342,8 @@ pub(crate) struct ExecWatchArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) service: Option<String>,
     /// Only this port of the service
-    #[arg(long, value_name = "PORT[/PROTO]", value_parser = port_choice, requires = "service")]
-    pub(crate) port: Option<PortChoice>,
+    #[arg(long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter, requires = "service")]
+    pub(crate) port: Option<PortFilter>,
     /// Directory of the store that engines register containers in
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
@@ -431,7 +431,7 @@ pub(crate) struct ExportArgs {
 ///
 /// Example: berth import --etcd http://old:2379 --follow
 #[derive(Debug, Clone, Args)]
-pub(crate) struct ImportWords {
+pub(crate) struct ImportCommandArgs {
     #[command(flatten)]
     pub(crate) image: ImportArgs,
     /// The file holds keys, as `berth export` writes them or /v2/keys answers

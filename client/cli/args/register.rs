@@ -10,10 +10,10 @@ use berth_discovery::layout::RegistryLayout;
 use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
-use super::keys::duration;
+use super::keys::parse_duration;
 use super::servers::layout;
-use berth_discovery::announce::why_no_segment;
-use berth_discovery::places::is_host;
+use berth_discovery::announce::key_segment_error;
+use berth_discovery::endpoints::is_host;
 
 /// Register a process outside containers while it runs.
 ///
@@ -60,22 +60,22 @@ pub(crate) struct RegisterArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct ServiceFlags {
     /// Name of the service
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: Option<String>,
     /// Where it answers; without a host, at the address of this host's default route
     #[arg(long, value_name = "[HOST]:PORT[/PROTO][,..]", value_delimiter = ',')]
-    pub(crate) addr: Vec<Address>,
+    pub(crate) addr: Vec<ServiceAddress>,
     /// Tags, as SERVICE_TAGS gives them to containers
     #[arg(long, value_name = "TAG[,..]", value_delimiter = ',')]
     pub(crate) tag: Vec<String>,
     /// Health check: tcp, http:PATH, a whole URL or script:COMMAND; clients find the service only while it succeeds
-    #[arg(long, value_name = "CHECK", value_parser = check)]
-    pub(crate) check: Option<Check>,
+    #[arg(long, value_name = "CHECK", value_parser = parse_check)]
+    pub(crate) check: Option<ServiceCheck>,
     /// Time between two checks
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = some_time)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_check_duration)]
     pub(crate) interval: Duration,
     /// Longest time of a check
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = some_time)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_check_duration)]
     pub(crate) timeout: Duration,
     /// Failed checks in a row until the service is taken out
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -84,7 +84,7 @@ pub(crate) struct ServiceFlags {
 
 /// Where a service answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct ServiceAddress {
     /// None for the address by which this host speaks with others.
     pub(crate) host: Option<String>,
     pub(crate) port: u16,
@@ -93,7 +93,7 @@ pub(crate) struct Address {
 
 /// How it is found out whether a service works.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Check {
+pub(crate) enum ServiceCheck {
     /// Somebody takes connections.
     Tcp,
     /// GET of this path is answered with a status below 400.
@@ -104,14 +104,14 @@ pub(crate) enum Check {
     Script(String),
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ServiceAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = self.host.as_deref().unwrap_or_default();
         write!(f, "{host}:{}/{}", self.port, self.protocol)
     }
 }
 
-impl std::str::FromStr for Address {
+impl std::str::FromStr for ServiceAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -140,22 +140,22 @@ impl std::str::FromStr for Address {
     }
 }
 
-fn name(text: &str) -> Result<String, &'static str> {
-    why_no_segment(text).map_or_else(|| Ok(text.to_owned()), Err)
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    key_segment_error(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-fn check(text: &str) -> Result<Check, &'static str> {
+fn parse_check(text: &str) -> Result<ServiceCheck, &'static str> {
     match text.split_once(':') {
-        None if text == "tcp" => Ok(Check::Tcp),
-        Some(("http" | "https", rest)) if rest.starts_with("//") => url(text),
-        Some(("http", path)) if path.starts_with('/') => Ok(Check::Http(path.to_owned())),
+        None if text == "tcp" => Ok(ServiceCheck::Tcp),
+        Some(("http" | "https", rest)) if rest.starts_with("//") => parse_url(text),
+        Some(("http", path)) if path.starts_with('/') => Ok(ServiceCheck::Http(path.to_owned())),
         Some(("http", _)) => Err("the path behind http: must begin with a slash"),
-        Some(("script", line)) if !line.trim().is_empty() => Ok(Check::Script(line.to_owned())),
+        Some(("script", line)) if !line.trim().is_empty() => Ok(ServiceCheck::Script(line.to_owned())),
         None | Some(_) => Err("it must be tcp, http:PATH, http://HOST/PATH or script:COMMAND"),
     }
 }
 
-fn url(text: &str) -> Result<Check, &'static str> {
+fn parse_url(text: &str) -> Result<ServiceCheck, &'static str> {
     let (scheme, rest) = text.split_once("://").unwrap_or_default();
     let (server, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let port = if scheme == "https" { 443 } else { 80 };
@@ -163,11 +163,11 @@ fn url(text: &str) -> Result<Check, &'static str> {
     let server = server.map_err(|_| "the URL must be http://HOST[:PORT]/PATH, or begin with https")?;
     let path = path.split('#').next().unwrap_or_default();
     let slash = if path.starts_with('/') { "" } else { "/" };
-    Ok(Check::Url(server, format!("{slash}{path}")))
+    Ok(ServiceCheck::Url(server, format!("{slash}{path}")))
 }
 
-fn some_time(text: &str) -> Result<Duration, &'static str> {
-    let length = duration(text)?;
+fn parse_check_duration(text: &str) -> Result<Duration, &'static str> {
+    let length = parse_duration(text)?;
     let limits = Duration::from_millis(10)..=Duration::from_secs(86_400);
     limits
         .contains(&length)
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_checks_are_read() {
+    fn parses_addresses_and_checks() {
         for text in [
             "10.0.0.5:5432/tcp",
             "db.example:53/udp",
@@ -188,7 +188,7 @@ mod tests {
             ":80/tcp",
         ] {
             assert_eq!(
-                text.parse::<Address>().map(|address| address.to_string()),
+                text.parse::<ServiceAddress>().map(|address| address.to_string()),
                 Ok(text.to_owned())
             );
         }
@@ -204,25 +204,28 @@ mod tests {
             "localhost:80",
             "fd00::1:80",
         ] {
-            assert!(text.parse::<Address>().is_err(), "{text}");
+            assert!(text.parse::<ServiceAddress>().is_err(), "{text}");
         }
         assert_eq!(
-            check("http:/health?x=a:b"),
-            Ok(Check::Http("/health?x=a:b".to_owned()))
+            parse_check("http:/health?x=a:b"),
+            Ok(ServiceCheck::Http("/health?x=a:b".to_owned()))
         );
         assert_eq!(
-            check("script:test -f /x"),
-            Ok(Check::Script("test -f /x".to_owned()))
+            parse_check("script:test -f /x"),
+            Ok(ServiceCheck::Script("test -f /x".to_owned()))
         );
         for (text, server, path) in [
             ("http://10.0.0.5/health", "http://10.0.0.5:80", "/health"),
             ("https://a.example:8443?x=1#y", "https://a.example:8443", "/?x=1"),
             ("http://127.0.0.1:8080", "http://127.0.0.1:8080", "/"),
         ] {
-            let Ok(Check::Url(found, at)) = check(text) else {
+            let Ok(ServiceCheck::Url(endpoint, parsed_path)) = parse_check(text) else {
                 panic!("{text}")
             };
-            assert_eq!((found.to_string().as_str(), at.as_str()), (server, path));
+            assert_eq!(
+                (endpoint.to_string().as_str(), parsed_path.as_str()),
+                (server, path)
+            );
         }
         for text in [
             "",
@@ -235,7 +238,7 @@ mod tests {
             "http:///x",
             "http://a:b/x",
         ] {
-            assert!(check(text).is_err(), "{text}");
+            assert!(parse_check(text).is_err(), "{text}");
         }
     }
 }

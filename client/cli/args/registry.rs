@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::docker_words::FileOutput;
+use super::output_flag::FileOutput;
 
 /// Pull images from a registry.
 #[derive(Debug, Clone, Args)]

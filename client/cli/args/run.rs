@@ -6,7 +6,7 @@ use clap::{ArgAction, Args};
 
 /// Health checks, logs, mounts and what else a container may have.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct MoreRunArgs {
+pub(crate) struct ExtraRunArgs {
     /// Attach to these streams only: stdin, stdout, stderr
     #[arg(short, long, value_name = "STREAM", ignore_case = true, value_parser = ["stdin", "stdout", "stderr"])]
     pub(crate) attach: Vec<String>,

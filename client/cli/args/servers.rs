@@ -164,7 +164,7 @@ pub(crate) struct StoreFlags {
     )]
     pub(crate) max_watches: usize,
     /// Memory that the store plans with, such as 2g; without it the limit of its cgroup, or the machine's memory
-    #[arg(long, env, value_name = "SIZE", value_parser = memory_budget, help_heading = "Store")]
+    #[arg(long, env, value_name = "SIZE", value_parser = parse_memory_budget, help_heading = "Store")]
     pub(crate) memory_budget: Option<u64>,
     #[command(flatten)]
     pub(crate) v3: V3Flags,
@@ -201,7 +201,7 @@ pub(crate) struct StoreFlags {
 }
 
 /// With less, the largest request would not fit into its share.
-fn memory_budget(text: &str) -> Result<u64, &'static str> {
+fn parse_memory_budget(text: &str) -> Result<u64, &'static str> {
     let bytes = u64::try_from(berth_wire::size::bytes(text)?).ok();
     bytes
         .filter(|bytes| *bytes >= 128 << 20)
@@ -217,7 +217,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
 }
 
 /// Without a scheme or a port: each published port has its own.
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
     if !is_address && text.contains([':', '/', ' ']) {
         return Err("it must be a name or an address, without a port".to_owned());
@@ -354,7 +354,7 @@ pub(crate) struct EngineFlags {
         long,
         env,
         value_name = "HOST",
-        value_parser = host,
+        value_parser = parse_host,
         help_heading = "Engine"
     )]
     pub(crate) advertise_host: Option<String>,
@@ -431,10 +431,10 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
 
 /// Reads a layout, and tells the help and completions of all.
 pub(super) fn layout() -> impl TypedValueParser<Value = RegistryLayout> {
-    let values = LAYOUTS.map(|(word, _, help)| PossibleValue::new(word).help(help));
-    PossibleValuesParser::new(values).map(|word| {
-        let known = LAYOUTS.iter().find(|(known, ..)| *known == word);
-        known.map_or(RegistryLayout::Plain, |(_, layout, _)| *layout)
+    let values = LAYOUTS.map(|(name, _, help)| PossibleValue::new(name).help(help));
+    PossibleValuesParser::new(values).map(|name| {
+        let entry = LAYOUTS.iter().find(|(entry, ..)| *entry == name);
+        entry.map_or(RegistryLayout::Plain, |(_, layout, _)| *layout)
     })
 }
 

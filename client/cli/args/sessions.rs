@@ -51,7 +51,7 @@ pub(crate) struct ExecArgs {
 
 impl ExecArgs {
     /// A command in a container, with the streams of this process.
-    pub(crate) fn of(container: &str, command: &[String]) -> Self {
+    pub(crate) fn new(container: &str, command: &[String]) -> Self {
         let container = std::iter::once(container.to_owned());
         Self {
             words: container.chain(command.iter().cloned()).collect(),

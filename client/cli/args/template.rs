@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::keys::duration;
-use berth_discovery::follow::Wait;
+use super::keys::parse_duration;
+use berth_discovery::follow::Debounce;
 
 /// Write files from templates, anew at each change of the keys and services that they read.
 ///
@@ -35,13 +35,13 @@ pub(crate) struct TemplateArgs {
     #[arg(long, value_name = "USER[:GROUP]", value_parser = owner)]
     pub(crate) owner: Option<Owner>,
     /// Quiet time to wait for after a change, and the longest time to wait for it
-    #[arg(long, value_name = "MIN[:MAX]", value_parser = wait, default_value = "100ms:2s")]
-    pub(crate) wait: Wait,
+    #[arg(long, value_name = "MIN[:MAX]", value_parser = parse_wait, default_value = "100ms:2s")]
+    pub(crate) wait: Debounce,
     /// Directory of the store that engines register containers in
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// A template and the file that is made of it, or a resource or the folder of confd
-    #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = pair)]
+    #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = parse_template_pair)]
     pub(crate) templates: Vec<TemplatePair>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Owner {
     pub(crate) group: Option<u32>,
 }
 
-fn pair(text: &str) -> Result<TemplatePair, &'static str> {
+fn parse_template_pair(text: &str) -> Result<TemplatePair, &'static str> {
     let (file, target) = match text.split_once(':') {
         Some((file, target)) => (file, Some(target)),
         None => (text, None),
@@ -80,28 +80,31 @@ fn mode(text: &str) -> Result<u32, &'static str> {
 
 fn owner(text: &str) -> Result<Owner, String> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
-    let nobody = |what: &str, name: &str| format!("there is no {what} {name:?}");
+    let not_found = |kind: &str, name: &str| format!("there is no {kind} {name:?}");
     let mut owner = Owner::default();
     if !user.is_empty() {
-        let known = || nix::unistd::User::from_name(user).ok().flatten();
-        let id = user.parse().ok().or_else(|| Some(known()?.uid.as_raw()));
-        owner.user = Some(id.ok_or_else(|| nobody("user", user))?);
+        let lookup = || nix::unistd::User::from_name(user).ok().flatten();
+        let id = user.parse().ok().or_else(|| Some(lookup()?.uid.as_raw()));
+        owner.user = Some(id.ok_or_else(|| not_found("user", user))?);
     }
     if !group.is_empty() {
-        let known = || nix::unistd::Group::from_name(group).ok().flatten();
-        let id = group.parse().ok().or_else(|| Some(known()?.gid.as_raw()));
-        owner.group = Some(id.ok_or_else(|| nobody("group", group))?);
+        let lookup = || nix::unistd::Group::from_name(group).ok().flatten();
+        let id = group.parse().ok().or_else(|| Some(lookup()?.gid.as_raw()));
+        owner.group = Some(id.ok_or_else(|| not_found("group", group))?);
     }
     Ok(owner)
 }
 
-fn wait(text: &str) -> Result<Wait, &'static str> {
-    let (quiet, longest) = text.split_once(':').unwrap_or((text, text));
-    let (quiet, longest) = (duration(quiet)?, duration(longest)?);
-    if longest < quiet {
+fn parse_wait(text: &str) -> Result<Debounce, &'static str> {
+    let (quiet, max) = text.split_once(':').unwrap_or((text, text));
+    let (quiet, max) = (parse_duration(quiet)?, parse_duration(max)?);
+    if max < quiet {
         return Err("the second time is the longer one");
     }
-    Ok(Wait { quiet, longest })
+    Ok(Debounce {
+        quiet,
+        max_delay: max,
+    })
 }
 
 #[cfg(test)]
@@ -109,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_read() {
-        let pair = |text| pair(text).map(|pair| (pair.file, pair.target));
+    fn parses_template_flags() {
+        let pair = |text| parse_template_pair(text).map(|pair| (pair.file, pair.target));
         assert_eq!(pair("a:b"), Ok(("a".into(), Some("b".into()))));
         assert_eq!(pair("a"), Ok(("a".into(), None)));
         assert!(pair("a:").is_err() && pair(":b").is_err());
@@ -121,6 +124,11 @@ mod tests {
         assert_eq!(owner("7:8"), ids(Some(7), Some(8)));
         assert_eq!(owner(":root"), ids(None, Some(0)));
         assert!(owner("no-such-user").is_err());
-        assert!(wait("1s:2s").is_ok() && wait("1s").is_ok() && wait("2s:1s").is_err() && wait("x").is_err());
+        assert!(
+            parse_wait("1s:2s").is_ok()
+                && parse_wait("1s").is_ok()
+                && parse_wait("2s:1s").is_err()
+                && parse_wait("x").is_err()
+        );
     }
 }

@@ -39,19 +39,19 @@ pub(crate) struct V3Flags {
         env,
         value_name = "TIME",
         default_value = "10m",
-        value_parser = time,
+        value_parser = parse_time,
         help_heading = "Store"
     )]
     watch_progress_notify_interval: Duration,
 }
 
 /// etcd tells no watch its progress more often.
-const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl V3Flags {
     /// The limits; 0 stands for the usual one, as in etcd's own files of settings.
     pub(crate) fn limits(&self, memory: u64) -> V3Limits {
-        let usual = V3Limits::within(memory);
+        let defaults = V3Limits::for_memory(memory);
         if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
             tracing::warn!(
                 most = V3Limits::MAX_REQUEST_BYTES,
@@ -60,21 +60,21 @@ impl V3Flags {
         }
         V3Limits {
             quota_bytes: match self.quota_backend_bytes {
-                0 => usual.quota_bytes,
+                0 => defaults.quota_bytes,
                 bytes => u64::try_from(bytes).unwrap_or(u64::MAX),
             },
             request_bytes: match self.max_request_bytes {
-                0 => usual.request_bytes,
+                0 => defaults.request_bytes,
                 bytes => bytes.min(V3Limits::MAX_REQUEST_BYTES),
             },
             txn_ops: if self.max_txn_ops == 0 {
-                usual.txn_ops
+                defaults.txn_ops
             } else {
                 self.max_txn_ops
             },
             progress_interval: match self.watch_progress_notify_interval {
-                Duration::ZERO => usual.progress_interval,
-                interval => interval.max(LEAST_PROGRESS_INTERVAL),
+                Duration::ZERO => defaults.progress_interval,
+                interval => interval.max(MIN_PROGRESS_INTERVAL),
             },
         }
     }
@@ -86,20 +86,20 @@ impl V3Flags {
             .as_deref()
             .filter(|text| !text.is_empty())
         else {
-            return Ok(AutoCompaction::Usual);
+            return Ok(AutoCompaction::Adaptive);
         };
-        let wrong = |why| format!("--auto-compaction-retention {text:?}: {why}");
+        let invalid = |reason| format!("--auto-compaction-retention {text:?}: {reason}");
         let counts_revisions = self.auto_compaction_mode == "revision";
-        let kept = match text.parse::<u64>() {
+        let retention = match text.parse::<u64>() {
             Ok(count) if counts_revisions && count > 0 => return Ok(AutoCompaction::Revisions(count)),
             Ok(hours) => Duration::from_secs(hours.saturating_mul(3_600)),
-            Err(_) => time(text).map_err(wrong)?,
+            Err(_) => parse_time(text).map_err(invalid)?,
         };
-        match kept {
+        match retention {
             Duration::ZERO => Ok(AutoCompaction::Never),
             // etcd takes the nanoseconds for a number of revisions then, which in effect keeps all.
             _ if counts_revisions => Ok(AutoCompaction::Never),
-            kept => Ok(AutoCompaction::Periodic(kept)),
+            retention => Ok(AutoCompaction::Periodic(retention)),
         }
     }
 }
@@ -111,7 +111,7 @@ fn number<T: TryFrom<i128>>(text: &str) -> Result<T, &'static str> {
     T::try_from(number).map_err(|_| "it is out of range")
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_time(text: &str) -> Result<Duration, String> {
     let nanoseconds = nanoseconds(text).ok_or("it must be a time such as 30s, 10m or 1h")?;
     Ok(Duration::from_nanos(nanoseconds.cast_unsigned()))
 }
@@ -122,19 +122,19 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         flags: V3Flags,
     }
 
     fn flags(line: &str) -> V3Flags {
-        Line::parse_from(format!("store {line}").split_whitespace()).flags
+        TestCli::parse_from(format!("store {line}").split_whitespace()).flags
     }
 
     #[test]
-    fn the_retention_is_read_as_etcd_reads_it() {
+    fn retention_is_parsed_like_etcd() {
         let minutes = |count: u64| Ok(AutoCompaction::Periodic(Duration::from_secs(60 * count)));
-        for (line, wanted) in [
+        for (line, expected) in [
             ("2", minutes(120)),
             ("30m", minutes(30)),
             ("0", Ok(AutoCompaction::Never)),
@@ -145,19 +145,19 @@ mod tests {
         ] {
             assert_eq!(
                 flags(&format!("--auto-compaction-retention {line}")).auto_compaction(),
-                wanted
+                expected
             );
         }
-        assert_eq!(flags("").auto_compaction(), Ok(AutoCompaction::Usual));
-        let wrong = flags("--auto-compaction-retention soon")
+        assert_eq!(flags("").auto_compaction(), Ok(AutoCompaction::Adaptive));
+        let error = flags("--auto-compaction-retention soon")
             .auto_compaction()
             .unwrap_err();
-        assert!(wrong.contains("\"soon\": it must be a time"), "{wrong}");
+        assert!(error.contains("\"soon\": it must be a time"), "{error}");
     }
 
     #[test]
-    fn limits_that_etcd_starts_with_are_taken() {
-        assert_eq!(flags("").limits(1 << 30), V3Limits::within(1 << 30));
+    fn accepts_limits_that_etcd_accepts() {
+        assert_eq!(flags("").limits(1 << 30), V3Limits::for_memory(1 << 30));
         assert_eq!(
             flags("--quota-backend-bytes 0x100").limits(1 << 30).quota_bytes,
             256

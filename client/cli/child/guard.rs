@@ -1,4 +1,4 @@
-//! The guard: starts a command, and ends it with everything that it has started when [`Fate`] says so.
+//! The guard: starts a command, and ends it with everything that it has started when [`TerminationState`] says so.
 //!
 //! It has a session of its own, so that no terminal and no signal to a process group reaches it, and a name without "berth", so that
 //! neither does `pkill berth`.
@@ -18,17 +18,17 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recvmsg, send};
 use rustix::process::{WaitOptions, wait};
 
-use super::fate::{Fate, Step};
-use super::{Ended, LONGEST_MESSAGE, News, Order, tree};
+use super::termination::{GuardAction, TerminationState};
+use super::{CommandExit, GuardMessage, GuardReport, MAX_MESSAGE_BYTES, process_tree};
 use crate::boot_time::BootTime;
 use crate::lease::Lease;
 use crate::terminal::report;
 
 /// The hidden command.
-pub(crate) const GUARD: &str = "__guard";
+pub(crate) const GUARD_SUBCOMMAND: &str = "__guard";
 
 /// Between two looks for what still runs while everything has to end: it may start new processes meanwhile.
-const LOOK: Timespec = Timespec {
+const POLL_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
@@ -37,74 +37,74 @@ struct Guard {
     /// The process that the command runs for; none after its end.
     holder: Option<OwnedFd>,
     /// Says when a child has ended.
-    ends: SignalFd,
+    sigchld: SignalFd,
     command: i32,
-    fate: Fate,
+    state: TerminationState,
     /// Who got SIGTERM, which is sent once.
-    told: BTreeSet<i32>,
+    sigterm_sent: BTreeSet<i32>,
     /// Somebody could not be ended, which is told once.
-    has_refused: bool,
+    eperm_reported: bool,
 }
 
 /// Runs as a guard. The command stands in the arguments; standard input is the socket of the process that it runs for.
 pub(crate) fn run() -> ! {
     let guarded = io::stdin().as_fd().try_clone_to_owned().and_then(|holder| {
-        let news = match guard(&holder) {
-            Ok(news) => news,
-            Err(error) => News::NotStarted(error.raw_os_error().unwrap_or(Errno::EIO as i32)),
+        let outcome = match guard(&holder) {
+            Ok(outcome) => outcome,
+            Err(error) => GuardReport::NotStarted(error.raw_os_error().unwrap_or(Errno::EIO as i32)),
         };
-        let news = serde_json::to_vec(&news)?;
+        let outcome = serde_json::to_vec(&outcome)?;
         // Without a holder nobody wants to know.
-        let _ = send(&holder, &news, SendFlags::NOSIGNAL);
+        let _ = send(&holder, &outcome, SendFlags::NOSIGNAL);
         Ok(())
     });
     exit(i32::from(guarded.is_err()))
 }
 
 /// Starts the command and stays with it to its end.
-fn guard(holder: &OwnedFd) -> io::Result<News> {
-    let (input, lease) = begin(holder)?;
+fn guard(holder: &OwnedFd) -> io::Result<GuardReport> {
+    let (input, lease) = receive_stdin_and_lease(holder)?;
     SigSet::all().thread_block()?;
-    let ends: SigSet = [Signal::SIGCHLD].into_iter().collect();
-    let ends = SignalFd::with_flags(&ends, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+    let sigchld: SigSet = [Signal::SIGCHLD].into_iter().collect();
+    let sigchld = SignalFd::with_flags(&sigchld, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     nix::sys::prctl::set_child_subreaper(true)?;
     nix::sys::prctl::set_name(c"guard")?;
-    let mut words = std::env::args_os().skip(2);
-    let program = words.next().unwrap_or_default();
+    let mut args = std::env::args_os().skip(2);
+    let program = args.next().unwrap_or_default();
     let command = UnblockedCommand {
         program: &program,
-        words: words.collect(),
+        args: args.collect(),
         streams: [Some(input.as_fd()), None, None],
         has_own_group: false,
     };
-    let mut fate = Fate::default();
+    let mut state = TerminationState::default();
     if let Some(lease) = lease {
-        fate.hold(lease);
+        state.set_lease(lease);
     }
     let mut guard = Guard {
         holder: Some(holder.try_clone()?),
-        ends,
+        sigchld,
         command: 0,
-        fate,
-        told: BTreeSet::new(),
-        has_refused: false,
+        state,
+        sigterm_sent: BTreeSet::new(),
+        eperm_reported: false,
     };
     guard.command = command.spawn()?.as_raw();
     drop(input);
     // Ctrl-Z stops no group of processes whose parents are all in it or in other sessions, as nobody would wake it. So the parent of
     // the command has to be in another one; only the leader of a group could not go there, which this process is not.
     let _ = nix::unistd::setsid();
-    Ok(News::Ended(guard.watch()))
+    Ok(GuardReport::Ended(guard.supervise()))
 }
 
 /// The first message: the command's standard input, and what is held for it.
-fn begin(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Lease>)> {
-    let mut message = [0; LONGEST_MESSAGE];
+fn receive_stdin_and_lease(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Lease>)> {
+    let mut message = [0; MAX_MESSAGE_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut rights = RecvAncillaryBuffer::new(&mut space);
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let mut parts = [IoSliceMut::new(&mut message)];
-    let length = recvmsg(holder, &mut parts, &mut rights, RecvFlags::CMSG_CLOEXEC)?.bytes;
-    let input = rights.drain().find_map(|message| {
+    let length = recvmsg(holder, &mut parts, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
+    let input = ancillary.drain().find_map(|message| {
         if let RecvAncillaryMessage::ScmRights(mut descriptors) = message {
             descriptors.next()
         } else {
@@ -116,68 +116,68 @@ fn begin(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Lease>)> {
 }
 
 impl Guard {
-    fn watch(mut self) -> Ended {
+    fn supervise(mut self) -> CommandExit {
         loop {
-            self.take_orders();
-            let is_alone = self.reap();
-            match self.fate.next(BootTime::now(), is_alone) {
-                Step::Done(ended) => return ended,
-                Step::End(signal) => {
-                    self.end(signal);
-                    self.wait(None, Some(&LOOK));
+            self.handle_messages();
+            let all_exited = self.reap();
+            match self.state.next(BootTime::now(), all_exited) {
+                GuardAction::Done(ended) => return ended,
+                GuardAction::SignalAll(signal) => {
+                    self.signal_all(signal);
+                    self.wait(None, Some(&POLL_INTERVAL));
                 }
-                Step::Wait(None) => self.wait(None, None),
-                Step::Wait(Some(until)) => match until.timer() {
+                GuardAction::Wait(None) => self.wait(None, None),
+                GuardAction::Wait(Some(until)) => match until.timer() {
                     Ok(timer) => self.wait(Some(&timer), None),
                     // The host is out of memory or descriptors.
-                    Err(_) => self.wait(None, Some(&LOOK)),
+                    Err(_) => self.wait(None, Some(&POLL_INTERVAL)),
                 },
             }
         }
     }
 
     /// Returns when there is something new, or after a time.
-    fn wait(&self, timer: Option<&OwnedFd>, longest: Option<&Timespec>) {
+    fn wait(&self, timer: Option<&OwnedFd>, timeout: Option<&Timespec>) {
         let all = [self.holder.as_ref(), timer].into_iter().flatten();
-        let all = all.map(AsFd::as_fd).chain([self.ends.as_fd()]);
+        let all = all.map(AsFd::as_fd).chain([self.sigchld.as_fd()]);
         let mut all: Vec<PollFd<'_>> = all
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .collect();
         // Its only failures are a signal and a lack of memory: then it is tried again.
-        let _ = poll(&mut all, longest);
+        let _ = poll(&mut all, timeout);
         // How many children have ended is found out by asking for them.
-        while let Ok(Some(_)) = self.ends.read_signal() {}
+        while let Ok(Some(_)) = self.sigchld.read_signal() {}
     }
 
-    fn take_orders(&mut self) {
+    fn handle_messages(&mut self) {
         while let Some(holder) = &self.holder {
-            let mut message = [0; LONGEST_MESSAGE];
-            let order = match rustix::net::recv(holder, &mut message[..], RecvFlags::DONTWAIT) {
+            let mut message = [0; MAX_MESSAGE_BYTES];
+            let request = match rustix::net::recv(holder, &mut message[..], RecvFlags::DONTWAIT) {
                 Ok((length @ 1.., _)) => serde_json::from_slice(&message[..length]),
                 Err(rustix::io::Errno::AGAIN) => return,
                 Err(rustix::io::Errno::INTR) => continue,
                 Ok(_) | Err(_) => {
                     self.holder = None;
-                    self.fate.abandon(BootTime::now());
+                    self.state.on_holder_exit(BootTime::now());
                     report("the command is ended: the process that holds what it needs is gone");
                     return;
                 }
             };
             // Both are the same program.
-            match order {
-                Ok(Order::Hold(lease)) => self.fate.hold(lease),
-                Ok(Order::Lose) => self.fate.lose(BootTime::now()),
-                Ok(Order::Signal { number, is_sent }) => self.pass_on(number, is_sent),
+            match request {
+                Ok(GuardMessage::Hold(lease)) => self.state.set_lease(lease),
+                Ok(GuardMessage::Lose) => self.state.on_lease_lost(BootTime::now()),
+                Ok(GuardMessage::Signal { number, is_sent }) => self.forward_signal(number, is_sent),
                 Err(_) => {}
             }
         }
     }
 
-    fn pass_on(&mut self, number: i32, is_sent: bool) {
+    fn forward_signal(&mut self, number: i32, is_sent: bool) {
         let Ok(signal) = Signal::try_from(number) else {
             return;
         };
-        self.fate.signal(signal);
+        self.state.signal(signal);
         if !is_sent && let Err(error) = kill(Pid::from_raw(self.command), signal) {
             report(&format!("{signal} was not passed on: {error}"));
         }
@@ -191,8 +191,8 @@ impl Guard {
                     let signal = status.terminating_signal();
                     let code = status.exit_status().or_else(|| signal.map(|signal| 128 + signal));
                     let code = code.and_then(|code| u8::try_from(code).ok());
-                    self.fate
-                        .ended(code.unwrap_or(crate::exit::FAILED), signal.is_some());
+                    self.state
+                        .on_exit(code.unwrap_or(crate::exit::FAILED), signal.is_some());
                 }
                 Ok(Some(_)) | Err(rustix::io::Errno::INTR) => {}
                 Ok(None) => return false,
@@ -202,15 +202,15 @@ impl Guard {
     }
 
     /// Sends a signal to everything that runs.
-    fn end(&mut self, signal: Signal) {
+    fn signal_all(&mut self, signal: Signal) {
         // Without `/proc` the rest is not to be found.
-        let all = tree::below(std::process::id()).unwrap_or_else(|_| vec![self.command]);
+        let all = process_tree::descendants(std::process::id()).unwrap_or_else(|_| vec![self.command]);
         for process in all {
-            if signal != Signal::SIGKILL && !self.told.insert(process) {
+            if signal != Signal::SIGKILL && !self.sigterm_sent.insert(process) {
                 continue;
             }
             match kill(Pid::from_raw(process), signal) {
-                Err(Errno::EPERM) if !std::mem::replace(&mut self.has_refused, true) => {
+                Err(Errno::EPERM) if !std::mem::replace(&mut self.eperm_reported, true) => {
                     report(&format!(
                         "process {process} cannot be ended: it belongs to another user"
                     ));

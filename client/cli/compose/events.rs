@@ -3,18 +3,22 @@
 use berth_compose::names;
 use berth_wire::docker::EventMessage;
 
-use super::Scene;
-use crate::args::{ComposeEventsArgs, Global, Output};
+use super::ProjectContext;
+use crate::args::{ComposeEventsArgs, GlobalFlags, Output};
 use crate::docker::containers::operations::event;
 use crate::exit::Outcome;
 use crate::terminal::print_line;
 
-pub(super) async fn events(global: &Global, scene: &Scene, args: &ComposeEventsArgs) -> Outcome {
-    let wanted = [
+pub(super) async fn events(
+    global: &GlobalFlags,
+    context: &ProjectContext,
+    args: &ComposeEventsArgs,
+) -> Outcome {
+    let filters = [
         ("type".to_owned(), "container".to_owned()),
-        ("label".to_owned(), format!("{}={}", names::PROJECT, scene.name)),
+        ("label".to_owned(), format!("{}={}", names::PROJECT, context.name)),
     ];
-    let mut events = scene.client.events(&wanted).await?;
+    let mut events = context.client.events(&filters).await?;
     while let Some(line) = events.next_line().await? {
         let message: EventMessage = serde_json::from_str(&line)?;
         let service = message.actor.attributes.get(names::SERVICE);

@@ -4,13 +4,13 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use berth_compose::{Around, LONGEST_FILE};
+use berth_compose::{LoadEnvironment, MAX_FILE_BYTES};
 use berth_wire::typed::unmarked;
 
 /// What is here.
-pub(super) struct Here;
+pub(super) struct LocalEnvironment;
 
-impl Around for Here {
+impl LoadEnvironment for LocalEnvironment {
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok()
     }
@@ -22,10 +22,10 @@ impl Around for Here {
             Box::new(File::open(path)?)
         };
         let mut bytes = Vec::new();
-        source.take(LONGEST_FILE as u64 + 1).read_to_end(&mut bytes)?;
-        if bytes.len() > LONGEST_FILE {
+        source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > MAX_FILE_BYTES {
             return Err(io::Error::other(format!(
-                "it is longer than {LONGEST_FILE} bytes"
+                "it is longer than {MAX_FILE_BYTES} bytes"
             )));
         }
         String::from_utf8(unmarked(bytes)).map_err(|_| io::Error::other("it is not text in UTF-8"))

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_compose::{Build, BuildSecret, OF_SERVICE, Project, PullPolicy, SecretText, Service};
+use berth_compose::{
+    Build, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
+};
 use berth_sdk::{EngineClient, PullOptions};
 use berth_wire::docker::ProgressMessage;
 use time::OffsetDateTime;
@@ -12,57 +14,58 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::args::{
-    BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, Global, MakingArgs, PushArgs,
+    BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, CreationArgs, GlobalFlags, PushArgs,
 };
-use crate::docker::build::{Given, image};
+use crate::docker::build::{InlineInputs, build_image};
 use crate::docker::containers::now;
-use crate::docker::registry::{credentials_for, named};
+use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
 use crate::terminal::{note, report};
 
 /// Images that are fetched at once; the engine has its own limit for their layers.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_PULLS: usize = 8;
 
 /// Messages that wait to be shown; whoever fetches waits for them then.
-const WAITING: usize = 64;
+const PROGRESS_QUEUE_CAPACITY: usize = 64;
 
 /// `build`.
 pub(super) async fn build(client: &EngineClient, project: &Project, args: &ComposeBuildArgs) -> Outcome {
-    let wanted = project.with_needs(&args.services, true)?;
-    let wanted = wanted.iter().filter_map(|name| project.services.get(name));
-    for service in in_order(project, wanted) {
+    let selected = project.with_dependencies(&args.services, true)?;
+    let selected = selected.iter().filter_map(|name| project.services.get(name));
+    for service in build_order(project, selected) {
         build_one(client, project, service, args).await?;
     }
     Ok(0)
 }
 
 /// Services that are built, each behind those whose images it takes from.
-fn in_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Service>) -> Vec<&'a Service> {
+fn build_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Service>) -> Vec<&'a Service> {
     let sources = |service: &Service| -> Vec<&'a Service> {
         let contexts = service.build.iter().flat_map(|build| build.contexts.values());
-        let others = contexts.filter_map(|text| project.services.get(text.strip_prefix(OF_SERVICE)?));
+        let others =
+            contexts.filter_map(|text| project.services.get(text.strip_prefix(SERVICE_CONTEXT_PREFIX)?));
         others.collect()
     };
-    let mut left: Vec<&Service> = services.collect();
-    let mut at = 0;
-    while let Some(service) = left.get(at) {
+    let mut remaining: Vec<&Service> = services.collect();
+    let mut index = 0;
+    while let Some(service) = remaining.get(index) {
         for other in sources(service) {
-            if !left.iter().any(|known| known.name == other.name) {
-                left.push(other);
+            if !remaining.iter().any(|known| known.name == other.name) {
+                remaining.push(other);
             }
         }
-        at += 1;
+        index += 1;
     }
     let mut ordered = Vec::new();
-    while !left.is_empty() {
+    while !remaining.is_empty() {
         let waits = |service: &&Service| {
             let mut sources = sources(service).into_iter();
-            sources.any(|other| left.iter().any(|known| known.name == other.name))
+            sources.any(|other| remaining.iter().any(|known| known.name == other.name))
         };
         // In a circle the first one fails, where an image is missing.
-        let next = left.iter().position(|service| !waits(service)).unwrap_or(0);
-        ordered.push(left.remove(next));
+        let next = remaining.iter().position(|service| !waits(service)).unwrap_or(0);
+        ordered.push(remaining.remove(next));
     }
     ordered.retain(|service| service.build.is_some());
     ordered
@@ -72,16 +75,16 @@ async fn build_one(
     client: &EngineClient,
     project: &Project,
     service: &Service,
-    more: &ComposeBuildArgs,
+    overrides: &ComposeBuildArgs,
 ) -> Result<(), Failure> {
     let Some(build) = &service.build else {
         return Ok(());
     };
-    if !more.quiet {
+    if !overrides.quiet {
         note(&format!("Building {}", service.name));
     }
     let mut args = build_args(service, build);
-    let context = |(name, text): (&String, &String)| match text.strip_prefix(OF_SERVICE) {
+    let context = |(name, text): (&String, &String)| match text.strip_prefix(SERVICE_CONTEXT_PREFIX) {
         Some(other) => {
             let image = project.services.get(other).map_or(other, |other| &other.image);
             format!("{name}=docker-image://{image}")
@@ -89,15 +92,15 @@ async fn build_one(
         None => format!("{name}={text}"),
     };
     args.build_context = build.contexts.iter().map(context).collect();
-    args.no_cache |= more.no_cache;
-    args.pull |= more.pull;
-    args.quiet = more.quiet;
-    args.build_arg.extend(more.build_arg.iter().cloned());
-    let given = Given {
+    args.no_cache |= overrides.no_cache;
+    args.pull |= overrides.pull;
+    args.quiet = overrides.quiet;
+    args.build_arg.extend(overrides.build_arg.iter().cloned());
+    let given = InlineInputs {
         dockerfile: build.inline.clone(),
-        secrets: build.secrets.iter().filter_map(written).collect(),
+        secrets: build.secrets.iter().filter_map(inline_secret).collect(),
     };
-    let built = image(client, &args, given).await;
+    let built = build_image(client, &args, given).await;
     built.map(drop).map_err(|failure| Failure {
         code: failure.code,
         error: failure
@@ -107,10 +110,10 @@ async fn build_one(
 }
 
 /// A secret whose text is known already.
-fn written(secret: &BuildSecret) -> Option<(String, String)> {
+fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
     match &secret.text {
-        SecretText::Here(text) => Some((secret.id.clone(), text.clone())),
-        SecretText::File(_) => None,
+        BuildSecretSource::Here(text) => Some((secret.id.clone(), text.clone())),
+        BuildSecretSource::File(_) => None,
     }
 }
 
@@ -118,8 +121,8 @@ fn written(secret: &BuildSecret) -> Option<(String, String)> {
 fn build_args(service: &Service, build: &Build) -> BuildArgs {
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {
-        SecretText::File(file) => Some(format!("id={},src={file}", secret.id)),
-        SecretText::Here(_) => None,
+        BuildSecretSource::File(file) => Some(format!("id={},src={file}", secret.id)),
+        BuildSecretSource::Here(_) => None,
     });
     BuildArgs {
         context: build.context.clone().into(),
@@ -150,8 +153,8 @@ fn build_args(service: &Service, build: &Build) -> BuildArgs {
 
 /// `pull`.
 pub(super) async fn pull(client: &EngineClient, project: &Project, args: &ComposePullArgs) -> Outcome {
-    let wanted = project.with_needs(&args.services, !args.include_deps)?;
-    let services = wanted.iter().filter_map(|name| project.services.get(name));
+    let selected = project.with_dependencies(&args.services, !args.include_deps)?;
+    let services = selected.iter().filter_map(|name| project.services.get(name));
     // What is built here is in no registry.
     let services = services.filter(|service| service.build.is_none());
     match pull_all(client, services.collect(), args.quiet).await {
@@ -174,12 +177,12 @@ pub(super) async fn prepare(
     project: &Project,
     services: &[&Service],
     present: &BTreeMap<String, String>,
-    args: &MakingArgs,
+    args: &CreationArgs,
 ) -> Result<bool, Failure> {
     let mut pulls = Vec::new();
     let mut builds = Vec::new();
     for service in services {
-        let is_here = present.contains_key(&service.image);
+        let is_present = present.contains_key(&service.image);
         let policy = match args.pull.as_deref() {
             Some("always") => PullPolicy::Always,
             Some("never") => PullPolicy::Never,
@@ -187,40 +190,40 @@ pub(super) async fn prepare(
             Some(_) | None => service.pull,
         };
         if service.build.is_some() {
-            let wanted = args.build || policy == PullPolicy::Build || !is_here;
-            if wanted && args.no_build {
+            let needs_build = args.build || policy == PullPolicy::Build || !is_present;
+            if needs_build && args.no_build {
                 return Err(Failure::usage(format!(
                     "{}: its image is not built, and --no-build is given",
                     service.name
                 )));
             }
-            if wanted {
+            if needs_build {
                 builds.push(*service);
             }
-        } else if wants_pull(client, service, policy, is_here).await? {
+        } else if should_pull(client, service, policy, is_present).await? {
             pulls.push(*service);
         }
     }
     let any = !pulls.is_empty() || !builds.is_empty();
     pull_all(client, pulls, args.quiet_pull).await?;
-    for service in in_order(project, builds.into_iter()) {
+    for service in build_order(project, builds.into_iter()) {
         build_one(client, project, service, &ComposeBuildArgs::default()).await?;
     }
     Ok(any)
 }
 
 /// Whether an image that is not built here is fetched.
-async fn wants_pull(
+async fn should_pull(
     client: &EngineClient,
     service: &Service,
     policy: PullPolicy,
-    is_here: bool,
+    is_present: bool,
 ) -> Result<bool, Failure> {
     Ok(match policy {
         PullPolicy::Always => true,
         PullPolicy::Never => false,
-        PullPolicy::Missing | PullPolicy::Build => !is_here,
-        PullPolicy::After(_) if !is_here => true,
+        PullPolicy::Missing | PullPolicy::Build => !is_present,
+        PullPolicy::After(_) if !is_present => true,
         PullPolicy::After(seconds) => {
             let image = client.inspect_image(&service.image).await?;
             let tagged = OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339);
@@ -231,11 +234,11 @@ async fn wants_pull(
 }
 
 /// `push`: what is built and has a name in the file.
-pub(super) async fn push(global: &Global, project: &Project, args: &ComposePushArgs) -> Outcome {
-    let wanted = project.with_needs(&args.services, !args.include_deps)?;
-    for service in wanted.iter().filter_map(|name| project.services.get(name)) {
+pub(super) async fn push(global: &GlobalFlags, project: &Project, args: &ComposePushArgs) -> Outcome {
+    let selected = project.with_dependencies(&args.services, !args.include_deps)?;
+    for service in selected.iter().filter_map(|name| project.services.get(name)) {
         let Some(build) = &service.build else { continue };
-        if !project.names_image(service) {
+        if !project.has_explicit_image_name(service) {
             report(&format!(
                 "warning: {}: its image has no name in the file, and is not sent",
                 service.name
@@ -250,8 +253,8 @@ pub(super) async fn push(global: &Global, project: &Project, args: &ComposePushA
             };
             match crate::docker::registry::push(global, one).await {
                 Err(failure) if args.ignore_push_failures => {
-                    let why = failure.error.map(|error| format!("{error:#}"));
-                    report(&format!("{image}: {}", why.unwrap_or_default()));
+                    let reason = failure.error.map(|error| format!("{error:#}"));
+                    report(&format!("{image}: {}", reason.unwrap_or_default()));
                 }
                 pushed => drop(pushed?),
             }
@@ -261,18 +264,18 @@ pub(super) async fn push(global: &Global, project: &Project, args: &ComposePushA
 }
 
 async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -> Result<(), Failure> {
-    let mut wanted: BTreeMap<String, Option<String>> = BTreeMap::new();
+    let mut selected: BTreeMap<String, Option<String>> = BTreeMap::new();
     for service in services {
-        wanted.insert(service.image.clone(), service.platform.clone());
+        selected.insert(service.image.clone(), service.platform.clone());
     }
-    let mut left = wanted.into_iter();
+    let mut remaining = selected.into_iter();
     let mut progress = Progress::new(quiet);
-    let (sender, mut messages) = mpsc::channel(WAITING);
+    let (sender, mut messages) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
     let mut pulling: JoinSet<Result<(), Failure>> = JoinSet::new();
     let mut failure = None;
     loop {
-        while pulling.len() < AT_ONCE && failure.is_none() {
-            let Some((image, platform)) = left.next() else {
+        while pulling.len() < MAX_CONCURRENT_PULLS && failure.is_none() {
+            let Some((image, platform)) = remaining.next() else {
                 break;
             };
             pulling.spawn(pull_one(client.clone(), image, platform, sender.clone()));
@@ -291,7 +294,7 @@ async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -
     while let Ok(message) = messages.try_recv() {
         progress.show(&message);
     }
-    progress.end();
+    progress.finish();
     failure.map_or(Ok(()), Err)
 }
 
@@ -300,10 +303,10 @@ async fn pull_one(
     client: EngineClient,
     image: String,
     platform: Option<String>,
-    shown: mpsc::Sender<ProgressMessage>,
+    progress_tx: mpsc::Sender<ProgressMessage>,
 ) -> Result<(), Failure> {
     let options = PullOptions {
-        credentials: credentials_for(named(&image)?.registry()),
+        credentials: credentials_for(parse_reference(&image)?.registry()),
         reference: image.clone(),
         platform,
         ..PullOptions::default()
@@ -322,7 +325,7 @@ async fn pull_one(
             None => image.clone(),
         });
         // Nobody shows anything after a failure.
-        drop(shown.send(message).await);
+        drop(progress_tx.send(message).await);
     }
     Ok(())
 }

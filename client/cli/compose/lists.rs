@@ -6,11 +6,11 @@ use berth_compose::{Project, is_unknown, names, number_of, service_of};
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 
-use super::Scene;
+use super::ProjectContext;
 use super::operations::name_of;
-use super::sessions::one_of;
+use super::sessions::running_container;
 use crate::args::{
-    ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, Global, Output, ProjectsArgs,
+    ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs,
 };
 use crate::docker::containers::{now, width};
 use crate::docker::output::{self, Width};
@@ -19,7 +19,7 @@ use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
 
 /// Columns of `ps`: what a template calls them, and their titles.
-const TITLES: [(&str, &str); 7] = [
+const PS_COLUMNS: [(&str, &str); 7] = [
     ("Names", "NAME"),
     ("Image", "IMAGE"),
     ("Command", "COMMAND"),
@@ -30,7 +30,7 @@ const TITLES: [(&str, &str); 7] = [
 ];
 
 /// `config`.
-pub(super) fn config(global: &Global, project: &Project, args: &ConfigArgs) -> Outcome {
+pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs) -> Outcome {
     let mut lines: Vec<String> = Vec::new();
     if args.services {
         lines.extend(project.services.keys().cloned());
@@ -49,11 +49,11 @@ pub(super) fn config(global: &Global, project: &Project, args: &ConfigArgs) -> O
             .collect();
         lines.extend(images);
     }
-    let some = args.services || args.volumes || args.networks || args.images;
+    let names_only = args.services || args.volumes || args.networks || args.images;
     if args.quiet {
         return Ok(0);
     }
-    if some {
+    if names_only {
         let text: String = lines.into_iter().map(|line| line + "\n").collect();
         print(&text)?;
     } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json)
@@ -78,11 +78,11 @@ fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
 }
 
 /// `ps`.
-pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&args.services, &found)?;
+pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &ComposePsArgs) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&args.services, &resources)?;
     let states = states(args)?;
-    let is_meant = |container: &&ContainerSummary| {
+    let is_selected = |container: &&ContainerSummary| {
         let running = ["running", "paused", "restarting"].contains(&container.state.as_str());
         let named =
             args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
@@ -93,7 +93,7 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
         };
         named && shown
     };
-    let mut rows: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| (service_of(row), number_of(row)));
     if args.quiet {
         let ids: String = rows.iter().map(|row| format!("{}\n", row.id)).collect();
@@ -113,7 +113,7 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
         let (health, code) = health_and_code(&row.status);
         columns.extend([
             ("Name", name_of(row).to_owned()),
-            ("Project", scene.name.clone()),
+            ("Project", context.name.clone()),
             ("Service", service_of(row).to_owned()),
             ("Health", health.to_owned()),
             ("ExitCode", code.to_string()),
@@ -123,22 +123,22 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
     match args.template.as_deref() {
         Some("json") => {
             for row in &rows {
-                print_line(&document(row, shown(row)).to_string())?;
+                print_line(&container_json(row, shown(row)).to_string())?;
             }
         }
         None if global.output == Output::Json => print_line(&serde_json::to_string(&rows)?)?,
         Some(format) if format != "table" => {
-            Format::new(format)?.print(&TITLES, rows.iter().map(shown).collect())?;
+            Format::new(format)?.print(&PS_COLUMNS, rows.iter().map(shown).collect())?;
         }
         Some(_) | None => {
             let line = |row: &&ContainerSummary| {
                 let columns: BTreeMap<&str, String> = shown(row).into_iter().collect();
-                TITLES
+                PS_COLUMNS
                     .iter()
                     .map(|(name, _)| columns.get(name).cloned().unwrap_or_default())
                     .collect()
             };
-            let titles = TITLES.map(|(_, title)| title);
+            let titles = PS_COLUMNS.map(|(_, title)| title);
             print(&output::columns(&titles, rows.iter().map(line)))?;
         }
     }
@@ -158,7 +158,7 @@ fn health_and_code(status: &str) -> (&str, i64) {
 }
 
 /// A container as docker-compose writes it in JSON, for programs that read it.
-fn document(row: &ContainerSummary, columns: Row) -> serde_json::Value {
+fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
     let mut fields: serde_json::Map<String, serde_json::Value> = columns
         .into_iter()
         .map(|(name, text)| (name.to_owned(), text.into()))
@@ -177,13 +177,17 @@ fn document(row: &ContainerSummary, columns: Row) -> serde_json::Value {
 }
 
 /// `images`.
-pub(super) async fn images(global: &Global, scene: &Scene, args: &ComposeImagesArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&args.services, &found)?;
-    let is_meant = |row: &&ContainerSummary| {
+pub(super) async fn images(
+    global: &GlobalFlags,
+    context: &ProjectContext,
+    args: &ComposeImagesArgs,
+) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&args.services, &resources)?;
+    let is_selected = |row: &&ContainerSummary| {
         args.services.is_empty() || args.services.iter().any(|name| name == service_of(row))
     };
-    let mut rows: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| name_of(row).to_owned());
     if args.quiet {
         let ids: BTreeSet<&str> = rows
@@ -195,7 +199,7 @@ pub(super) async fn images(global: &Global, scene: &Scene, args: &ComposeImagesA
     }
     let (mut lines, mut documents) = (Vec::new(), Vec::new());
     for row in rows {
-        let image = scene.client.inspect_image(&row.image_id).await?;
+        let image = context.client.inspect_image(&row.image_id).await?;
         let name = berth_engine::with_tag(&row.image);
         let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, "latest"));
         let platform = format!("{}/{}", image.os, image.architecture);
@@ -226,10 +230,10 @@ pub(super) async fn images(global: &Global, scene: &Scene, args: &ComposeImagesA
 }
 
 /// `top`.
-pub(super) async fn top(scene: &Scene, services: &[String]) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(services, &found)?;
-    let mut rows: Vec<&ContainerSummary> = found
+pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(services, &resources)?;
+    let mut rows: Vec<&ContainerSummary> = resources
         .containers
         .iter()
         .filter(|row| row.state == "running" || is_unknown(row))
@@ -239,7 +243,7 @@ pub(super) async fn top(scene: &Scene, services: &[String]) -> Outcome {
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
     let mut lines = Vec::new();
     for row in rows {
-        let top = scene.client.top(&row.id, "").await?;
+        let top = context.client.top(&row.id, "").await?;
         if titles.len() == 2 {
             titles.extend(top.titles);
         }
@@ -255,15 +259,15 @@ pub(super) async fn top(scene: &Scene, services: &[String]) -> Outcome {
 }
 
 /// `port`.
-pub(super) async fn port(scene: &Scene, args: &ComposePortArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(std::slice::from_ref(&args.service), &found)?;
-    let container = one_of(&found, &args.service, args.index)?;
+pub(super) async fn port(context: &ProjectContext, args: &ComposePortArgs) -> Outcome {
+    let found = context.resources().await?;
+    context.check_services(std::slice::from_ref(&args.service), &found)?;
+    let container = running_container(&found, &args.service, args.index)?;
     let mut ports = container.ports.iter();
     let found = ports.find_map(|port| {
-        let is_meant = port.private_port == args.port && port.protocol == args.protocol;
+        let is_selected = port.private_port == args.port && port.protocol == args.protocol;
         port.public_port
-            .filter(|_| is_meant)
+            .filter(|_| is_selected)
             .map(|public| (&port.ip, public))
     });
     match found {
@@ -281,7 +285,7 @@ pub(super) async fn port(scene: &Scene, args: &ComposePortArgs) -> Outcome {
 }
 
 /// `ls`.
-pub(super) async fn projects(global: &Global, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
+pub(super) async fn projects(global: &GlobalFlags, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,
         filters: vec![("label".to_owned(), names::PROJECT.to_owned())],

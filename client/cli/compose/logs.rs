@@ -3,57 +3,57 @@
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
 
-use berth_compose::{Found, number_of, service_of};
+use berth_compose::{ExistingResources, number_of, service_of};
 use berth_sdk::{EngineClient, LogsOptions};
 use berth_wire::docker::{ContainerSummary, Stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::Scene;
+use super::ProjectContext;
 use crate::args::ComposeLogsArgs;
-use crate::docker::containers::operations::{tail, time};
+use crate::docker::containers::operations::{parse_time_flag, tail};
 use crate::exit::{Failure, Outcome};
-use crate::progress::Look;
+use crate::progress::ProgressMode;
 use crate::terminal::{note, print};
 
 /// Lines that wait to be shown; whoever reads them waits then.
-const WAITING: usize = 256;
+const LINE_QUEUE_CAPACITY: usize = 256;
 
 /// A longer line is shown in pieces.
-const LONGEST_LINE: usize = 64 << 10;
+const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// Colours of names on a terminal.
 const COLOURS: [u8; 6] = [36, 33, 32, 35, 34, 96];
 
 /// How lines are shown.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Style {
+pub(super) struct LogStyle {
     pub(super) timestamps: bool,
     pub(super) prefix: bool,
 }
 
 /// A container that has ended.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct ServiceExit {
     pub(super) service: String,
     pub(super) code: i64,
 }
 
 /// What a reader of one container tells.
-enum Said {
+enum LogEvent {
     Line(String),
-    Ended(Ended, String),
+    Exited(ServiceExit, String),
 }
 
 /// The output of several containers as it comes.
-pub(super) struct Follow {
-    said: mpsc::Receiver<Said>,
+pub(super) struct LogFollower {
+    events: mpsc::Receiver<LogEvent>,
     readers: JoinSet<Result<(), Failure>>,
 }
 
 /// One container and what stands before its lines.
 #[derive(Clone)]
-struct Speaker {
+struct LogSource {
     client: EngineClient,
     id: String,
     service: String,
@@ -61,31 +61,31 @@ struct Speaker {
 }
 
 /// `logs`.
-pub(super) async fn logs(scene: &Scene, args: &ComposeLogsArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&args.services, &found)?;
+pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&args.services, &resources)?;
     let options = LogsOptions {
         follow: args.follow,
         timestamps: args.timestamps,
         tail: tail(&args.tail)?,
-        since: time("--since", args.since.as_deref())?,
-        until: time("--until", args.until.as_deref())?,
+        since: parse_time_flag("--since", args.since.as_deref())?,
+        until: parse_time_flag("--until", args.until.as_deref())?,
         ..LogsOptions::default()
     };
-    let speakers = speakers(&scene.client, &found, &args.services, !args.no_log_prefix);
-    let (sender, mut said) = mpsc::channel(WAITING);
+    let sources = log_sources(&context.client, &resources, &args.services, !args.no_log_prefix);
+    let (sender, mut events) = mpsc::channel(LINE_QUEUE_CAPACITY);
     let mut readers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    let mut left: VecDeque<Speaker> = speakers.into();
+    let mut pending: VecDeque<LogSource> = sources.into();
     loop {
         // Those that go on are read at once, the others one after the other.
         while args.follow || readers.is_empty() {
-            let Some(speaker) = left.pop_front() else { break };
+            let Some(source) = pending.pop_front() else { break };
             let (options, sender) = (options.clone(), sender.clone());
-            readers.spawn(async move { speaker.read(&options, &sender).await });
+            readers.spawn(async move { source.read(&options, &sender).await });
         }
         tokio::select! {
             biased;
-            Some(said) = said.recv() => drop(show(said)?),
+            Some(event) = events.recv() => drop(print_event(event)?),
             read = readers.join_next() => match read {
                 None => return Ok(0),
                 Some(read) => read??,
@@ -95,11 +95,16 @@ pub(super) async fn logs(scene: &Scene, args: &ComposeLogsArgs) -> Outcome {
 }
 
 /// Containers by their names, and prefixes of one width.
-fn speakers(client: &EngineClient, found: &Found, services: &[String], prefix: bool) -> Vec<Speaker> {
-    let is_meant = |container: &&ContainerSummary| {
+fn log_sources(
+    client: &EngineClient,
+    resources: &ExistingResources,
+    services: &[String],
+    prefix: bool,
+) -> Vec<LogSource> {
+    let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_of(container))
     };
-    let mut containers: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
     containers.sort_by_key(|container| (service_of(container), number_of(container)));
     let name = |container: &ContainerSummary| format!("{}-{}", service_of(container), number_of(container));
     let width = containers
@@ -109,38 +114,38 @@ fn speakers(client: &EngineClient, found: &Found, services: &[String], prefix: b
         .unwrap_or_default();
     let coloured = std::io::stdout().is_terminal()
         && std::env::var_os("NO_COLOR").is_none()
-        && Look::chosen() == Look::Usual;
-    let speaker = |(at, container): (usize, &&ContainerSummary)| {
+        && ProgressMode::current() == ProgressMode::Auto;
+    let source = |(index, container): (usize, &&ContainerSummary)| {
         let name = format!("{:width$}  | ", name(container));
         let prefix = match (prefix, coloured) {
             (false, _) => String::new(),
             (true, false) => name,
-            (true, true) => format!("\x1b[{}m{name}\x1b[0m", COLOURS[at % COLOURS.len()]),
+            (true, true) => format!("\x1b[{}m{name}\x1b[0m", COLOURS[index % COLOURS.len()]),
         };
-        Speaker {
+        LogSource {
             client: client.clone(),
             id: container.id.clone(),
             service: service_of(container).to_owned(),
             prefix,
         }
     };
-    containers.iter().enumerate().map(speaker).collect()
+    containers.iter().enumerate().map(source).collect()
 }
 
-fn show(said: Said) -> std::io::Result<Option<Ended>> {
-    match said {
-        Said::Line(line) => print(&line).map(|()| None),
-        Said::Ended(ended, name) => {
-            note(&format!("{name} ended with exit code {}", ended.code));
-            Ok(Some(ended))
+fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
+    match event {
+        LogEvent::Line(line) => print(&line).map(|()| None),
+        LogEvent::Exited(exited, name) => {
+            note(&format!("{name} ended with exit code {}", exited.code));
+            Ok(Some(exited))
         }
     }
 }
 
-impl Speaker {
+impl LogSource {
     /// Reads its log to the end.
-    async fn read(&self, options: &LogsOptions, lines: &mpsc::Sender<Said>) -> Result<(), Failure> {
-        let found = self.client.inspect(&self.id).await?;
+    async fn read(&self, options: &LogsOptions, lines: &mpsc::Sender<LogEvent>) -> Result<(), Failure> {
+        let inspected = self.client.inspect(&self.id).await?;
         let frames = match self.client.logs(&self.id, options).await {
             Ok(frames) => frames,
             // Some drivers keep nothing that could be read.
@@ -150,33 +155,38 @@ impl Speaker {
             }
             Err(error) => return Err(error.into()),
         };
-        let mut frames = frames.raw(found.config.tty);
-        let mut begun = [Vec::new(), Vec::new()];
+        let mut frames = frames.raw(inspected.config.tty);
+        let mut partial_lines = [Vec::new(), Vec::new()];
         while let Some(frame) = frames.next().await? {
-            let line = &mut begun[usize::from(frame.stream == Stream::Stderr)];
-            for piece in frame.payload.split_inclusive(|byte| *byte == b'\n') {
-                line.extend_from_slice(piece);
-                if piece.ends_with(b"\n") || line.len() > LONGEST_LINE {
-                    self.say(line, lines).await;
+            let line = &mut partial_lines[usize::from(frame.stream == Stream::Stderr)];
+            for chunk in frame.payload.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(chunk);
+                if chunk.ends_with(b"\n") || line.len() > MAX_LINE_BYTES {
+                    self.send_line(line, lines).await;
                 }
             }
         }
-        for line in begun.iter_mut().filter(|line| !line.is_empty()) {
-            self.say(line, lines).await;
+        for line in partial_lines.iter_mut().filter(|line| !line.is_empty()) {
+            self.send_line(line, lines).await;
         }
         Ok(())
     }
 
-    async fn say(&self, line: &mut Vec<u8>, lines: &mpsc::Sender<Said>) {
+    async fn send_line(&self, line: &mut Vec<u8>, lines: &mpsc::Sender<LogEvent>) {
         let text = String::from_utf8_lossy(line);
         let text = format!("{}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
         line.clear();
         // Nobody listens any more when this process ends.
-        drop(lines.send(Said::Line(text)).await);
+        drop(lines.send(LogEvent::Line(text)).await);
     }
 
     /// Reads its log as long as it runs, also when it is started again.
-    async fn stay(self, timestamps: bool, since: i64, lines: mpsc::Sender<Said>) -> Result<(), Failure> {
+    async fn follow(
+        self,
+        timestamps: bool,
+        since: i64,
+        lines: mpsc::Sender<LogEvent>,
+    ) -> Result<(), Failure> {
         let mut since = since.to_string();
         loop {
             let options = LogsOptions {
@@ -187,12 +197,12 @@ impl Speaker {
             };
             self.read(&options, &lines).await?;
             let state = match self.client.inspect(&self.id).await {
-                Ok(found) => found.state,
+                Ok(inspected) => inspected.state,
                 Err(error) if error.engine_status() == Some(404) => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
             if !state.running && !state.restarting {
-                let ended = Ended {
+                let exited = ServiceExit {
                     service: self.service.clone(),
                     code: state.exit_code,
                 };
@@ -202,10 +212,12 @@ impl Speaker {
                 } else {
                     name
                 };
-                drop(lines.send(Said::Ended(ended, name)).await);
+                drop(lines.send(LogEvent::Exited(exited, name)).await);
                 return Ok(());
             }
-            let moment = time("--since", Some(&state.finished_at)).ok().flatten();
+            let moment = parse_time_flag("--since", Some(&state.finished_at))
+                .ok()
+                .flatten();
             since = moment.unwrap_or_else(|| crate::docker::containers::now().to_string());
             if state.restarting {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -214,33 +226,33 @@ impl Speaker {
     }
 }
 
-impl Follow {
+impl LogFollower {
     /// Follows the containers of these services from a time on, in Unix seconds.
     pub(super) fn new(
         client: &EngineClient,
-        found: &Found,
+        resources: &ExistingResources,
         services: &[String],
-        style: Style,
+        style: LogStyle,
         since: i64,
     ) -> Self {
-        let (sender, said) = mpsc::channel(WAITING);
+        let (sender, events) = mpsc::channel(LINE_QUEUE_CAPACITY);
         let mut readers = JoinSet::new();
         if !services.is_empty() {
-            for speaker in speakers(client, found, services, style.prefix) {
-                readers.spawn(speaker.stay(style.timestamps, since, sender.clone()));
+            for source in log_sources(client, resources, services, style.prefix) {
+                readers.spawn(source.follow(style.timestamps, since, sender.clone()));
             }
         }
-        Self { said, readers }
+        Self { events, readers }
     }
 
     /// Shows lines until a container has ended; nothing when all have.
-    pub(super) async fn next(&mut self) -> Result<Option<Ended>, Failure> {
+    pub(super) async fn next(&mut self) -> Result<Option<ServiceExit>, Failure> {
         loop {
             tokio::select! {
                 biased;
-                Some(said) = self.said.recv() => {
-                    if let Some(ended) = show(said)? {
-                        return Ok(Some(ended));
+                Some(event) = self.events.recv() => {
+                    if let Some(exited) = print_event(event)? {
+                        return Ok(Some(exited));
                     }
                 }
                 read = self.readers.join_next() => match read {

@@ -1,41 +1,43 @@
 //! What is done to running services: `pause`, `wait`, `cp`, `stats`; and `version`.
 
-use berth_compose::{DownOptions, Found, Plan, is_unknown, names, number_of, service_of};
+use berth_compose::{DownOptions, ExistingResources, Plan, is_unknown, names, number_of, service_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
 use tokio::task::JoinSet;
 
-use super::Scene;
-use super::calls::Carrier;
+use super::ProjectContext;
+use super::executor::PlanExecutor;
 use crate::args::{
-    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, Global, StatsArgs,
+    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, GlobalFlags, StatsArgs,
 };
 use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{note, print_line};
 
 /// Whose files and commands are understood. Scripts compare it with the least that they need.
-const STANDS_FOR: &str = "2.40.3";
+const COMPOSE_COMPAT_VERSION: &str = "2.40.3";
 
 /// `version`.
 pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
     if args.short {
-        print_line(STANDS_FOR)?;
+        print_line(COMPOSE_COMPAT_VERSION)?;
     } else if args.shape.as_deref() == Some("json") {
-        print_line(&serde_json::json!({ "version": format!("v{STANDS_FOR}") }).to_string())?;
+        print_line(&serde_json::json!({ "version": format!("v{COMPOSE_COMPAT_VERSION}") }).to_string())?;
     } else {
         let own = env!("CARGO_PKG_VERSION");
-        print_line(&format!("Docker Compose version v{STANDS_FOR}, by berth {own}"))?;
+        print_line(&format!(
+            "Docker Compose version v{COMPOSE_COMPAT_VERSION}, by berth {own}"
+        ))?;
     }
     Ok(0)
 }
 
 /// The containers of these services, or of all, by their numbers.
-fn containers<'a>(found: &'a Found, services: &[String]) -> Vec<&'a ContainerSummary> {
-    let is_meant = |container: &&ContainerSummary| {
+fn containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<&'a ContainerSummary> {
+    let is_selected = |container: &&ContainerSummary| {
         services.is_empty() || services.iter().any(|name| name == service_of(container))
     };
-    let mut containers: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
     containers.sort_by_key(|container| (service_of(container), number_of(container)));
     containers
 }
@@ -47,19 +49,19 @@ pub(super) fn name_of(container: &ContainerSummary) -> &str {
 }
 
 /// `pause` and `unpause`.
-pub(super) async fn pause(scene: &Scene, services: &[String], pauses: bool) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(services, &found)?;
+pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses: bool) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(services, &resources)?;
     let state = if pauses { "running" } else { "paused" };
-    for container in containers(&found, services)
+    for container in containers(&resources, services)
         .into_iter()
         .filter(|container| container.state == state || is_unknown(container))
     {
         if pauses {
-            scene.client.pause(&container.id).await?;
+            context.client.pause(&container.id).await?;
             note(&format!("Container {}: Paused", name_of(container)));
         } else {
-            scene.client.unpause(&container.id).await?;
+            context.client.unpause(&container.id).await?;
             note(&format!("Container {}: Unpaused", name_of(container)));
         }
     }
@@ -67,12 +69,12 @@ pub(super) async fn pause(scene: &Scene, services: &[String], pauses: bool) -> O
 }
 
 /// `wait`: the first one that ends says the code.
-pub(super) async fn wait(scene: &Scene, args: &ComposeWaitArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&args.services, &found)?;
+pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&args.services, &resources)?;
     let mut waiting = JoinSet::new();
-    for container in containers(&found, &args.services) {
-        let (client, id) = (scene.client.clone(), container.id.clone());
+    for container in containers(&resources, &args.services) {
+        let (client, id) = (context.client.clone(), container.id.clone());
         let name = name_of(container).to_owned();
         waiting.spawn(async move {
             let ended = client.wait(&id, WaitCondition::NotRunning).await?;
@@ -89,19 +91,19 @@ pub(super) async fn wait(scene: &Scene, args: &ComposeWaitArgs) -> Outcome {
     note(&format!("container {name:?} exited with status code {code}"));
     if args.down_project {
         let plan = Plan::down(
-            &found,
-            &scene.name,
-            scene.project.as_ref(),
+            &resources,
+            &context.name,
+            context.project.as_ref(),
             &DownOptions::default(),
         );
-        Carrier::new(&scene.client).carry_out(plan).await?;
+        PlanExecutor::new(&context.client).execute(plan).await?;
     }
-    Ok(exit::of_container(code))
+    Ok(exit::from_container_code(code))
 }
 
 /// `cp`: a service's name stands for its containers, whether they run or not.
-pub(super) async fn copy(global: &Global, scene: &Scene, args: &ComposeCpArgs) -> Outcome {
-    let found = scene.found().await?;
+pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &ComposeCpArgs) -> Outcome {
+    let resources = context.resources().await?;
     let ids = |text: &str| -> Result<Option<Vec<String>>, Failure> {
         let Some((service, path)) = text.split_once(':') else {
             return Ok(None);
@@ -109,13 +111,13 @@ pub(super) async fn copy(global: &Global, scene: &Scene, args: &ComposeCpArgs) -
         if service.is_empty() || service.contains('/') || service.starts_with('.') {
             return Ok(None);
         }
-        scene.check(&[service.to_owned()], &found)?;
+        context.check_services(&[service.to_owned()], &resources)?;
         let is_own = |container: &&ContainerSummary| {
             let one_off = container.labels.get(names::ONE_OFF);
             let one_off = one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"));
             (args.all || !one_off) && args.index.is_none_or(|index| number_of(container) == index)
         };
-        let own = containers(&found, &[service.to_owned()])
+        let own = containers(&resources, &[service.to_owned()])
             .into_iter()
             .filter(is_own);
         let ids: Vec<String> = own.map(|container| format!("{}:{path}", container.id)).collect();
@@ -143,10 +145,10 @@ pub(super) async fn copy(global: &Global, scene: &Scene, args: &ComposeCpArgs) -
 }
 
 /// `stats`.
-pub(super) async fn stats(global: &Global, scene: &Scene, args: ComposeStatsArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&args.services, &found)?;
-    let running = containers(&found, &args.services).into_iter();
+pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: ComposeStatsArgs) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&args.services, &resources)?;
+    let running = containers(&resources, &args.services).into_iter();
     let running = running.filter(|container| container.state == "running");
     let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
     if containers.is_empty() {

@@ -3,30 +3,30 @@
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
-use berth_compose::{Found, OneOff, Project, UpOptions, is_unknown, number_of, service_of};
+use berth_compose::{ExistingResources, OneOff, Project, UpOptions, is_unknown, number_of, service_of};
 use berth_sdk::{EngineClient, Size};
 use berth_wire::docker::{ContainerSummary, DetachKeys};
 
-use super::calls::Carrier;
-use super::{Scene, found, image_ids, images, up};
-use crate::args::{ComposeExecArgs, ComposeRunArgs, ExecArgs, Global, MakingArgs, RunArgs};
-use crate::docker::containers::{join, run as plain};
+use super::executor::PlanExecutor;
+use super::{ProjectContext, fetch_resources, image_ids, images, up};
+use crate::args::{ComposeExecArgs, ComposeRunArgs, CreationArgs, ExecArgs, GlobalFlags, RunArgs};
+use crate::docker::containers::{attach, run as plain};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::print_line;
 
 /// The container of a service with this number, or the first that runs.
-pub(super) fn one_of<'a>(
-    found: &'a Found,
+pub(super) fn running_container<'a>(
+    resources: &'a ExistingResources,
     service: &str,
     index: Option<u32>,
 ) -> Result<&'a ContainerSummary, Failure> {
-    let own = found
+    let own = resources
         .containers
         .iter()
         .filter(|container| service_of(container) == service);
     let running = own.filter(|container| container.state == "running" || is_unknown(container));
-    let meant = running.filter(|container| index.is_none_or(|index| number_of(container) == index));
-    let first = meant.min_by_key(|container| (is_unknown(container), number_of(container)));
+    let matching = running.filter(|container| index.is_none_or(|index| number_of(container) == index));
+    let first = matching.min_by_key(|container| (is_unknown(container), number_of(container)));
     first.ok_or_else(|| match index {
         Some(index) => Failure::usage(format!("service {service:?} has no running container {index}")),
         None => Failure::usage(format!("service {service:?} is not running")),
@@ -38,18 +38,18 @@ fn has_terminal() -> bool {
 }
 
 /// `exec`.
-pub(super) async fn exec(global: &Global, scene: &Scene, args: &ComposeExecArgs) -> Outcome {
-    let found = scene.found().await?;
-    scene.check(&[args.service().to_owned()], &found)?;
-    let container = one_of(&found, args.service(), args.index)?;
-    let mut exec = ExecArgs::of(&container.id, args.command());
+pub(super) async fn exec(global: &GlobalFlags, context: &ProjectContext, args: &ComposeExecArgs) -> Outcome {
+    let resources = context.resources().await?;
+    context.check_services(&[args.service().to_owned()], &resources)?;
+    let container = running_container(&resources, args.service(), args.index)?;
+    let mut exec = ExecArgs::new(&container.id, args.command());
     exec.tty = !args.no_tty && !args.detach && has_terminal();
     exec.detach = args.detach;
     exec.env.clone_from(&args.env);
     exec.workdir.clone_from(&args.workdir);
     exec.user.clone_from(&args.user);
     exec.privileged = args.privileged;
-    join::exec(global, exec).await
+    attach::exec(global, exec).await
 }
 
 /// `run`.
@@ -57,41 +57,43 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let Some(service) = project.services.get(args.service()) else {
         return Err(Failure::usage(format!("no such service: {}", args.service())));
     };
-    let making = MakingArgs {
+    let creation_args = CreationArgs {
         build: args.build,
-        ..MakingArgs::default()
+        ..CreationArgs::default()
     };
-    let carrier = Carrier::new(client);
+    let executor = PlanExecutor::new(client);
     // An optional one may belong to a profile that is not asked for.
-    let needs = service.depends_on.keys();
-    let needs: Vec<String> = needs
+    let dependencies = service.depends_on.keys();
+    let dependencies: Vec<String> = dependencies
         .filter(|name| project.services.contains_key(*name))
         .cloned()
         .collect();
-    let mut there = found(client, &project.name, Some(project)).await?;
-    if images::prepare(client, project, &[service], &there.images, &making).await? {
-        there.images = image_ids(client, Some(project)).await?;
+    let mut resources = fetch_resources(client, &project.name, Some(project)).await?;
+    if images::prepare(client, project, &[service], &resources.images, &creation_args).await? {
+        resources.images = image_ids(client, Some(project)).await?;
     }
-    if !args.no_deps && !needs.is_empty() {
+    if !args.no_deps && !dependencies.is_empty() {
         let options = UpOptions {
-            services: needs,
+            services: dependencies,
             ..UpOptions::default()
         };
-        up::make(&carrier, client, project, &options, &MakingArgs::default()).await?;
+        up::converge(&executor, client, project, &options, &CreationArgs::default()).await?;
     }
-    carrier.carry_out(project.shared(&there, args.service())?).await?;
-    there = found(client, &project.name, Some(project)).await?;
-    let (name, mut request) = project.one_off(&there, one_off(args)?)?;
+    executor
+        .execute(project.plan_networks_and_volumes(&resources, args.service())?)
+        .await?;
+    resources = fetch_resources(client, &project.name, Some(project)).await?;
+    let (name, mut request) = project.one_off(&resources, one_off(args)?)?;
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
-    let refused = |error| Failure::new(exit::ENGINE_REFUSES, error);
-    let created = client.create(Some(&name), &request).await.map_err(refused)?;
+    let engine_error = |error| Failure::new(exit::ENGINE_ERROR, error);
+    let created = client.create(Some(&name), &request).await.map_err(engine_error)?;
     for file in &service.uploads {
-        carrier.upload(&created.id, file).await?;
+        executor.upload(&created.id, file).await?;
     }
     if args.detach {
-        client.start(&created.id).await.map_err(exit::start)?;
+        client.start(&created.id).await.map_err(exit::start_failure)?;
         print_line(&name)?;
         return Ok(0);
     }
@@ -113,13 +115,13 @@ fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
         (name.to_owned(), value.to_owned())
     };
     let entrypoint = args.entrypoint.as_ref().map(|text| {
-        berth_compose::split_words(text)
+        berth_compose::shell_split(text)
             .ok_or_else(|| Failure::usage(format!("--entrypoint {text:?}: a quote is not closed")))
     });
     let volume = |text: &String| match text.split_once(':') {
         Some((source, rest)) if source.starts_with('.') => {
-            let folder = std::path::absolute(source)?;
-            Ok(format!("{}:{rest}", folder.display()))
+            let directory = std::path::absolute(source)?;
+            Ok(format!("{}:{rest}", directory.display()))
         }
         Some(_) | None => Ok(text.clone()),
     };

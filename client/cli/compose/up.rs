@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_compose::{Found, OnExisting, Plan, Project, Recreate, Service, UpOptions};
+use berth_compose::{ContainerAction, ExistingResources, Plan, Project, Recreate, Service, UpOptions};
 use berth_sdk::EngineClient;
 
-use super::calls::Carrier;
-use super::logs::{Ended, Follow, Style};
-use super::{found, image_ids, images};
-use crate::args::{CreateArgs, MakingArgs, ScaleArgs, UpArgs};
+use super::executor::PlanExecutor;
+use super::logs::{LogFollower, LogStyle, ServiceExit};
+use super::{fetch_resources, image_ids, images};
+use crate::args::{CreateArgs, CreationArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{StopSignals, note};
@@ -31,20 +31,20 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     if let Some(name) = &args.exit_code_from {
         project.check_names(std::slice::from_ref(name))?;
     }
-    let begun = now();
-    let carrier = Carrier::new(client).grace(args.timeout);
-    let making = make(&carrier, client, project, &options, &args.making);
+    let started_at = now();
+    let executor = PlanExecutor::new(client).grace(args.timeout);
+    let converging = converge(&executor, client, project, &options, &args.making);
     match args.wait_timeout {
-        None => making.await?,
+        None => converging.await?,
         Some(seconds) => {
-            let made = tokio::time::timeout(Duration::from_secs(seconds), making).await;
-            made.map_err(|_| Failure::usage(format!("not all services are ready after {seconds} s")))??;
+            let result = tokio::time::timeout(Duration::from_secs(seconds), converging).await;
+            result.map_err(|_| Failure::usage(format!("not all services are ready after {seconds} s")))??;
         }
     }
     if args.detach || args.no_start || args.wait {
         return Ok(0);
     }
-    stay(&carrier, client, project, &options, args, begun).await
+    run_attached(&executor, client, project, &options, args, started_at).await
 }
 
 /// `create`.
@@ -53,7 +53,14 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
         no_start: true,
         ..options(&args.services, &args.making)?
     };
-    make(&Carrier::new(client), client, project, &options, &args.making).await?;
+    converge(
+        &PlanExecutor::new(client),
+        client,
+        project,
+        &options,
+        &args.making,
+    )
+    .await?;
     Ok(0)
 }
 
@@ -67,22 +74,22 @@ pub(super) async fn scale(
     let options = UpOptions {
         services: named,
         no_deps: args.no_deps,
-        scale: numbers(&args.services)?,
+        scale: parse_replica_counts(&args.services)?,
         ..UpOptions::default()
     };
-    make(
-        &Carrier::new(client),
+    converge(
+        &PlanExecutor::new(client),
         client,
         project,
         &options,
-        &MakingArgs::default(),
+        &CreationArgs::default(),
     )
     .await?;
     Ok(0)
 }
 
 /// `SERVICE=NUMBER` for each.
-fn numbers(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
+fn parse_replica_counts(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
     let pair = |text: &String| {
         let pair = text.split_once('=');
         let pair = pair.and_then(|(name, number)| Some((name.to_owned(), number.parse().ok()?)));
@@ -91,7 +98,7 @@ fn numbers(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
     texts.iter().map(pair).collect()
 }
 
-fn options(services: &[String], args: &MakingArgs) -> Result<UpOptions, Failure> {
+fn options(services: &[String], args: &CreationArgs) -> Result<UpOptions, Failure> {
     Ok(UpOptions {
         services: services.to_vec(),
         recreate: match (args.force_recreate, args.no_recreate) {
@@ -99,65 +106,65 @@ fn options(services: &[String], args: &MakingArgs) -> Result<UpOptions, Failure>
             (_, true) => Recreate::Never,
             _ => Recreate::Changed,
         },
-        with_needs: args.always_recreate_deps,
+        recreate_dependencies: args.always_recreate_deps,
         new_volumes: args.renew_anon_volumes,
-        scale: numbers(&args.scale)?,
+        scale: parse_replica_counts(&args.scale)?,
         remove_orphans: args.remove_orphans,
         ..UpOptions::default()
     })
 }
 
 /// Has the images, and does what the plan says.
-pub(super) async fn make(
-    carrier: &Carrier,
+pub(super) async fn converge(
+    executor: &PlanExecutor,
     client: &EngineClient,
     project: &Project,
     options: &UpOptions,
-    args: &MakingArgs,
+    args: &CreationArgs,
 ) -> Result<(), Failure> {
-    let wanted = project.with_needs(&options.services, options.no_deps)?;
-    let mut found: Found = found(client, &project.name, Some(project)).await?;
-    let services: Vec<&Service> = wanted
+    let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    let mut resources: ExistingResources = fetch_resources(client, &project.name, Some(project)).await?;
+    let services: Vec<&Service> = selected
         .iter()
         .filter_map(|name| project.services.get(name))
         .collect();
-    if images::prepare(client, project, &services, &found.images, args).await? {
-        found.images = image_ids(client, Some(project)).await?;
+    if images::prepare(client, project, &services, &resources.images, args).await? {
+        resources.images = image_ids(client, Some(project)).await?;
     }
-    carrier.carry_out(project.up(&found, options)?).await
+    executor.execute(project.up(&resources, options)?).await
 }
 
 /// The code to end with when a container has ended: that of the service that was named, whenever that one ends.
-fn code_of(args: &UpArgs, ended: &Ended, code: u8) -> u8 {
-    if args.exit_code_from.as_ref() == Some(&ended.service) {
-        exit::of_container(ended.code)
+fn updated_exit_code(args: &UpArgs, exited: &ServiceExit, code: u8) -> u8 {
+    if args.exit_code_from.as_ref() == Some(&exited.service) {
+        exit::from_container_code(exited.code)
     } else {
         code
     }
 }
 
 /// Shows the output until all have ended or a person ends it.
-async fn stay(
-    carrier: &Carrier,
+async fn run_attached(
+    executor: &PlanExecutor,
     client: &EngineClient,
     project: &Project,
     options: &UpOptions,
     args: &UpArgs,
-    begun: i64,
+    started_at: i64,
 ) -> Outcome {
-    let wanted = project.with_needs(&options.services, options.no_deps)?;
-    let found = found(client, &project.name, None).await?;
-    let attached = wanted
+    let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    let resources = fetch_resources(client, &project.name, None).await?;
+    let attached = selected
         .iter()
         .filter(|name| project.services.get(*name).is_some_and(|service| service.attach));
     let services: Vec<String> = attached.cloned().collect();
-    let style = Style {
+    let style = LogStyle {
         timestamps: args.timestamps,
         prefix: !args.no_log_prefix,
     };
-    let mut follow = Follow::new(client, &found, &services, style, begun);
+    let mut follow = LogFollower::new(client, &resources, &services, style, started_at);
     let mut signals = StopSignals::new()?;
-    let ends = args.abort_on_container_exit || args.exit_code_from.is_some();
+    let abort_on_exit = args.abort_on_container_exit || args.exit_code_from.is_some();
     let mut code = 0;
     loop {
         tokio::select! {
@@ -165,13 +172,13 @@ async fn stay(
                 code = exit::INTERRUPTED;
                 break;
             }
-            ended = follow.next() => match ended? {
+            exited = follow.next() => match exited? {
                 None => return Ok(code),
-                Some(ended) => {
-                    if args.exit_code_from.as_ref().is_none_or(|name| *name == ended.service) && ends {
-                        code = exit::of_container(ended.code);
+                Some(exited) => {
+                    if args.exit_code_from.as_ref().is_none_or(|name| *name == exited.service) && abort_on_exit {
+                        code = exit::from_container_code(exited.code);
                     }
-                    if ends {
+                    if abort_on_exit {
                         break;
                     }
                 }
@@ -179,26 +186,26 @@ async fn stay(
         }
     }
     note("Stopping the services; Ctrl-C once more kills them");
-    let plan = Plan::on_existing(&found, Some(project), &[], OnExisting::Stop);
-    let stopping = carrier.carry_out(plan);
+    let plan = Plan::on_existing(&resources, Some(project), &[], ContainerAction::Stop);
+    let stopping = executor.execute(plan);
     tokio::pin!(stopping);
     loop {
         tokio::select! {
             stopped = &mut stopping => {
                 stopped?;
-                while let Some(ended) = follow.next().await? {
-                    code = code_of(args, &ended, code);
+                while let Some(exited) = follow.next().await? {
+                    code = updated_exit_code(args, &exited, code);
                 }
                 return Ok(code);
             }
             _ = signals.next() => {
-                let plan = Plan::on_existing(&found, Some(project), &[], OnExisting::Kill);
-                carrier.carry_out(plan).await?;
+                let plan = Plan::on_existing(&resources, Some(project), &[], ContainerAction::Kill);
+                executor.execute(plan).await?;
                 return Ok(exit::INTERRUPTED);
             }
             // What they say at their end is shown, too.
-            ended = follow.next() => match ended? {
-                Some(ended) => code = code_of(args, &ended, code),
+            exited = follow.next() => match exited? {
+                Some(exited) => code = updated_exit_code(args, &exited, code),
                 None => {
                     (&mut stopping).await?;
                     return Ok(code);

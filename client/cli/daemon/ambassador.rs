@@ -4,42 +4,42 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_discovery::ambassador::{Ambassador, Bounds, PortRule, Route, Target};
+use berth_discovery::ambassador::{Ambassador, PortRule, Route, RouteTimeouts, Target};
 use berth_discovery::announce::services_directory;
 use berth_discovery::services::SharedServices;
-use berth_dns::DatagramPort;
-use berth_relay::{Port, RelayPlaces};
+use berth_dns::UdpResponder;
+use berth_relay::{Port, RelaySlots};
 use berth_sdk::EtcdClient;
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::args::{AmbassadorArgs, WantedService};
+use crate::args::{AmbassadorArgs, ServiceArg};
 use crate::daemon::config;
 
 /// Takes the ports, and begins to pass on what comes.
 pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<Ambassador> {
     let services = SharedServices::new(&services_directory(&args.prefix));
-    let bounds = Bounds {
-        patience: Duration::from_secs(args.wait.into()),
+    let timeouts = RouteTimeouts {
+        connect: Duration::from_secs(args.wait.into()),
         drain: Duration::from_secs(args.drain_time.into()),
     };
-    let places = RelayPlaces::of_process();
-    let tcp = places.tcp.at_most(args.max_connections as usize);
+    let slots = RelaySlots::from_rlimit();
+    let tcp = slots.tcp.with_limit(args.max_connections as usize);
     let mut ports = Vec::new();
-    for (wanted, listen) in listens(args)? {
+    for (wanted, listen) in listen_addresses(args)? {
         for address in config::addresses("--listen", listen)? {
             let (port, address) = bind(address, wanted.protocol).await?;
             let target = Target {
                 service: wanted.name.clone(),
                 port: wanted
                     .port
-                    .map_or(PortRule::Rather(address.port()), PortRule::Exactly),
+                    .map_or(PortRule::Preferred(address.port()), PortRule::Exactly),
                 protocol: wanted.protocol,
             };
-            let places = match &port {
-                Port::Streams(_) => tcp.for_port(),
-                Port::Datagrams(_) => places.udp.for_port(),
+            let slots = match &port {
+                Port::Tcp(_) => tcp.for_port(),
+                Port::Udp(_) => slots.udp.for_port(),
             };
-            let route = Route::new(services.clone(), target, address.to_string(), bounds, places);
+            let route = Route::new(services.clone(), target, address.to_string(), timeouts, slots);
             tracing::info!(service = wanted.name, listen = %address, "ambassador ready");
             ports.push((port, route));
         }
@@ -57,12 +57,12 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
 }
 
 /// Each service with the text of its address.
-fn listens(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&WantedService, &str)>> {
-    let all = args.services.iter().map(|wanted| {
-        match (&wanted.listen, &args.listen) {
-            (Some(listen), None) => Ok((wanted, listen.as_str())),
-            (None, Some(listen)) if args.services.len() == 1 => Ok((wanted, listen.as_str())),
-            (None, None) => bail!("{}: where is it to be had? say --listen HOST:PORT", wanted.name),
+fn listen_addresses(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&ServiceArg, &str)>> {
+    let all = args.services.iter().map(|service| {
+        match (&service.listen, &args.listen) {
+            (Some(listen), None) => Ok((service, listen.as_str())),
+            (None, Some(listen)) if args.services.len() == 1 => Ok((service, listen.as_str())),
+            (None, None) => bail!("{}: where is it to be had? say --listen HOST:PORT", service.name),
             (Some(_), Some(_)) | (None, Some(_)) => {
                 bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")
             }
@@ -76,10 +76,10 @@ async fn bind(address: SocketAddr, protocol: &str) -> anyhow::Result<(Port, Sock
     Ok(if protocol == "udp" {
         let socket = UdpSocket::bind(address).await.with_context(failed)?;
         let address = socket.local_addr()?;
-        (Port::Datagrams(DatagramPort::new(socket)?), address)
+        (Port::Udp(UdpResponder::new(socket)?), address)
     } else {
         let listener = TcpListener::bind(address).await.with_context(failed)?;
         let address = listener.local_addr()?;
-        (Port::Streams(listener), address)
+        (Port::Tcp(listener), address)
     })
 }

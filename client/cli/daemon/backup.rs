@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use berth_node::{BackupCheck, BackupHead, InitialCluster, Restore};
+use berth_node::{BackupHeader, BackupVerifier, InitialCluster, RestoreOptions};
 use berth_sdk::{BackupStream, SdkError};
 
 use crate::args::{BackupArgs, Output, RestoreArgs};
-use crate::exit::{FAILED, Failure, Outcome, keys};
+use crate::exit::{FAILED, Failure, Outcome, store_failure};
 use crate::keys::kv::Session;
 use crate::terminal::{note, print};
 
@@ -18,14 +18,14 @@ use crate::terminal::{note, print};
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// A member that gives no backup says why in a JSON document.
-fn rejected(error: SdkError) -> Failure {
+fn backup_error(error: SdkError) -> Failure {
     if let SdkError::Unexpected { endpoint, text, .. } = &error
         && let Ok(document) = serde_json::from_str::<serde_json::Value>(text)
         && let Some(message) = document["message"].as_str()
     {
         return Failure::new(FAILED, anyhow::anyhow!("{endpoint}: {message}"));
     }
-    keys(error)
+    store_failure(error)
 }
 
 /// Takes a backup of a live member.
@@ -35,47 +35,51 @@ pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) 
     if file.symlink_metadata().is_ok() {
         return Err(Failure::usage(format!("{}: it is there already", file.display())));
     }
-    let draft = TemporaryFile::new(file).with_context(|| format!("cannot make {}", file.display()));
-    let draft = draft.map_err(|error| Failure::new(FAILED, error))?;
-    let stream = session.client().backup(args.stale).await.map_err(rejected)?;
+    let temp_file = TemporaryFile::new(file).with_context(|| format!("cannot make {}", file.display()));
+    let temp_file = temp_file.map_err(|error| Failure::new(FAILED, error))?;
+    let stream = session.client().backup(args.stale).await.map_err(backup_error)?;
     let from = stream.from.clone();
-    let taken = take(stream, &draft)
+    let downloaded = download(stream, &temp_file)
         .await
         .with_context(|| format!("{from}: the backup was not taken"))
         .map_err(|error| Failure::new(FAILED, error))?;
-    let kept = draft.keep(file);
-    kept.with_context(|| format!("cannot make {}", file.display()))
+    let persisted = temp_file.persist(file);
+    persisted
+        .with_context(|| format!("cannot make {}", file.display()))
         .map_err(|error| Failure::new(FAILED, error))?;
-    print(&said(output, &taken.0, taken.1, file))?;
+    print(&format_summary(output, &downloaded.0, downloaded.1, file))?;
     Ok(0)
 }
 
 /// Writes what comes in, and checks it on the way.
-async fn take(mut stream: BackupStream, draft: &TemporaryFile) -> anyhow::Result<(BackupHead, u64)> {
-    let mut check = BackupCheck::default();
+async fn download(
+    mut stream: BackupStream,
+    temp_file: &TemporaryFile,
+) -> anyhow::Result<(BackupHeader, u64)> {
+    let mut check = BackupVerifier::default();
     let (mut bytes, mut synced) = (0, 0);
-    while let Some(piece) = stream.next().await? {
-        check.push(&piece)?;
-        (&draft.file).write_all(&piece)?;
-        bytes += piece.len() as u64;
+    while let Some(chunk) = stream.next().await? {
+        check.push(&chunk)?;
+        (&temp_file.file).write_all(&chunk)?;
+        bytes += chunk.len() as u64;
         if bytes - synced >= SYNC_BYTES {
-            draft.file.sync_data()?;
+            temp_file.file.sync_data()?;
             synced = bytes;
         }
     }
     Ok((check.finish()?, bytes))
 }
 
-fn said(output: Output, head: &BackupHead, bytes: u64, file: &Path) -> String {
+fn format_summary(output: Output, header: &BackupHeader, bytes: u64, file: &Path) -> String {
     match output {
         Output::Text => format!(
             "{}: {}, {bytes} bytes, of cluster {}\n",
             file.display(),
-            contents(head),
-            head.cluster
+            contents(header),
+            header.cluster
         ),
         Output::Json => {
-            let mut text = serde_json::to_string(head).unwrap_or_default();
+            let mut text = serde_json::to_string(header).unwrap_or_default();
             text.push('\n');
             text
         }
@@ -83,10 +87,10 @@ fn said(output: Output, head: &BackupHead, bytes: u64, file: &Path) -> String {
 }
 
 /// What a backup holds in either API.
-fn contents(head: &BackupHead) -> String {
-    let v2 = format!("{} keys and directories at index {}", head.nodes, head.index);
-    let v3 = format!("{} keys of v3 at revision {}", head.v3_keys, head.revision);
-    match (head.revision > 1, head.nodes > 0) {
+fn contents(header: &BackupHeader) -> String {
+    let v2 = format!("{} keys and directories at index {}", header.nodes, header.index);
+    let v3 = format!("{} keys of v3 at revision {}", header.v3_keys, header.revision);
+    match (header.revision > 1, header.nodes > 0) {
         (false, _) => v2,
         (true, false) => v3,
         (true, true) => format!("{v2}, {v3}"),
@@ -101,20 +105,22 @@ struct TemporaryFile {
 
 impl TemporaryFile {
     /// Beside its place, so that it can be given its name. Values of keys may be secrets: only its owner reads it.
-    fn new(place: &Path) -> io::Result<Self> {
-        let mut name = place.file_name().unwrap_or_default().to_owned();
+    fn new(destination: &Path) -> io::Result<Self> {
+        let mut name = destination.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{}.tmp", std::process::id()));
-        let path = place.with_file_name(name);
+        let path = destination.with_file_name(name);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path)?;
         Ok(Self { file, path })
     }
 
     /// Gives it its name when it is on the disk. A file of that name that came meanwhile stays.
-    fn keep(self, place: &Path) -> io::Result<()> {
+    fn persist(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::hard_link(&self.path, place)?;
-        let parent = place.parent().filter(|parent| !parent.as_os_str().is_empty());
+        fs::hard_link(&self.path, destination)?;
+        let parent = destination
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
@@ -137,18 +143,18 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
             existing: false,
         }),
     };
-    let beside = args.data_dir.with_file_name("cluster");
-    let is_of_host = args.data_dir.ends_with("store") && beside.is_dir();
-    let cluster_dir = args.cluster_dir.or(is_of_host.then_some(beside));
-    let options = Restore {
-        authority_keys: cluster_dir.map(|directory| directory.join(berth_cluster::AUTHORITY_KEY)),
+    let sibling_dir = args.data_dir.with_file_name("cluster");
+    let is_host_data_dir = args.data_dir.ends_with("store") && sibling_dir.is_dir();
+    let cluster_dir = args.cluster_dir.or(is_host_data_dir.then_some(sibling_dir));
+    let options = RestoreOptions {
+        ca_keys: cluster_dir.map(|directory| directory.join(berth_cluster::CA_KEY_FILE)),
         data_dir: args.data_dir,
         name: args.name,
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
         cluster_writes: berth_cluster::writes_after_restore,
     };
-    let next = if is_of_host {
+    let next = if is_host_data_dir {
         "restore the other members, and then start berth on all of them".to_owned()
     } else {
         // A restored member knows its cluster.
@@ -159,7 +165,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         )
     };
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
-    warn_about_gaps(&restored, &options, is_of_host);
+    warn_about_gaps(&restored, &options, is_host_data_dir);
     let text = match output {
         Output::Text => format!(
             "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
@@ -167,7 +173,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
             restored.member,
             options.name,
             restored.cluster,
-            contents(&restored.head)
+            contents(&restored.header)
         ),
         Output::Json => format!(
             "{}\n",
@@ -175,10 +181,10 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
                 "member": format!("{:x}", restored.member),
                 "cluster": format!("{:x}", restored.cluster),
                 "name": options.name,
-                "index": restored.head.index,
-                "nodes": restored.head.nodes,
-                "v3_keys": restored.head.v3_keys,
-                "revision": restored.head.revision,
+                "index": restored.header.index,
+                "nodes": restored.header.nodes,
+                "v3_keys": restored.header.v3_keys,
+                "revision": restored.header.revision,
             })
         ),
     };
@@ -187,17 +193,17 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
 }
 
 /// Says what a restore has left out or could not check.
-fn warn_about_gaps(restored: &berth_node::Restored, options: &Restore, is_of_host: bool) {
-    if restored.head.encrypted && options.authority_keys.is_none() {
+fn warn_about_gaps(restored: &berth_node::RestoredMember, options: &RestoreOptions, is_host_data_dir: bool) {
+    if restored.header.encrypted && options.ca_keys.is_none() {
         note(
             "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
         );
-    } else if restored.head.encrypted && !is_of_host {
+    } else if restored.header.encrypted && !is_host_data_dir {
         note(
             "the records of hosts and containers count only in DATA/store, with that host's own DATA/cluster beside it",
         );
     }
-    if options.skip_hash_check && restored.head.id.is_empty() {
+    if options.skip_hash_check && restored.header.id.is_empty() {
         note(
             "a database without a checksum is checked for missing records, but a changed byte in a key or value cannot be found",
         );

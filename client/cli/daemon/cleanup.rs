@@ -16,13 +16,13 @@ pub(super) fn gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));
     (args.engine.stop_containers && args.until_stdin_ends && has_no_input)
-        .then(|| Arc::new(Closed::default()) as _)
+        .then(|| Arc::new(DenyAllGate::default()) as _)
 }
 
 #[derive(Debug, Default)]
-struct Closed(watch::Sender<BTreeMap<String, Duration>>);
+struct DenyAllGate(watch::Sender<BTreeMap<String, Duration>>);
 
-impl StartGate for Closed {
+impl StartGate for DenyAllGate {
     fn hold(&self, _: &str) -> Option<Verdict> {
         Some(Box::pin(std::future::ready(false)))
     }

@@ -5,27 +5,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_dns::dropped_questions;
+use berth_dns::write_dropped_query_metrics;
 use berth_docker_api::{ApiConfig, FrontUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
 use berth_node::{ClientLimits, InitialCluster, NodeConfig, NodeTls, SrvDiscovery};
 use berth_sdk::EtcdClient;
 use nix::unistd::{Group, User};
 
-use crate::args::{ApiTls, EngineFlags, Global, StoreFlags};
+use crate::args::{ApiTls, EngineFlags, GlobalFlags, StoreFlags};
 use crate::daemon::log;
-use crate::daemon::tls::Kind;
-use crate::daemon::users;
+use crate::daemon::tls::ListenerKind;
+use crate::daemon::userns;
 use crate::docker::system::VERSION;
 
 /// Is there where the kernel speaks IPv6.
-const IPV6: &str = "/proc/net/if_inet6";
+const IPV6_PROC_FILE: &str = "/proc/net/if_inet6";
 
 /// The longest election time-out that etcd takes, in milliseconds.
 const MAX_ELECTION_MS: u64 = 50_000;
 
 /// The rules of etcd for the two times, in milliseconds.
-fn check_times(heartbeat: u64, election: u64) -> Result<(), String> {
+fn validate_raft_timing(heartbeat: u64, election: u64) -> Result<(), String> {
     if heartbeat == 0 {
         return Err("--heartbeat-interval must be >0 (set to 0ms)".to_owned());
     }
@@ -47,14 +47,14 @@ fn check_times(heartbeat: u64, election: u64) -> Result<(), String> {
 
 /// By which names the flags of addresses are known in messages.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Names {
+pub(crate) enum FlagStyle {
     /// `--listen-client`
     Berth,
     /// `--listen-client-urls`
     Etcd,
 }
 
-impl Names {
+impl FlagStyle {
     pub(crate) fn flag(self, name: &str) -> String {
         match self {
             Self::Berth => format!("--{name}"),
@@ -71,11 +71,11 @@ pub(crate) fn plain_and_secure(
 ) -> anyhow::Result<(Vec<SocketAddr>, Vec<SocketAddr>)> {
     let (mut plain, mut secure) = (Vec::new(), Vec::new());
     for text in list.iter().filter(|text| !text.trim().is_empty()) {
-        let found = addresses(flag, text)?;
+        let resolved = addresses(flag, text)?;
         if is_secure(text, has_certificate) {
-            secure.extend(found);
+            secure.extend(resolved);
         } else {
-            plain.extend(found);
+            plain.extend(resolved);
         }
     }
     Ok((plain, secure))
@@ -95,9 +95,9 @@ fn client_limits(flags: &StoreFlags) -> ClientLimits {
 }
 
 /// The settings of a store.
-pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow::Result<NodeConfig> {
-    let (asked, asked_peers) = flags.tls.asked()?;
-    let (flag, has_certificate) = (names.flag("listen-client"), asked.is_there());
+pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> anyhow::Result<NodeConfig> {
+    let (client_tls, peer_tls) = flags.tls.client_and_peer()?;
+    let (flag, has_certificate) = (names.flag("listen-client"), client_tls.has_certificate());
     let (client_listen, client_secure) = plain_and_secure(&flag, &flags.listen_client, has_certificate)?;
     if client_listen.is_empty() && client_secure.is_empty() {
         bail!("{flag}: an address is needed");
@@ -110,7 +110,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow:
     {
         peer_listen.extend(addresses(&names.flag("listen-peer"), text)?);
     }
-    check_times(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
+    validate_raft_timing(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
     let initial_cluster = match &flags.initial_cluster {
         Some(text) if !text.trim().is_empty() => Some(InitialCluster {
             members: InitialCluster::parse(text)?,
@@ -121,12 +121,12 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow:
     };
     let tls = NodeTls {
         client_listen: client_secure,
-        peer_listen: !peer_listen.is_empty() && is_secure(&flags.listen_peer, asked_peers.is_there()),
-        client: asked
-            .settings(Kind::Clients, data_dir)
+        peer_listen: !peer_listen.is_empty() && is_secure(&flags.listen_peer, peer_tls.has_certificate()),
+        client: client_tls
+            .settings(ListenerKind::Clients, data_dir)
             .map_err(anyhow::Error::msg)?,
-        peer: asked_peers
-            .settings(Kind::Peers, data_dir)
+        peer: peer_tls
+            .settings(ListenerKind::Peers, data_dir)
             .map_err(anyhow::Error::msg)?,
     };
     let cors = cors(&flags.cors);
@@ -140,7 +140,10 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow:
         advertise_peer_urls: flags.initial_advertise_peer_urls.clone(),
         initial_cluster,
         discovery: flags.discovery.clone().filter(|url| !url.is_empty()),
-        discovery_proxy: flags.discovery_proxy.clone().filter(|place| !place.is_empty()),
+        discovery_proxy: flags
+            .discovery_proxy
+            .clone()
+            .filter(|address| !address.is_empty()),
         discovery_srv: srv(flags),
         force_new_cluster: flags.force_new_cluster,
         snapshot_count: flags.snapshot_count,
@@ -152,8 +155,8 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow:
         clients: client_limits(flags),
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
-        set_log_level: Some(log::control()),
-        more_figures: Some(dropped_questions),
+        set_log_level: Some(log::level_setter()),
+        extra_metrics: Some(write_dropped_query_metrics),
         hosts: None,
     })
 }
@@ -206,7 +209,7 @@ fn is_secure(text: &str, has_certificate: bool) -> bool {
 }
 
 pub(crate) fn has_ipv6() -> bool {
-    Path::new(IPV6).exists()
+    Path::new(IPV6_PROC_FILE).exists()
 }
 
 /// The addresses of `HOST:PORT`; a URL is taken as well, as etcd's flags have them.
@@ -217,40 +220,40 @@ pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr
         .or_else(|| text.strip_prefix("https://"));
     let plain = rest.unwrap_or(text).trim_end_matches('/');
     // A port alone is that of every address; where there is IPv6, one socket has both families.
-    let everywhere = if has_ipv6() { "[::]" } else { "0.0.0.0" };
-    let whole = if plain.starts_with(':') {
-        format!("{everywhere}{plain}")
+    let wildcard = if has_ipv6() { "[::]" } else { "0.0.0.0" };
+    let host_port = if plain.starts_with(':') {
+        format!("{wildcard}{plain}")
     } else {
         plain.to_owned()
     };
-    let found: Vec<SocketAddr> = whole
+    let resolved: Vec<SocketAddr> = host_port
         .to_socket_addrs()
         .with_context(|| format!("{flag} {text:?}: it must be HOST:PORT"))?
         .collect();
-    if found.is_empty() {
+    if resolved.is_empty() {
         bail!("{flag} {text:?}: the host has no address");
     }
-    Ok(found)
+    Ok(resolved)
 }
 
 /// The addresses for figures, of lists separated by commas, and whether each is https.
 fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAddr, bool)>> {
     let texts = lists.iter().flat_map(|list| list.split(','));
-    let mut found = Vec::new();
+    let mut resolved = Vec::new();
     for text in texts.filter(|text| !text.trim().is_empty()) {
         let secure = is_secure(text, false);
-        found.extend(
+        resolved.extend(
             addresses(flag, text)?
                 .into_iter()
                 .map(|address| (address, secure)),
         );
     }
-    Ok(found)
+    Ok(resolved)
 }
 
 /// The settings of an engine's API.
-pub(crate) fn api(global: &Global, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
-    let socket = socket_of(global, flags);
+pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
+    let socket = socket_path(global, flags);
     if !socket.starts_with('/') {
         bail!("--socket {:?}: it must be an absolute path", flags.socket);
     }
@@ -258,7 +261,7 @@ pub(crate) fn api(global: &Global, flags: &EngineFlags) -> anyhow::Result<ApiCon
         socket: PathBuf::from(socket),
         socket_group: flags.socket_group.clone(),
         tcp: tcp(global, flags)?,
-        front: front(flags)?,
+        front: front_user(flags)?,
         version: VERSION.to_owned(),
         git_commit: option_env!("BERTH_GIT_COMMIT").unwrap_or_default().to_owned(),
         hosts: None,
@@ -277,7 +280,7 @@ pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<Eng
         mtu: flags.mtu,
         table: flags.table.clone(),
         cgroup_parent: flags.cgroup_parent.clone(),
-        users: users::map(flags)?,
+        users: userns::id_map(flags)?,
         registries: RegistryOptions {
             mirrors: flags.registry_mirror.clone(),
             insecure: flags.insecure_registry.clone(),
@@ -290,34 +293,37 @@ pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<Eng
 }
 
 /// The socket: that of --socket, or the one of --host where it was typed, as dockerd has it.
-fn socket_of<'a>(global: &'a Global, flags: &'a EngineFlags) -> &'a str {
+fn socket_path<'a>(global: &'a GlobalFlags, flags: &'a EngineFlags) -> &'a str {
     let typed = global.host.strip_prefix("unix://").filter(|_| global.host_typed);
     typed.unwrap_or_else(|| flags.socket.strip_prefix("unix://").unwrap_or(&flags.socket))
 }
 
 /// The user of the process that clients talk to.
-fn front(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
+fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
     if !flags.privilege_split {
         return Ok(None);
     }
     let text = &flags.front_user;
-    let failed = |what: &str| anyhow::anyhow!("--front-user {text:?}: {what}");
+    let failed = |reason: &str| anyhow::anyhow!("--front-user {text:?}: {reason}");
     let (user, group) = text
         .split_once(':')
         .map_or((text.as_str(), None), |(user, group)| (user, Some(group)));
-    let known = User::from_name(user).ok().flatten();
-    let user = user.parse().ok().or(known.as_ref().map(|user| user.uid.as_raw()));
+    let by_name = User::from_name(user).ok().flatten();
+    let user = user
+        .parse()
+        .ok()
+        .or(by_name.as_ref().map(|user| user.uid.as_raw()));
     let user: u32 = user.ok_or_else(|| failed("there is no such user"))?;
     let group = match group {
-        None => known.map_or(user, |user| user.gid.as_raw()),
+        None => by_name.map_or(user, |user| user.gid.as_raw()),
         Some(group) => {
-            let known = || {
+            let by_name = || {
                 Group::from_name(group)
                     .ok()
                     .flatten()
                     .map(|group| group.gid.as_raw())
             };
-            let group = group.parse().ok().or_else(known);
+            let group = group.parse().ok().or_else(by_name);
             group.ok_or_else(|| failed("there is no such group"))?
         }
     };
@@ -328,17 +334,17 @@ fn front(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
 }
 
 /// The TCP ports of an engine: those of --listen, and one of --host where it was typed, as dockerd has it.
-fn tcp(global: &Global, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
+fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
     let mut texts: Vec<&str> = flags.listen.iter().map(String::as_str).collect();
     if global.host_typed && !global.host.starts_with("unix://") {
         texts.push(&global.host);
     }
     let mut listen = Vec::new();
     for text in texts.into_iter().map(str::trim).filter(|text| !text.is_empty()) {
-        let Some(place) = text.strip_prefix("tcp://") else {
+        let Some(address) = text.strip_prefix("tcp://") else {
             bail!("--listen {text:?}: it must be tcp://HOST:PORT; the unix socket is that of --socket");
         };
-        listen.extend(addresses("--listen", place)?);
+        listen.extend(addresses("--listen", address)?);
     }
     if listen.is_empty() {
         if flags.tlscrl.is_some() {
@@ -378,9 +384,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read() {
+    fn parses_listen_addresses() {
         let check = |text: &str| match addresses("--listen-client", text) {
-            Ok(found) => format!("{found:?}"),
+            Ok(resolved) => format!("{resolved:?}"),
             Err(error) => error.to_string(),
         };
         assert_eq!(check("127.0.0.1:0"), "[127.0.0.1:0]");

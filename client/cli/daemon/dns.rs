@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use anyhow::{Context, bail};
 pub(crate) use berth_discovery::dns::DnsServer;
-use berth_discovery::dns::{ContainerNetworks, DnsListeners, InNetworks, Zone};
+use berth_discovery::dns::{ContainerNetworks, DnsListeners, NetworkMatcher, Zone};
 use berth_engine::EngineHandle;
 use tokio::net::TcpListener;
 
@@ -15,33 +15,33 @@ use crate::args::DnsFlags;
 use crate::daemon::config;
 
 /// Where DNS answers unless somebody says otherwise: only programs of this host reach it.
-const USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8600);
+const DEFAULT_DNS_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8600);
 
 /// How often a free port is looked for that both UDP and TCP can have.
-const TRIES: usize = 16;
+const MAX_BIND_ATTEMPTS: usize = 16;
 
 /// The networks of an engine of this process.
 #[derive(Debug)]
 struct EngineNetworks(EngineHandle);
 
 impl ContainerNetworks for EngineNetworks {
-    fn current(&self) -> Pin<Box<dyn Future<Output = InNetworks> + Send + '_>> {
+    fn current(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>> {
         Box::pin(async {
             let views = self.0.networks().list().await.unwrap_or_default();
-            let has = move |address| views.iter().any(|view| view.network.has(address));
-            Box::new(has) as InNetworks
+            let has = move |address| views.iter().any(|view| view.network.contains(address));
+            Box::new(has) as NetworkMatcher
         })
     }
 }
 
 /// Has the containers of an engine answered like programs of this host, if they ask at its ports.
-pub(crate) fn admit(server: &DnsServer, engine: &EngineHandle) {
-    server.admit(EngineNetworks(engine.clone()));
+pub(crate) fn allow_containers(server: &DnsServer, engine: &EngineHandle) {
+    server.allow_networks(EngineNetworks(engine.clone()));
 }
 
 /// Takes the ports. Without the flag it is the usual one if `has_usual`; that somebody else has it is no error then.
-pub(crate) async fn listen(flags: &DnsFlags, has_usual: bool) -> anyhow::Result<DnsListeners> {
-    let zone = Zone::read(&flags.dns_suffix)?;
+pub(crate) async fn listen(flags: &DnsFlags, use_default: bool) -> anyhow::Result<DnsListeners> {
+    let zone = Zone::parse(&flags.dns_suffix)?;
     let texts = flags.listen_dns.iter().flatten();
     let texts = texts.filter(|text| !text.trim().is_empty());
     let mut addresses = BTreeSet::new();
@@ -55,8 +55,8 @@ pub(crate) async fn listen(flags: &DnsFlags, has_usual: bool) -> anyhow::Result<
     for address in addresses {
         ports.push(bind(address).await?);
     }
-    if flags.listen_dns.is_none() && has_usual && zone.is_some() {
-        match bind(USUAL).await {
+    if flags.listen_dns.is_none() && use_default && zone.is_some() {
+        match bind(DEFAULT_DNS_ADDR).await {
             Ok(port) => ports.push(port),
             Err(error) => tracing::warn!(
                 "{error:#}: services are not answered by DNS there; --listen-dns chooses another port, or none"
@@ -68,13 +68,13 @@ pub(crate) async fn listen(flags: &DnsFlags, has_usual: bool) -> anyhow::Result<
 
 /// The same port for UDP and TCP; for port 0 one that is free for both.
 async fn bind(address: SocketAddr) -> anyhow::Result<(UdpSocket, TcpListener)> {
-    let mut tries = if address.port() == 0 { TRIES } else { 1 };
+    let mut tries = if address.port() == 0 { MAX_BIND_ATTEMPTS } else { 1 };
     loop {
         tries -= 1;
-        let streams = TcpListener::bind(address).await;
-        let streams = streams.with_context(|| format!("--listen-dns {address}, by TCP"))?;
-        match UdpSocket::bind(streams.local_addr()?) {
-            Ok(datagrams) => return Ok((datagrams, streams)),
+        let tcp = TcpListener::bind(address).await;
+        let tcp = tcp.with_context(|| format!("--listen-dns {address}, by TCP"))?;
+        match UdpSocket::bind(tcp.local_addr()?) {
+            Ok(udp) => return Ok((udp, tcp)),
             Err(error) if tries > 0 && error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(error).with_context(|| format!("--listen-dns {address}, by UDP")),
         }
@@ -92,26 +92,26 @@ mod tests {
         }
     }
 
-    async fn refused(address: &str, suffix: &str) -> String {
+    async fn listen_error(address: &str, suffix: &str) -> String {
         let bound = listen(&flags(Some(address), suffix), true).await;
         format!("{:#}", bound.expect_err("it cannot be"))
     }
 
     #[tokio::test]
-    async fn a_port_that_is_taken_is_named() {
+    async fn bind_error_names_the_port_in_use() {
         let first = bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
-        let (datagrams, streams) = first.expect("a free port");
-        let address = datagrams.local_addr().expect("an address").to_string();
-        let error = refused(&address, "berth").await;
+        let (udp, tcp) = first.expect("a free port");
+        let address = udp.local_addr().expect("an address").to_string();
+        let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by TCP: ")));
         // The other half alone is enough.
-        drop(streams);
-        let error = refused(&address, "berth").await;
+        drop(tcp);
+        let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by UDP: ")));
-        drop(datagrams);
-        assert!(refused("127.0.0.1:0", "").await.contains("--dns-suffix"));
-        for (address, has_usual) in [(Some(""), true), (None, false)] {
-            let none = listen(&flags(address, "berth"), has_usual).await;
+        drop(udp);
+        assert!(listen_error("127.0.0.1:0", "").await.contains("--dns-suffix"));
+        for (address, use_default) in [(Some(""), true), (None, false)] {
+            let none = listen(&flags(address, "berth"), use_default).await;
             assert!(none.expect("nothing to take").is_empty());
         }
     }

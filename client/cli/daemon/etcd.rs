@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use berth_node::{ETCD_VERSION, InitialCluster, NodeConfig, ProxyConfig};
 
 use crate::args::StoreFlags;
-use crate::args::etcd::{self as words, Line, Refused, Request, refuse};
+use crate::args::etcd::{self as words, EtcdAction, FlagError, ParsedFlags, config_error};
 use crate::config_yaml;
-use crate::daemon::config::{self, Names};
+use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::log;
 use crate::daemon::proxy;
 use crate::daemon::serve;
@@ -21,47 +21,47 @@ use crate::terminal::{print, report};
 use urls::Urls;
 
 /// What the releases of etcd take for the address of a lone member.
-const USUAL_PEERS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
+const ETCD_DEFAULT_PEER_URLS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
 
 /// Does what the words and the environment say; gives the exit code.
-pub(crate) fn run(words: &[OsString]) -> u8 {
+pub(crate) fn run(argv: &[OsString]) -> u8 {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let started = match words::read(
-        words.get(1..).unwrap_or_default(),
+    let started = match words::parse(
+        argv.get(1..).unwrap_or_default(),
         &environment,
         &config_yaml::load,
     ) {
-        Ok(Request::Version) => return print_info(&version()),
-        Ok(Request::Help) => return print_info(&help()),
-        Ok(Request::Serve(line)) => match gateway(&line) {
-            Ok(None) => settle(&line).map(|settings| (line, settings)),
-            Ok(Some(settings)) => return forward(&line, settings),
+        Ok(EtcdAction::Version) => return print_info(&version()),
+        Ok(EtcdAction::Help) => return print_info(&help()),
+        Ok(EtcdAction::Serve(parsed)) => match gateway_config(&parsed) {
+            Ok(None) => member_settings(&parsed).map(|settings| (parsed, settings)),
+            Ok(Some(settings)) => return run_gateway(&parsed, settings),
             Err(refused) => Err(refused),
         },
         Err(refused) => Err(refused),
     };
-    let (line, settings) = match started {
+    let (parsed, settings) = match started {
         Ok(started) => started,
-        Err(Refused { code, text }) => {
+        Err(FlagError { code, message: text }) => {
             report(&format!("{text}\nSee 'etcd --help'."));
             return code;
         }
     };
     log::to_stderr_at(settings.level);
-    for warning in &line.warnings {
+    for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
     let Settings {
         mut node, fallback, ..
     } = settings;
-    listen_on_both(&mut node);
+    use_dual_stack(&mut node);
     match serve::member(node) {
         Ok(()) => 0,
-        Err(error) if fallback.is_some() && serve::is_one_too_many(&error) => {
+        Err(error) if fallback.is_some() && serve::is_discovery_full(&error) => {
             tracing::warn!("{error:#}: going on as a gateway to it (--discovery-fallback proxy)");
-            finish(fallback.map_or(Ok(()), serve::gateway))
+            exit_code(fallback.map_or(Ok(()), serve::gateway))
         }
         Err(error) => {
             tracing::error!("{error:#}");
@@ -71,33 +71,36 @@ pub(crate) fn run(words: &[OsString]) -> u8 {
 }
 
 /// The settings of a gateway, and the level of its log, if the words start one.
-fn gateway(line: &Line) -> Result<Option<(ProxyConfig, log::Level)>, Refused> {
-    match line.get("proxy").unwrap_or("off") {
+fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Level)>, FlagError> {
+    match parsed.get("proxy").unwrap_or("off") {
         "off" | "" | "on" | "readonly" => {}
         other => {
-            return Err(Refused {
-                code: words::UNREADABLE,
-                text: format!("invalid value {other:?} for flag -proxy: it can be off, on or readonly"),
+            return Err(FlagError {
+                code: words::EXIT_PARSE_ERROR,
+                message: format!("invalid value {other:?} for flag -proxy: it can be off, on or readonly"),
             });
         }
     }
-    let data_dir = data_dir(line);
-    if !proxy::is_wanted(line, &data_dir) {
+    let data_dir = data_dir(parsed);
+    if !proxy::is_gateway_mode(parsed, &data_dir) {
         return Ok(None);
     }
-    Ok(Some((proxy::of_etcd(line, &data_dir)?, level(line)?)))
+    Ok(Some((
+        proxy::from_etcd_flags(parsed, &data_dir)?,
+        log_level(parsed)?,
+    )))
 }
 
-fn forward(line: &Line, (settings, level): (ProxyConfig, log::Level)) -> u8 {
+fn run_gateway(parsed: &ParsedFlags, (settings, level): (ProxyConfig, log::Level)) -> u8 {
     log::to_stderr_at(level);
-    for warning in &line.warnings {
+    for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
-    finish(serve::gateway(settings))
+    exit_code(serve::gateway(settings))
 }
 
-fn finish(ended: anyhow::Result<()>) -> u8 {
-    match ended {
+fn exit_code(result: anyhow::Result<()>) -> u8 {
+    match result {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!("{error:#}");
@@ -106,18 +109,18 @@ fn finish(ended: anyhow::Result<()>) -> u8 {
     }
 }
 
-fn data_dir(line: &Line) -> PathBuf {
-    match line.get("data-dir") {
+fn data_dir(parsed: &ParsedFlags) -> PathBuf {
+    match parsed.get("data-dir") {
         Some(dir) if !dir.is_empty() => PathBuf::from(dir),
         Some(_) | None => {
-            let name = line.get("name").filter(|name| !name.is_empty());
+            let name = parsed.get("name").filter(|name| !name.is_empty());
             PathBuf::from(format!("{}.etcd", name.unwrap_or("default")))
         }
     }
 }
 
 fn print_info(text: &str) -> u8 {
-    if print(text).is_ok() { 0 } else { exit::NO_READER }
+    if print(text).is_ok() { 0 } else { exit::BROKEN_PIPE }
 }
 
 /// In the form that scripts look for.
@@ -140,7 +143,7 @@ fn help() -> String {
         "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the APIs of etcd {ETCD_VERSION}. Each flag may \
          be given with one or two\ndashes, and as a variable: ETCD_DATA_DIR for --data-dir.\n\n"
     );
-    for (name, help) in words::described() {
+    for (name, help) in words::documented_flags() {
         text += &format!("  --{name:<28} {help}\n");
     }
     text
@@ -157,31 +160,36 @@ struct Settings {
 
 /// The gateway that a member becomes which is one too many. Where nothing was said about that, what no gateway can do is no
 /// reason not to start.
-fn fallback(line: &Line, flags: &StoreFlags, data_dir: &Path) -> Result<Option<ProxyConfig>, Refused> {
-    if !given(line, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
+fn fallback(
+    parsed: &ParsedFlags,
+    flags: &StoreFlags,
+    data_dir: &Path,
+) -> Result<Option<ProxyConfig>, FlagError> {
+    if !is_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy"
+    {
         return Ok(None);
     }
-    match proxy::of_etcd(line, data_dir) {
-        Err(_) if !given(line, "discovery-fallback") => Ok(None),
+    match proxy::from_etcd_flags(parsed, data_dir) {
+        Err(_) if !is_set(parsed, "discovery-fallback") => Ok(None),
         settings => settings.map(Some),
     }
 }
 
 /// All checks that need no port.
-fn settle(line: &Line) -> Result<Settings, Refused> {
-    let data_dir = data_dir(line);
-    let mut flags: StoreFlags = line.flags()?;
-    let level = level(line)?;
-    let fallback = fallback(line, &flags, &data_dir)?;
-    let clients = Urls::clients(line, &flags)?;
-    let peers = Urls::peers(line, &flags)?;
-    if let Some(text) = line.get("listen-metrics-urls").filter(|text| !text.is_empty()) {
+fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
+    let data_dir = data_dir(parsed);
+    let mut flags: StoreFlags = parsed.flags()?;
+    let level = log_level(parsed)?;
+    let fallback = fallback(parsed, &flags, &data_dir)?;
+    let clients = Urls::clients(parsed, &flags)?;
+    let peers = Urls::peers(parsed, &flags)?;
+    if let Some(text) = parsed.get("listen-metrics-urls").filter(|text| !text.is_empty()) {
         urls::list("listen-metrics-urls", text)?;
     }
     let initial_cluster = if has_member(&data_dir)? {
         None
     } else {
-        cluster(line, &flags, &peers)?
+        cluster(parsed, &flags, &peers)?
     };
     let mut named = initial_cluster.iter().flat_map(|initial| &initial.members);
     let own = named.rfind(|member| member.name == flags.name);
@@ -191,8 +199,8 @@ fn settle(line: &Line) -> Result<Settings, Refused> {
     flags.listen_peer = peers.listen.join(",");
     // It was read by etcd's rules.
     flags.initial_cluster = None;
-    let node = config::node(&flags, &data_dir, Names::Etcd);
-    let node = node.map_err(|error| refuse(format!("{error:#}")))?;
+    let node = config::node(&flags, &data_dir, FlagStyle::Etcd);
+    let node = node.map_err(|error| config_error(format!("{error:#}")))?;
     Ok(Settings {
         node: NodeConfig {
             initial_cluster,
@@ -204,7 +212,7 @@ fn settle(line: &Line) -> Result<Settings, Refused> {
 }
 
 /// For Go's network library the wildcard of IPv4 is that of IPv6 too, where the machine has that.
-fn listen_on_both(node: &mut NodeConfig) {
+fn use_dual_stack(node: &mut NodeConfig) {
     if !config::has_ipv6() {
         return;
     }
@@ -218,27 +226,29 @@ fn listen_on_both(node: &mut NodeConfig) {
     }
 }
 
-fn given(line: &Line, name: &str) -> bool {
-    line.get(name).is_some_and(|text| !text.is_empty())
+fn is_set(parsed: &ParsedFlags, name: &str) -> bool {
+    parsed.get(name).is_some_and(|text| !text.is_empty())
 }
 
-fn level(line: &Line) -> Result<log::Level, Refused> {
-    if line.get("debug") == Some("true") {
+fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
+    if parsed.get("debug") == Some("true") {
         return Ok(log::Level::Debug);
     }
-    match line.get("log-level").unwrap_or("info") {
+    match parsed.get("log-level").unwrap_or("info") {
         "debug" => Ok(log::Level::Debug),
         "info" | "" => Ok(log::Level::Info),
         "warn" => Ok(log::Level::Warn),
         "error" | "dpanic" | "panic" | "fatal" => Ok(log::Level::Error),
-        other => Err(refuse(format!("--log-level {other:?}: there is no such level"))),
+        other => Err(config_error(format!(
+            "--log-level {other:?}: there is no such level"
+        ))),
     }
 }
 
 /// Whether the directory holds a member: what was said at its first start counts, and not what is said now.
-fn has_member(data_dir: &Path) -> Result<bool, Refused> {
+fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
     if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
-        return Err(refuse(format!(
+        return Err(config_error(format!(
             "--data-dir {}: it holds the data of etcd itself, which cannot be read; bring the keys of v3 with \
              'berth restore' from a snapshot of etcd, and those of v2 with 'berth export' and 'berth import --keys'",
             data_dir.display()
@@ -248,28 +258,37 @@ fn has_member(data_dir: &Path) -> Result<bool, Refused> {
 }
 
 /// The members that form the cluster; none if this one is alone.
-fn cluster(line: &Line, flags: &StoreFlags, peers: &Urls) -> Result<Option<InitialCluster>, Refused> {
+fn cluster(
+    parsed: &ParsedFlags,
+    flags: &StoreFlags,
+    peers: &Urls,
+) -> Result<Option<InitialCluster>, FlagError> {
     let (name, existing) = (&flags.name, flags.initial_cluster_state == "existing");
-    let Some(text) = line.get("initial-cluster").filter(|cluster| !cluster.is_empty()) else {
-        if existing && !given(line, "discovery-srv") {
+    let Some(text) = parsed
+        .get("initial-cluster")
+        .filter(|cluster| !cluster.is_empty())
+    else {
+        if existing && !is_set(parsed, "discovery-srv") {
             let text = "--initial-cluster-state existing: --initial-cluster is needed with it";
-            return Err(refuse(text));
+            return Err(config_error(text));
         }
         return Ok(None);
     };
     let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty());
     let pairs = pairs.collect::<Vec<_>>().join(",");
-    let members = InitialCluster::parse(&pairs).map_err(|error| refuse(error.to_string()))?;
+    let members = InitialCluster::parse(&pairs).map_err(|error| config_error(error.to_string()))?;
     for url in members.iter().flat_map(|member| &member.peer_urls) {
         urls::check("--initial-cluster", url)?;
     }
     let own = members.iter().find(|member| member.name == *name);
     let own: &[String] = own.map_or(&[], |member| &member.peer_urls);
-    let said = line.get("initial-advertise-peer-urls").is_some() || line.get("peer-addr").is_some();
+    let is_explicit =
+        parsed.get("initial-advertise-peer-urls").is_some() || parsed.get("peer-addr").is_some();
     // Who has others to talk to is known by the URLs of the list.
-    let fits = peers.are(own, said) || (!said && members.len() > 1 && !own.is_empty());
-    if !fits {
-        return Err(refuse(format!(
+    let urls_match =
+        peers.advertises(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
+    if !urls_match {
+        return Err(config_error(format!(
             "--initial-cluster must include {name}={} given --initial-advertise-peer-urls={}",
             peers.advertise.join(","),
             peers.advertise.join(",")

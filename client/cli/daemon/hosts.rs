@@ -6,25 +6,25 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{Advertised, Api, Cluster, ClusterSettings, StoreHalf, StoreRole};
-use berth_docker_api::{ApiConfig, Hosts, HostsAnswer};
+use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
+use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
 use berth_engine::{FetchedImage, ImageSource, StartGate, Verdict};
 use berth_node::{HostPage, HostPages};
 use berth_sdk::EtcdClient;
 use tokio::sync::watch;
 
 use crate::args::DevArgs;
-use crate::daemon::announcing::Announcing;
+use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config;
-use crate::daemon::store_half::ProcessStore;
-use crate::daemon::tls::{self, Kind};
+use crate::daemon::process_store::ProcessStore;
+use crate::daemon::tls::{self, ListenerKind};
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
 
 /// A store that may be one host's or a cluster's.
 #[derive(Debug)]
 pub(crate) struct HostStore {
-    half: Arc<ProcessStore>,
+    process_store: Arc<ProcessStore>,
     cluster: Arc<Cluster>,
     /// A client of it, whoever serves it.
     pub(crate) client: EtcdClient,
@@ -32,7 +32,7 @@ pub(crate) struct HostStore {
 
 impl HostStore {
     /// Starts the store as what it was last.
-    pub(crate) async fn begin(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
+    pub(crate) async fn start(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
         let labels = labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
         if args.data_dir.join("member").exists() && !store_dir.exists() {
@@ -43,29 +43,34 @@ impl HostStore {
                 store_dir.display()
             );
         }
-        let own = berth_cluster::own_host(&args.data_dir)?;
+        let own = berth_cluster::read_host_config(&args.data_dir)?;
         let odd_voters = Arc::new(AtomicBool::new(true));
         let (role, is_duplicate) = match &own {
-            None => (StoreRole::Alone, false),
-            Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Nothing, true),
+            None => (StoreRole::Standalone, false),
+            Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Stopped, true),
             Some(own) => (berth_cluster::role_of(&args.data_dir, own, &odd_voters), false),
         };
         let socket = (
             api.socket.with_file_name(berth_wire::cluster::SOCKET),
             api.socket_group.clone(),
         );
-        let pages = Arc::new(Pages::default());
-        let shown = Arc::clone(&pages) as Arc<dyn HostPages>;
-        let half = Arc::new(ProcessStore::new(
+        let pages = Arc::new(ClusterPages::default());
+        let host_pages = Arc::clone(&pages) as Arc<dyn HostPages>;
+        let process_store = Arc::new(ProcessStore::new(
             args.store.clone(),
             store_dir.clone(),
             socket,
-            shown,
+            host_pages,
         ));
-        half.begin(role).await?;
-        let settings = args.store.tls.asked()?.0.settings(Kind::Clients, &store_dir);
-        let tls = tls::of_own_store(&settings.map_err(anyhow::Error::msg)?)?;
-        let client = EtcdClient::from_list(&half.urls().await)?.with_tls(tls);
+        process_store.start(role).await?;
+        let settings = args
+            .store
+            .tls
+            .client_and_peer()?
+            .0
+            .settings(ListenerKind::Clients, &store_dir);
+        let tls = tls::for_local_store(&settings.map_err(anyhow::Error::msg)?)?;
+        let client = EtcdClient::from_list(&process_store.urls().await)?.with_tls(tls);
         let client = config::with_user(client, args.engine.store_username.as_deref());
         let settings = ClusterSettings {
             data_dir: args.data_dir.clone(),
@@ -78,21 +83,21 @@ impl HostStore {
             bridge: args.engine.bridge.clone(),
             replace_member_after: Duration::from_secs(args.replace_member_after),
         };
-        let store = Arc::clone(&half) as Arc<dyn StoreHalf>;
+        let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
         drop(pages.0.set(Arc::downgrade(&cluster)));
         if let Some(own) = own {
             cluster.resume(own, is_duplicate).await?;
         }
         Ok(Self {
-            half,
+            process_store,
             cluster,
             client,
         })
     }
 
     /// Answers docker's words for a cluster.
-    pub(crate) fn api(&self) -> Arc<dyn Hosts> {
+    pub(crate) fn api(&self) -> Arc<dyn ClusterBackend> {
         Arc::new(ClusterApi(
             Arc::clone(&self.cluster),
             Api::new(Arc::clone(&self.cluster)),
@@ -100,36 +105,36 @@ impl HostStore {
     }
 
     /// How containers are registered; none without a cluster.
-    pub(crate) fn advertised(&self) -> Option<Advertised> {
+    pub(crate) fn advertised(&self) -> Option<ClusterRegistration> {
         self.cluster.advertised()
     }
 
     /// Holds containers back that may have moved while the engine was down.
     pub(crate) fn gate(&self) -> Arc<dyn StartGate> {
-        Arc::new(Gate(Arc::clone(&self.cluster)))
+        Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
     }
 
     /// The engine is about to end.
-    pub(crate) async fn engine_ends(&self, keeps_containers: bool) {
-        self.cluster.engine_ends(keeps_containers).await;
+    pub(crate) async fn on_engine_shutdown(&self, keeps_containers: bool) {
+        self.cluster.on_engine_shutdown(keeps_containers).await;
     }
 
     /// The engine that registers at the address of this host is there.
-    pub(crate) fn announced_by(&self, announcing: &Arc<Announcing>) {
-        self.half.announced_by(announcing);
+    pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
+        self.process_store.set_announcer(announcer);
     }
 
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn stop(&self) {
         self.cluster.stop();
-        self.half.end().await;
+        self.process_store.stop().await;
     }
 }
 
-fn labels(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
-    let labels = words.iter().filter(|word| !word.is_empty()).map(|word| {
-        let (name, value) = word
+fn labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let labels = args.iter().filter(|arg| !arg.is_empty()).map(|arg| {
+        let (name, value) = arg
             .split_once('=')
-            .with_context(|| format!("--label {word:?}: write NAME=VALUE"))?;
+            .with_context(|| format!("--label {arg:?}: write NAME=VALUE"))?;
         berth_cluster::check_label(name)?;
         Ok((name.to_owned(), value.to_owned()))
     });
@@ -138,25 +143,25 @@ fn labels(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
 
 /// What the store's page shows of hosts, as soon as there is a cluster.
 #[derive(Debug, Default)]
-struct Pages(OnceLock<Weak<Cluster>>);
+struct ClusterPages(OnceLock<Weak<Cluster>>);
 
-impl HostPages for Pages {
-    fn answer<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a> {
+impl HostPages for ClusterPages {
+    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a> {
         let cluster = self.0.get().and_then(Weak::upgrade);
-        Box::pin(async move { cluster?.page(path, may_see_secrets).await })
+        Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets).await })
     }
 }
 
 #[derive(Debug)]
-struct Gate(Arc<Cluster>);
+struct ClusterStartGate(Arc<Cluster>);
 
-impl StartGate for Gate {
+impl StartGate for ClusterStartGate {
     fn hold(&self, id: &str) -> Option<Verdict> {
-        self.0.hold(id).map(|verdict| Box::pin(verdict) as Verdict)
+        self.0.delay_start(id).map(|verdict| Box::pin(verdict) as Verdict)
     }
 
     fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
-        self.0.resumes(id, was_interrupted, has_policy)
+        self.0.should_resume(id, was_interrupted, has_policy)
     }
 
     fn is_placed(&self, id: &str) -> bool {
@@ -172,11 +177,11 @@ impl StartGate for Gate {
     }
 
     fn changed(&self, id: &str) {
-        self.0.changed(id);
+        self.0.on_container_changed(id);
     }
 
     fn passed(&self, id: &str) {
-        self.0.passed(id);
+        self.0.finish_delayed_start(id);
     }
 
     fn deadline(&self, id: &str) -> Option<Duration> {
@@ -191,14 +196,14 @@ impl StartGate for Gate {
 #[derive(Debug)]
 struct ClusterApi(Arc<Cluster>, Api);
 
-impl Hosts for ClusterApi {
-    fn answer<'a>(
+impl ClusterBackend for ClusterApi {
+    fn handle<'a>(
         &'a self,
         method: &'a str,
         path: &'a [&'a str],
         query: &'a str,
         body: &'a [u8],
-    ) -> HostsAnswer<'a> {
+    ) -> ClusterResponse<'a> {
         let (api, method, query, body) = (self.1.clone(), method.to_owned(), query.to_owned(), body.to_vec());
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
         // A client that is interrupted must not leave a join or a leave half done.
@@ -210,7 +215,7 @@ impl Hosts for ClusterApi {
         Arc::new(ClusterImages(Arc::clone(&self.0)))
     }
 
-    fn own_id(&self) -> Option<String> {
+    fn host_id(&self) -> Option<String> {
         self.0.host_id()
     }
 }

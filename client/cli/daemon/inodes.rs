@@ -8,32 +8,37 @@ use std::sync::{Mutex, PoisonError};
 use nix::sys::statvfs::statvfs;
 
 /// Directories that this process writes to.
-static WRITTEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static WATCHED_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// This process writes to a directory, which need not be there yet.
 pub(crate) fn watch(directory: &Path) {
-    let mut written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     written.push(directory.to_owned());
 }
 
 /// What is missing where a disk is full though it has space. Commands write to where they are started.
-pub(crate) fn lacking() -> Option<String> {
-    let written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) fn exhaustion_hint() -> Option<String> {
+    let written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     let here = [PathBuf::from(".")];
     let directories = if written.is_empty() { &here[..] } else { &written };
-    directories.iter().find_map(|directory| lacking_at(directory))
+    directories
+        .iter()
+        .find_map(|directory| exhaustion_hint_for(directory))
 }
 
-fn lacking_at(directory: &Path) -> Option<String> {
+fn exhaustion_hint_for(directory: &Path) -> Option<String> {
     let directory = std::path::absolute(directory).ok()?;
-    let there = directory.ancestors().find(|path| path.exists())?;
-    let figures = statvfs(there).ok()?;
+    let existing = directory.ancestors().find(|path| path.exists())?;
+    let stats = statvfs(existing).ok()?;
     // Some file systems count none.
-    if figures.files() == 0 || figures.files_available() > 0 {
+    if stats.files() == 0 || stats.files_available() > 0 {
         return None;
     }
-    let device = |path: &Path| path.metadata().ok().map(|known| known.dev());
-    let own = device(there);
-    let disk = there.ancestors().take_while(|path| device(path) == own).last()?;
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let own = device(existing);
+    let disk = existing
+        .ancestors()
+        .take_while(|path| device(path) == own)
+        .last()?;
     Some(format!("no free inodes on {}, see df -i", disk.display()))
 }

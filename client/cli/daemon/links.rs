@@ -4,22 +4,22 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_discovery::ambassador::{Bounds, PortRule, Route, Target, lead_link};
+use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, Target, proxy_link};
 use berth_discovery::announce::services_directory;
 use berth_discovery::services::{SharedServices, follow};
-use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services, relay_port};
+use berth_engine::{Protocol, RelaySocket, ServicePort, Services, SlotPool, relay_port};
 use berth_sdk::EtcdClient;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long a connection waits for an instance that takes it; then it is closed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const INSTANCE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may go on when its instance has left and there is another.
-const DRAIN: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest wait for the first list of services; without it there are none.
-const FIRST_LIST: Duration = Duration::from_secs(2);
+const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The services of the store, as an engine's links lead to them.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct StoreLinks {
     store: EtcdClient,
     services: SharedServices,
     /// Follows the store from the first link on, unless somebody else does it.
-    follower: OnceLock<JoinSet<()>>,
+    watcher: OnceLock<JoinSet<()>>,
 }
 
 impl StoreLinks {
@@ -40,7 +40,7 @@ impl StoreLinks {
         Self {
             store,
             services: followed.unwrap_or_else(|| SharedServices::new(&services_directory(prefix))),
-            follower,
+            watcher: follower,
         }
     }
 
@@ -51,7 +51,7 @@ impl StoreLinks {
 
     /// In a Tokio runtime.
     fn follow(&self) {
-        self.follower.get_or_init(|| {
+        self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();
             follower.spawn(follow(self.store.clone(), self.services.clone()));
             follower
@@ -60,21 +60,23 @@ impl StoreLinks {
 }
 
 impl Services for StoreLinks {
-    fn known(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+    fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async {
             self.follow();
             let mut changes = self.services.changes();
             let listed = async {
-                while self.services.look(|services| services.is_none()) && changes.changed().await.is_ok() {}
+                while self.services.inspect(|services| services.is_none()) && changes.changed().await.is_ok()
+                {
+                }
             };
-            if timeout(FIRST_LIST, listed).await.is_err() {
+            if timeout(INITIAL_LIST_TIMEOUT, listed).await.is_err() {
                 tracing::warn!("the store does not answer: links lead to containers of this host only");
             }
         })
     }
 
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)> {
-        self.services.look(|services| {
+        self.services.inspect(|services| {
             let service = services.and_then(|services| services.find(service.as_bytes()));
             let endpoints = service.into_iter().flat_map(|service| service.endpoints());
             let ports = endpoints.filter_map(|endpoint| match endpoint.protocol.as_str() {
@@ -86,11 +88,11 @@ impl Services for StoreLinks {
         })
     }
 
-    fn lead(
+    fn proxy(
         &self,
         port: ServicePort,
         socket: RelaySocket,
-        places: Places,
+        slots: SlotPool,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let target = Target {
             service: port.service,
@@ -100,17 +102,17 @@ impl Services for StoreLinks {
                 Protocol::Udp => "udp",
             },
         };
-        let bounds = Bounds {
-            patience: PATIENCE,
-            drain: DRAIN,
+        let timeouts = RouteTimeouts {
+            connect: INSTANCE_WAIT_TIMEOUT,
+            drain: DRAIN_TIMEOUT,
         };
         self.follow();
         let listen = format!("{}:{}", port.address, port.port);
         let service = target.service.clone();
-        let route = Route::new(self.services.clone(), target, listen, bounds, places);
+        let route = Route::new(self.services.clone(), target, listen, timeouts, slots);
         Box::pin(async move {
             match relay_port(socket) {
-                Ok(port) => lead_link(port, route).await,
+                Ok(port) => proxy_link(port, route).await,
                 Err(error) => tracing::error!(service, %error, "a link leads nowhere"),
             }
         })

@@ -8,12 +8,12 @@ use berth_wire::failure::explained;
 use tracing_subscriber::EnvFilter;
 
 /// The variable with the level or filter of the log.
-const VARIABLE: &str = "BERTH_LOG";
+const LOG_ENV_VAR: &str = "BERTH_LOG";
 
 /// What replaces the filter of the log while it runs.
-type Replace = Box<dyn Fn(EnvFilter) -> bool + Send + Sync>;
+type ReloadFilter = Box<dyn Fn(EnvFilter) -> bool + Send + Sync>;
 
-static REPLACE: OnceLock<Replace> = OnceLock::new();
+static RELOAD_FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
 /// How much is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,37 +42,37 @@ pub(crate) fn to_stderr() {
 
 /// The same with a level that the variable can replace.
 pub(crate) fn to_stderr_at(level: Level) {
-    let usual = || EnvFilter::new(level.name());
-    let (filter, error) = match std::env::var(VARIABLE).as_deref() {
-        Err(_) | Ok("") => (usual(), None),
+    let default = || EnvFilter::new(level.name());
+    let (filter, error) = match std::env::var(LOG_ENV_VAR).as_deref() {
+        Err(_) | Ok("") => (default(), None),
         Ok(text) => match EnvFilter::try_new(text) {
             Ok(filter) => (filter, None),
-            Err(error) => (usual(), Some(error)),
+            Err(error) => (default(), Some(error)),
         },
     };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)
-        .with_writer(|| Explained(io::stderr()))
+        .with_writer(|| AnnotatedStderr(io::stderr()))
         // A line that cannot be written is lost, on a full disk say; to tell of it would end the process.
         .log_internal_errors(false)
         .with_filter_reloading();
     let filter = log.reload_handle();
     let installed = log.try_init();
     if let Some(error) = error {
-        tracing::warn!(%error, "{VARIABLE} cannot be read");
+        tracing::warn!(%error, "{LOG_ENV_VAR} cannot be read");
     }
     let replace = move |new| filter.reload(new).is_ok();
-    if installed.is_err() || REPLACE.set(Box::new(replace)).is_err() {
+    if installed.is_err() || RELOAD_FILTER.set(Box::new(replace)).is_err() {
         tracing::warn!("a log was installed before");
     }
 }
 
 /// Standard error, where lines about full disks say what is missing.
-struct Explained(io::Stderr);
+struct AnnotatedStderr(io::Stderr);
 
-impl Write for Explained {
+impl Write for AnnotatedStderr {
     /// Takes a whole line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
@@ -87,7 +87,7 @@ impl Write for Explained {
 }
 
 /// Changes the level while the log runs; a filter of the variable is replaced.
-pub(crate) fn control() -> SetLogLevel {
+pub(crate) fn level_setter() -> SetLogLevel {
     SetLogLevel::new(|level| {
         let name = match level {
             LogLevel::Error => "error",
@@ -96,6 +96,8 @@ pub(crate) fn control() -> SetLogLevel {
             LogLevel::Debug => "debug",
             LogLevel::Trace => "trace",
         };
-        REPLACE.get().is_some_and(|replace| replace(EnvFilter::new(name)))
+        RELOAD_FILTER
+            .get()
+            .is_some_and(|replace| replace(EnvFilter::new(name)))
     })
 }

@@ -15,7 +15,7 @@ use rustix::mount::{
 };
 
 /// Gives running containers the present engine socket and cluster socket.
-pub(crate) async fn renew(socket: PathBuf) {
+pub(crate) async fn remount(socket: PathBuf) {
     let sockets = [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)]
         .map(|path| path.canonicalize().ok());
     let is_socket = |mount: &&MountPoint| {

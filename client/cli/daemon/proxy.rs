@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use berth_node::{
-    CallTls, InitialCluster, InitialMember, NamedFile, NodeConfig, ProxyConfig, ProxyTls, SrvDiscovery,
-    TlsSettings,
+    ClientTlsSettings, InitialCluster, InitialMember, NamedFile, NodeConfig, ProxyConfig, ProxyTls,
+    SrvDiscovery, TlsSettings,
 };
 
-use crate::args::etcd::{Line, Refused, refuse};
-use crate::args::{GatewayTlsFlags, Global, ProxyArgs, StoreFlags};
-use crate::daemon::config::{self, Names};
+use crate::args::etcd::{FlagError, ParsedFlags, config_error};
+use crate::args::{GatewayTlsFlags, GlobalFlags, ProxyArgs, StoreFlags};
+use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::etcd::urls::Urls;
-use crate::daemon::tls::Kind;
+use crate::daemon::tls::ListenerKind;
 
 /// What `--endpoints` is when nobody said it.
-const USUAL_ENDPOINT: &str = "http://127.0.0.1:2379";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 
 /// The settings of `berth proxy`.
-pub(crate) fn settings(global: &Global, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
-    let settings = ways(args, args.tls.settings()?, Names::Berth)?;
+pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
+    let settings = base_config(args, args.tls.settings()?, FlagStyle::Berth)?;
     // Who names the members otherwise does not mean this one.
-    let named = count(&settings) > 0;
-    let endpoints = if named && global.endpoints == USUAL_ENDPOINT {
+    let named = count_member_sources(&settings) > 0;
+    let endpoints = if named && global.endpoints == DEFAULT_ENDPOINT {
         Vec::new()
     } else {
         let own = [&settings.listen[..], &settings.listen_tls[..]].concat();
@@ -37,7 +37,7 @@ pub(crate) fn settings(global: &Global, args: &ProxyArgs) -> anyhow::Result<Prox
 }
 
 /// Everything but the endpoints, and the file that is kept.
-fn ways(args: &ProxyArgs, tls: ProxyTls, names: Names) -> anyhow::Result<ProxyConfig> {
+fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Result<ProxyConfig> {
     let has_certificate = tls.clients.cert.is_some();
     let (listen, listen_tls) =
         config::plain_and_secure(&names.flag("listen-client"), &args.listen_client, has_certificate)?;
@@ -70,23 +70,25 @@ fn ways(args: &ProxyArgs, tls: ProxyTls, names: Names) -> anyhow::Result<ProxyCo
 }
 
 /// In how many ways the members are named.
-fn count(settings: &ProxyConfig) -> usize {
-    let ways = [
+fn count_member_sources(settings: &ProxyConfig) -> usize {
+    let sources = [
         !settings.initial_cluster.is_empty(),
         settings.discovery_srv.is_some(),
         settings.discovery.is_some(),
     ];
-    ways.into_iter().filter(|given| *given).count()
+    sources.into_iter().filter(|given| *given).count()
 }
 
 /// The gateway that a store becomes which is one too many: it shows the members what it would have shown its own clients.
-pub(crate) fn instead_of(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
-    let usual: ProxyArgs = Line::default().flags().map_err(|refused| anyhow!(refused.text))?;
+pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
+    let defaults: ProxyArgs = ParsedFlags::default()
+        .flags()
+        .map_err(|error| anyhow!(error.message))?;
     let tls = &node.tls;
-    let settings = ways(
-        &usual,
-        tls_instead_of(&tls.client, &tls.peer, !tls.client_listen.is_empty()),
-        Names::Berth,
+    let settings = base_config(
+        &defaults,
+        gateway_tls(&tls.client, &tls.peer, !tls.client_listen.is_empty()),
+        FlagStyle::Berth,
     )?;
     Ok(ProxyConfig {
         listen: node.client_listen.clone(),
@@ -102,8 +104,8 @@ pub(crate) fn instead_of(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
 
 /// TLS of a gateway with the files of a member: members are called with what its own clients are shown, or else with what members
 /// show each other. A gateway that serves http only has its certificate for the members.
-fn tls_instead_of(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
-    let (shown, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
+fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
+    let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
         (
             peers,
             ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"],
@@ -117,10 +119,10 @@ fn tls_instead_of(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -
         } else {
             TlsSettings::default()
         },
-        members: CallTls {
-            ca: named(ca, shown.trusted_ca.as_ref()),
-            cert: named(cert, shown.cert.as_ref()),
-            key: named(key, shown.key.as_ref()),
+        members: ClientTlsSettings {
+            ca: named(ca, upstream.trusted_ca.as_ref()),
+            cert: named(cert, upstream.cert.as_ref()),
+            key: named(key, upstream.key.as_ref()),
         },
         peers: peers.clone(),
     }
@@ -135,8 +137,8 @@ pub(crate) fn state_file(data_dir: &Path) -> PathBuf {
 fn endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<String>> {
     let mut urls = Vec::new();
     for text in list.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-        let found = config::addresses("--endpoints", text)?;
-        if found
+        let resolved = config::addresses("--endpoints", text)?;
+        if resolved
             .iter()
             .any(|address| listen.contains(address) && address.port() != 0)
         {
@@ -176,7 +178,7 @@ impl GatewayTlsFlags {
         let store = &flags.store;
         let protocol = flags.protocol.read()?;
         Ok(ProxyTls {
-            members: CallTls {
+            members: ClientTlsSettings {
                 ca: named("--store-ca-file", store.store_ca_file.as_ref()),
                 cert: named("--store-cert-file", store.store_cert_file.as_ref()),
                 key: named("--store-key-file", store.store_key_file.as_ref()),
@@ -185,7 +187,7 @@ impl GatewayTlsFlags {
                 cert: flags.cert_file,
                 key: flags.key_file,
                 trusted_ca: flags.trusted_ca_file,
-                demand: flags.client_cert_auth,
+                require_client_cert: flags.client_cert_auth,
                 crl: flags.client_crl_file,
                 protocol: protocol.clone(),
                 ..TlsSettings::default()
@@ -202,39 +204,49 @@ impl GatewayTlsFlags {
 }
 
 /// Whether these words start a gateway: what the data directory was before counts before the flag, as in etcd.
-pub(crate) fn is_wanted(line: &Line, data_dir: &Path) -> bool {
-    let on = matches!(line.get("proxy"), Some("on" | "readonly"));
+pub(crate) fn is_gateway_mode(parsed: &ParsedFlags, data_dir: &Path) -> bool {
+    let on = matches!(parsed.get("proxy"), Some("on" | "readonly"));
     (on || data_dir.join("proxy").is_dir()) && !data_dir.join("member").exists()
 }
 
 /// The settings of `etcd --proxy`.
-pub(crate) fn of_etcd(line: &Line, data_dir: &Path) -> Result<ProxyConfig, Refused> {
-    let refused = |error: anyhow::Error| refuse(format!("{error:#}"));
-    let store: StoreFlags = line.flags()?;
-    let listen_client = Urls::of_gateway(line, &store)?.listen;
-    let (clients, peers) = store.tls.asked().map_err(|error| refuse(error.to_string()))?;
+pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<ProxyConfig, FlagError> {
+    let to_flag_error = |error: anyhow::Error| config_error(format!("{error:#}"));
+    let store: StoreFlags = parsed.flags()?;
+    let listen_client = Urls::for_gateway(parsed, &store)?.listen;
+    let (clients, peers) = store
+        .tls
+        .client_and_peer()
+        .map_err(|error| config_error(error.to_string()))?;
     if clients.auto || peers.auto {
-        return Err(refuse("--proxy: not together with --auto-tls or --peer-auto-tls"));
+        return Err(config_error(
+            "--proxy: not together with --auto-tls or --peer-auto-tls",
+        ));
     }
-    let clients = clients.settings(Kind::Clients, Path::new("")).map_err(refuse)?;
-    let peers = peers.settings(Kind::Peers, Path::new("")).map_err(refuse)?;
+    let clients = clients
+        .settings(ListenerKind::Clients, Path::new(""))
+        .map_err(config_error)?;
+    let peers = peers
+        .settings(ListenerKind::Peers, Path::new(""))
+        .map_err(config_error)?;
     let is_secure = listen_client.iter().any(|url| url.starts_with("https://"));
     let args = ProxyArgs {
         listen_client,
-        read_only: line.get("proxy") == Some("readonly"),
-        ..line.flags()?
+        read_only: parsed.get("proxy") == Some("readonly"),
+        ..parsed.flags()?
     };
-    let settings = ways(&args, tls_instead_of(&clients, &peers, is_secure), Names::Etcd).map_err(refused)?;
+    let settings = base_config(&args, gateway_tls(&clients, &peers, is_secure), FlagStyle::Etcd)
+        .map_err(to_flag_error)?;
     let state_file = state_file(data_dir);
-    match count(&settings) {
-        0 if !state_file.exists() => Err(refuse(
+    match count_member_sources(&settings) {
+        0 if !state_file.exists() => Err(config_error(
             "--proxy: --initial-cluster, --discovery or --discovery-srv is needed with it",
         )),
         0 | 1 => Ok(ProxyConfig {
             state_file: Some(state_file),
             ..settings
         }),
-        _ => Err(refuse(
+        _ => Err(config_error(
             "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery or \
              --discovery-srv",
         )),
@@ -246,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_members_and_never_the_gateway() {
+    fn endpoints_must_not_include_the_gateway_itself() {
         let own: Vec<SocketAddr> = vec!["127.0.0.1:4001".parse().expect("an address")];
         let check = |list: &str| match endpoints(list, &own) {
             Ok(urls) => urls.join(" "),
@@ -256,13 +268,13 @@ mod tests {
             check("http://127.0.0.1:1/, 127.0.0.1:2,https://127.0.0.1:3/"),
             "http://127.0.0.1:1 http://127.0.0.1:2 https://127.0.0.1:3"
         );
-        for (list, wanted) in [
+        for (list, expected) in [
             ("http://127.0.0.1:4001", "it is the gateway itself"),
             ("https://127.0.0.1:4001", "it is the gateway itself"),
             (",", "a member is needed"),
             ("nonsense", "it must be HOST:PORT"),
         ] {
-            assert!(check(list).contains(wanted), "{list}: {}", check(list));
+            assert!(check(list).contains(expected), "{list}: {}", check(list));
         }
     }
 }

@@ -12,27 +12,27 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
 
-use crate::args::{AmbassadorArgs, DevArgs, EngineArgs, EngineFlags, Global, ProxyArgs, StoreArgs};
+use crate::args::{AmbassadorArgs, DevArgs, EngineArgs, EngineFlags, GlobalFlags, ProxyArgs, StoreArgs};
 use crate::daemon::ambassador;
-use crate::daemon::announcing::Announcing;
-use crate::daemon::config::{self, Names};
+use crate::daemon::announcer_manager::AnnouncerManager;
+use crate::daemon::config::{self, FlagStyle};
+use crate::daemon::discovery_adapters::local_containers;
 use crate::daemon::dns::{self, DnsServer};
 use crate::daemon::hosts::HostStore;
 use crate::daemon::inodes;
 use crate::daemon::links::StoreLinks;
 use crate::daemon::log;
-use crate::daemon::neighbours::home;
-use crate::daemon::notify;
 use crate::daemon::proxy;
+use crate::daemon::systemd;
 use crate::daemon::tls;
 use crate::exit::INTERRUPTED;
 use crate::terminal::StopSignals;
 use berth_discovery::announce::KeysAtShutdown;
 
 /// Runs a store and an engine that registers in it.
-pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
-    let mut shutdown = begin(false)?;
-    need_root()?;
+pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<()> {
+    let mut shutdown = init_process(false)?;
+    require_root()?;
     if args.store.discovery_fallback != "exit" {
         bail!(
             "--discovery-fallback {}: only with berth store",
@@ -42,7 +42,7 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
     let dns = dns::listen(&args.dns, true).await?;
     let flags = &args.engine;
     let api = config::api(global, flags)?;
-    let host = shutdown.starting(HostStore::begin(&args, &api)).await?;
+    let host = shutdown.interruptible(HostStore::start(&args, &api)).await?;
     let dns = dns.serve(Some(host.client.clone()), &flags.prefix, true)?;
     let api = ApiConfig {
         hosts: Some(host.api()),
@@ -63,45 +63,45 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
     {
         Ok(engine) => engine,
         Err(error) => {
-            shutdown.during(host.end()).await;
+            shutdown.defer_during(host.stop()).await;
             return Err(error);
         }
     };
-    if let Some(announcing) = &engine.announcing {
-        host.announced_by(announcing);
+    if let Some(announcer) = &engine.announcer {
+        host.set_announcer(announcer);
     }
-    notify::ready();
-    let lost = engine.until_end(&mut shutdown).await;
-    let ending = async {
+    systemd::notify_ready();
+    let run_result = engine.wait_for_shutdown(&mut shutdown).await;
+    let stopping = async {
         let stops = stops_containers(flags).await?;
-        host.engine_ends(!stops).await;
-        engine.end(stops).await
+        host.on_engine_shutdown(!stops).await;
+        engine.stop(stops).await
     };
-    let ended = shutdown.during(ending).await;
+    let stop_result = shutdown.defer_during(stopping).await;
     drop(dns);
-    shutdown.during(host.end()).await;
-    ended.and(lost)
+    shutdown.defer_during(host.stop()).await;
+    stop_result.and(run_result)
 }
 
 /// Runs a store.
 pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
-    let mut shutdown = begin(args.until_stdin_ends)?;
-    let config = config::node(&args.store, &args.data_dir, Names::Berth)?;
+    let mut shutdown = init_process(args.until_stdin_ends)?;
+    let config = config::node(&args.store, &args.data_dir, FlagStyle::Berth)?;
     let may_forward = args.store.discovery_fallback == "proxy" && config.discovery.is_some();
     let dns = dns::listen(&args.dns.listen, !may_forward).await?;
     if may_forward && !dns.is_empty() {
         bail!("--listen-dns: not together with --discovery-fallback proxy");
     }
     let settings = config.tls.client.clone();
-    let gateway = may_forward.then(|| proxy::instead_of(&config)).transpose()?;
+    let gateway = may_forward.then(|| proxy::fallback_config(&config)).transpose()?;
     // What the directory was before it stays.
     let was_gateway = proxy::state_file(&args.data_dir).exists() && !args.data_dir.join("member").exists();
     let node = match gateway {
-        Some(gateway) if was_gateway => return forward(shutdown, gateway).await,
+        Some(gateway) if was_gateway => return run_gateway(shutdown, gateway).await,
         gateway => match (start_node(&mut shutdown, config).await, gateway) {
-            (Err(error), Some(gateway)) if is_one_too_many(&error) => {
+            (Err(error), Some(gateway)) if is_discovery_full(&error) => {
                 tracing::warn!("{error:#}: going on as a gateway to it (--discovery-fallback proxy)");
-                return forward(shutdown, gateway).await;
+                return run_gateway(shutdown, gateway).await;
             }
             (started, _) => started?,
         },
@@ -109,20 +109,23 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
     let dns = if dns.is_empty() {
         None
     } else {
-        let store = config::with_user(own_store(&node, &settings)?, args.dns.store_username.as_deref());
+        let store = config::with_user(
+            local_store_client(&node, &settings)?,
+            args.dns.store_username.as_deref(),
+        );
         Some(dns.serve(Some(store), &args.dns.prefix, false)?)
     };
-    notify::ready();
+    systemd::notify_ready();
     shutdown.requested().await;
     drop(dns);
-    shutdown.during(node.shutdown()).await;
+    shutdown.defer_during(node.shutdown()).await;
     Ok(())
 }
 
 /// Runs an engine.
-pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<()> {
-    let mut shutdown = begin(args.until_stdin_ends)?;
-    need_root()?;
+pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
+    let mut shutdown = init_process(args.until_stdin_ends)?;
+    require_root()?;
     // Who names the members as for a client means the same.
     let named = Some(global.endpoints.as_str()).filter(|_| global.endpoints_typed);
     let store = args
@@ -131,7 +134,7 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
         .or(named)
         .map(EtcdClient::from_list)
         .transpose();
-    let store_tls = tls::of_engine(&args.store_tls)?;
+    let store_tls = tls::for_engine(&args.store_tls)?;
     let user = args.engine.store_username.as_deref();
     let store = store
         .context("--store")?
@@ -147,7 +150,7 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
     let api = config::api(global, &args.engine)?;
     let store = store.map(|store| (store, None));
     let gate = super::cleanup::gate(&args);
-    let half = start_engine(
+    let engine = start_engine(
         &mut shutdown,
         api,
         &args.engine,
@@ -157,13 +160,13 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
         gate,
     )
     .await?;
-    notify::ready();
-    let lost = half.until_end(&mut shutdown).await;
-    let ending = async { half.end(stops_containers(&args.engine).await?).await };
-    shutdown.during(ending).await.and(lost)
+    systemd::notify_ready();
+    let run_result = engine.wait_for_shutdown(&mut shutdown).await;
+    let stopping = async { engine.stop(stops_containers(&args.engine).await?).await };
+    shutdown.defer_during(stopping).await.and(run_result)
 }
 
-fn begin(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
+fn init_process(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
     log::to_stderr();
     Shutdown::new(until_stdin_ends)
 }
@@ -173,51 +176,57 @@ pub(crate) fn member(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut shutdown = Shutdown::new(false)?;
-        let node = start_node(&mut shutdown, config).await.map_err(for_etcd)?;
-        notify::ready();
+        let node = start_node(&mut shutdown, config)
+            .await
+            .map_err(with_etcd_flag_names)?;
+        systemd::notify_ready();
         shutdown.requested().await;
-        shutdown.during(node.shutdown()).await;
+        shutdown.defer_during(node.shutdown()).await;
         Ok(())
     })
 }
 
 /// Runs a gateway.
-pub(crate) async fn proxy(global: &Global, args: &ProxyArgs) -> anyhow::Result<()> {
-    let shutdown = begin(false)?;
-    forward(shutdown, proxy::settings(global, args)?).await
+pub(crate) async fn proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()> {
+    let shutdown = init_process(false)?;
+    run_gateway(shutdown, proxy::settings(global, args)?).await
 }
 
 /// Runs an ambassador.
 pub(crate) async fn ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
-    let mut shutdown = begin(false)?;
+    let mut shutdown = init_process(false)?;
     let ambassador = ambassador::start(store, args).await?;
-    notify::ready();
+    systemd::notify_ready();
     shutdown.requested().await;
-    shutdown.during(ambassador.end()).await;
+    shutdown.defer_during(ambassador.shutdown()).await;
     Ok(())
 }
 
 /// Runs a gateway, to its end. The log is there already.
 pub(crate) fn gateway(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async { forward(Shutdown::new(false)?, config).await.map_err(for_etcd) })
+    runtime.block_on(async {
+        run_gateway(Shutdown::new(false)?, config)
+            .await
+            .map_err(with_etcd_flag_names)
+    })
 }
 
 /// A failure of a start in the words of who called etcd.
-fn for_etcd(error: anyhow::Error) -> anyhow::Error {
+fn with_etcd_flag_names(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<NodeError>() {
-        Ok(error) => error.with_flags_of_etcd().into(),
+        Ok(error) => error.with_etcd_flag_names().into(),
         Err(error) => error,
     }
 }
 
-async fn forward(mut shutdown: Shutdown, config: ProxyConfig) -> anyhow::Result<()> {
-    let gateway = shutdown.starting(Proxy::start(config)).await?;
+async fn run_gateway(mut shutdown: Shutdown, config: ProxyConfig) -> anyhow::Result<()> {
+    let gateway = shutdown.interruptible(Proxy::start(config)).await?;
     let addresses: Vec<String> = gateway.addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), "gateway ready");
-    notify::ready();
+    systemd::notify_ready();
     shutdown.requested().await;
-    shutdown.during(gateway.shutdown()).await;
+    shutdown.defer_during(gateway.shutdown()).await;
     Ok(())
 }
 
@@ -235,7 +244,7 @@ fn raise_file_limit() {
     }
 }
 
-fn need_root() -> anyhow::Result<()> {
+fn require_root() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("the engine makes namespaces, mounts and networks: run it as root");
     }
@@ -243,7 +252,7 @@ fn need_root() -> anyhow::Result<()> {
 }
 
 /// Whether a member did not start because the directory of `--discovery` has as many as it wants.
-pub(crate) fn is_one_too_many(error: &anyhow::Error) -> bool {
+pub(crate) fn is_discovery_full(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
         Some(NodeError::Bootstrap(BootstrapError::DiscoveryFull { .. }))
@@ -252,24 +261,24 @@ pub(crate) fn is_one_too_many(error: &anyhow::Error) -> bool {
 
 async fn start_node(shutdown: &mut Shutdown, config: NodeConfig) -> anyhow::Result<Node> {
     inodes::watch(&config.data_dir);
-    tls::make_own(&config)?;
+    tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
-    let node = shutdown.starting(Node::start(config)).await?;
+    let node = shutdown.interruptible(Node::start(config)).await?;
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
     Ok(node)
 }
 
 /// A client of the store in this process.
-fn own_store(node: &Node, settings: &TlsSettings) -> anyhow::Result<EtcdClient> {
-    let tls = tls::of_own_store(settings)?;
+fn local_store_client(node: &Node, settings: &TlsSettings) -> anyhow::Result<EtcdClient> {
+    let tls = tls::for_local_store(settings)?;
     Ok(EtcdClient::from_list(&node.client_urls().join(","))?.with_tls(tls))
 }
 
 /// An engine and what keeps its keys.
-struct EngineHalf {
+struct RunningEngine {
     daemon: Daemon,
-    announcing: Option<Arc<Announcing>>,
+    announcer: Option<Arc<AnnouncerManager>>,
 }
 
 /// Starts an engine, and registers its containers in a store: that of this process, which may be a cluster's, or another one.
@@ -281,12 +290,12 @@ async fn start_engine(
     store: Option<(EtcdClient, Option<&HostStore>)>,
     dns: &DnsServer,
     gate: Option<Arc<dyn StartGate>>,
-) -> anyhow::Result<EngineHalf> {
+) -> anyhow::Result<RunningEngine> {
     inodes::watch(data_dir);
     let links = store
         .as_ref()
         .map(|(store, _)| StoreLinks::new(store.clone(), &flags.prefix, dns.services()));
-    let known = links.as_ref().map(|links| links.services().clone());
+    let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn Services>);
     let host = store.as_ref().and_then(|(_, host)| *host);
     let cluster = host.and_then(HostStore::advertised);
@@ -297,18 +306,18 @@ async fn start_engine(
         ..config::engine(flags, data_dir)?
     };
     let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
-    let daemon = shutdown.during(Daemon::start(api, config)).await?;
-    dns::admit(dns, daemon.engine().handle());
-    if let Some(known) = known {
-        known.settle_at(home(daemon.engine()));
+    let daemon = shutdown.defer_during(Daemon::start(api, config)).await?;
+    dns::allow_containers(dns, daemon.engine().handle());
+    if let Some(service_cache) = service_cache {
+        service_cache.set_local_containers(local_containers(daemon.engine()));
     }
-    let announcing = match store {
+    let announcer = match store {
         None => None,
-        Some((store, _)) => match Announcing::start(&daemon, &data_dir, flags, store, cluster).await {
-            Ok(announcing) => Some(announcing),
+        Some((store, _)) => match AnnouncerManager::start(&daemon, &data_dir, flags, store, cluster).await {
+            Ok(announcer) => Some(announcer),
             Err(error) => {
                 shutdown
-                    .during(daemon.shutdown(ShutdownMode::KeepContainers))
+                    .defer_during(daemon.shutdown(ShutdownMode::KeepContainers))
                     .await?;
                 return Err(error);
             }
@@ -318,35 +327,35 @@ async fn start_engine(
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
-    tokio::spawn(super::mounted_sockets::renew(socket.clone()));
+    tokio::spawn(super::mounted_sockets::remount(socket.clone()));
     tracing::info!(socket = %socket.display(), data = %data_dir.display(), "engine ready");
-    Ok(EngineHalf { daemon, announcing })
+    Ok(RunningEngine { daemon, announcer })
 }
 
 /// Whether the containers end with the engine.
 async fn stops_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
-    Ok(flags.stop_containers || tokio::task::spawn_blocking(notify::host_ends).await?)
+    Ok(flags.stop_containers || tokio::task::spawn_blocking(systemd::is_host_shutting_down).await?)
 }
 
-impl EngineHalf {
+impl RunningEngine {
     /// Waits for a request to end, or for a reason: an engine that nobody can talk to any more.
-    async fn until_end(&self, shutdown: &mut Shutdown) -> anyhow::Result<()> {
+    async fn wait_for_shutdown(&self, shutdown: &mut Shutdown) -> anyhow::Result<()> {
         tokio::select! {
             () = shutdown.requested() => Ok(()),
-            () = self.daemon.lost() => Err(anyhow::anyhow!("the process that clients talk to has ended")),
+            () = self.daemon.front_exited() => Err(anyhow::anyhow!("the process that clients talk to has ended")),
         }
     }
 
     /// The keys of containers that are about to end go first: nobody should be sent there. Those of containers that run on
     /// stay, for the next engine to renew.
-    async fn end(self, stops: bool) -> anyhow::Result<()> {
-        let (mode, parting) = if stops {
-            (ShutdownMode::StopAndTeardown, KeysAtShutdown::TakeKeys)
+    async fn stop(self, stops: bool) -> anyhow::Result<()> {
+        let (mode, keys_at_shutdown) = if stops {
+            (ShutdownMode::StopAndTeardown, KeysAtShutdown::Delete)
         } else {
-            (ShutdownMode::KeepContainers, KeysAtShutdown::LeaveKeys)
+            (ShutdownMode::KeepContainers, KeysAtShutdown::Keep)
         };
-        if let Some(announcing) = self.announcing {
-            announcing.end(parting).await;
+        if let Some(announcer) = self.announcer {
+            announcer.stop(keys_at_shutdown).await;
         }
         self.daemon.shutdown(mode).await.context("ending the engine")
     }
@@ -364,13 +373,13 @@ impl Shutdown {
         raise_file_limit();
         Ok(Self {
             signals: StopSignals::new()?,
-            stdin: until_stdin_ends.then(|| tokio::spawn(stdin_end())),
+            stdin: until_stdin_ends.then(|| tokio::spawn(stdin_eof())),
             requested: false,
         })
     }
 
     /// Carries on with `work` to its end. A first request to end is kept for later, a second one ends the process at once.
-    async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    async fn defer_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -388,7 +397,7 @@ impl Shutdown {
 
     /// Waits for a store's start, or a gateway's, which may wait for other members as long as they do not come. A request gives it
     /// up: whatever was begun can be cut off at any point, as by a loss of power.
-    async fn starting<T>(&mut self, work: impl Future<Output = T>) -> T {
+    async fn interruptible<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
             signal = self.signals.next() => {
@@ -416,7 +425,7 @@ impl Shutdown {
 }
 
 /// Returns when standard input ends.
-async fn stdin_end() {
+async fn stdin_eof() {
     let mut stdin = tokio::io::stdin();
     let mut sink = [0; 256];
     while let Ok(1..) = stdin.read(&mut sink).await {}

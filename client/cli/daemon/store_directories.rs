@@ -105,16 +105,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_that_an_older_version_left_behind_is_not_taken_for_the_hosts_own() -> anyhow::Result<()> {
-        let folder = tempfile::tempdir()?;
-        fs::create_dir_all(folder.path().join("store/own"))?;
-        fs::create_dir_all(folder.path().join("store.before-join/obsolete"))?;
-        let directories = StoreDirectories::new(folder.path().join("store"));
+    fn stale_data_from_an_older_version_is_not_restored() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        fs::create_dir_all(directory.path().join("store/own"))?;
+        fs::create_dir_all(directory.path().join("store.before-join/obsolete"))?;
+        let directories = StoreDirectories::new(directory.path().join("store"));
         assert!(!directories.has_saved());
         directories.save()?;
         directories.restore()?;
         assert!(
-            folder.path().join("store/own").exists() && folder.path().join("store.left-1/obsolete").exists()
+            directory.path().join("store/own").exists()
+                && directory.path().join("store.left-1/obsolete").exists()
         );
         Ok(())
     }
@@ -127,15 +128,15 @@ mod tests {
             StoreDirectories::retire_saved,
         ];
         for order in 0..27_usize {
-            let folder = tempfile::tempdir()?;
-            let directories = StoreDirectories::new(folder.path().join("store"));
+            let directory = tempfile::tempdir()?;
+            let directories = StoreDirectories::new(directory.path().join("store"));
             let mut created = 0;
             for step in [order % 3, order / 3 % 3, order / 9] {
                 if fs::create_dir(&directories.current).is_ok() {
                     created += 1;
                 }
                 steps[step](&directories)?;
-                let kept = fs::read_dir(folder.path())?
+                let kept = fs::read_dir(directory.path())?
                     .flatten()
                     .filter(|entry| entry.path().is_dir());
                 assert_eq!(kept.count(), created, "order {order}");

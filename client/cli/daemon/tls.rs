@@ -19,7 +19,7 @@ pub(crate) struct PortTlsFlags {
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) trusted_ca: Option<PathBuf>,
-    pub(crate) demand: bool,
+    pub(crate) require_client_cert: bool,
     /// The old name of both.
     pub(crate) ca: Option<PathBuf>,
     pub(crate) crl: Option<PathBuf>,
@@ -39,13 +39,13 @@ impl ProtocolFlags {
 
 /// The kinds of ports; their flags differ by what is in front.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ListenerKind {
     Clients,
     Peers,
 }
 
-impl Kind {
-    fn before(self) -> &'static str {
+impl ListenerKind {
+    fn flag_prefix(self) -> &'static str {
         match self {
             Self::Clients => "--",
             Self::Peers => "--peer-",
@@ -62,19 +62,19 @@ impl Kind {
 
 impl PortTlsFlags {
     /// Whether addresses without a scheme are https.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         self.cert.is_some() || self.auto
     }
 
     /// The settings of the port. Files that a store makes for itself are not made yet.
-    pub(crate) fn settings(self, kind: Kind, data_dir: &Path) -> Result<TlsSettings, String> {
-        let before = kind.before();
+    pub(crate) fn settings(self, kind: ListenerKind, data_dir: &Path) -> Result<TlsSettings, String> {
+        let flag_prefix = kind.flag_prefix();
         if self.ca.is_some() && self.trusted_ca.is_some() {
             return Err(format!(
-                "{before}ca-file: not together with {before}trusted-ca-file"
+                "{flag_prefix}ca-file: not together with {flag_prefix}trusted-ca-file"
             ));
         }
-        let demand = self.demand || self.ca.is_some();
+        let require_client_cert = self.require_client_cert || self.ca.is_some();
         let trusted_ca = self.trusted_ca.or(self.ca);
         let (mut cert, mut key) = (self.cert, self.key);
         if self.auto {
@@ -82,15 +82,15 @@ impl PortTlsFlags {
                 (cert.is_some(), "cert-file"),
                 (key.is_some(), "key-file"),
                 (trusted_ca.is_some(), "trusted-ca-file"),
-                (demand, "client-cert-auth"),
+                (require_client_cert, "client-cert-auth"),
             ] {
                 if given {
-                    let name = if kind == Kind::Clients && name == "client-cert-auth" {
+                    let name = if kind == ListenerKind::Clients && name == "client-cert-auth" {
                         "--client-cert-auth".to_owned()
                     } else {
-                        format!("{before}{name}")
+                        format!("{flag_prefix}{name}")
                     };
-                    return Err(format!("{before}auto-tls: not together with {name}"));
+                    return Err(format!("{flag_prefix}auto-tls: not together with {name}"));
                 }
             }
             let dir = data_dir.join(FIXTURES).join(kind.directory());
@@ -101,13 +101,13 @@ impl PortTlsFlags {
             cert,
             key,
             trusted_ca,
-            demand,
+            require_client_cert,
             crl: self.crl,
             allowed_cn: self.allowed_cn,
             allowed_hostname: self.allowed_hostname,
-            self_made: self.auto,
-            any_address: self.any_address,
-            name_of_members: None,
+            self_signed: self.auto,
+            skip_san_verification: self.any_address,
+            peer_server_name: None,
             protocol: self.protocol,
         })
     }
@@ -115,14 +115,14 @@ impl PortTlsFlags {
 
 impl TlsFlags {
     /// What was said about the port for clients, and about that for members.
-    pub(crate) fn asked(&self) -> Result<(PortTlsFlags, PortTlsFlags), TlsError> {
+    pub(crate) fn client_and_peer(&self) -> Result<(PortTlsFlags, PortTlsFlags), TlsError> {
         let flags = self.clone();
         let protocol = flags.protocol.read()?;
         let clients = PortTlsFlags {
             cert: flags.cert_file,
             key: flags.key_file,
             trusted_ca: flags.trusted_ca_file,
-            demand: flags.client_cert_auth,
+            require_client_cert: flags.client_cert_auth,
             ca: flags.ca_file,
             crl: flags.client_crl_file,
             allowed_cn: flags.client_cert_allowed_cn,
@@ -135,7 +135,7 @@ impl TlsFlags {
             cert: flags.peer_cert_file,
             key: flags.peer_key_file,
             trusted_ca: flags.peer_trusted_ca_file,
-            demand: flags.peer_client_cert_auth,
+            require_client_cert: flags.peer_client_cert_auth,
             ca: flags.peer_ca_file,
             crl: flags.peer_crl_file,
             allowed_cn: flags.peer_cert_allowed_cn,
@@ -149,7 +149,7 @@ impl TlsFlags {
 }
 
 /// Makes the certificates that the store is to make for itself, for the hosts that it is called by.
-pub(crate) fn make_own(config: &NodeConfig) -> anyhow::Result<()> {
+pub(crate) fn generate_self_signed(config: &NodeConfig) -> anyhow::Result<()> {
     let NodeTls {
         client_listen,
         client,
@@ -177,10 +177,10 @@ pub(crate) fn make_own(config: &NodeConfig) -> anyhow::Result<()> {
     ];
     for (settings, hosts, flag) in sets {
         if let (true, Some(dir)) = (
-            settings.self_made,
+            settings.self_signed,
             settings.cert.as_deref().and_then(Path::parent),
         ) {
-            cert::self_made(dir, &hosts).context(flag)?;
+            cert::ensure_self_signed(dir, &hosts).context(flag)?;
         }
     }
     Ok(())
@@ -189,17 +189,17 @@ pub(crate) fn make_own(config: &NodeConfig) -> anyhow::Result<()> {
 /// The host of a URL, without brackets.
 fn host(url: &str) -> Option<String> {
     let rest = url.split_once("://")?.1;
-    let place = rest.split('/').next()?;
-    let host = match place.rsplit_once(':') {
+    let address = rest.split('/').next()?;
+    let host = match address.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() => host,
-        Some(_) | None => place,
+        Some(_) | None => address,
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
     (!host.is_empty()).then(|| host.to_owned())
 }
 
 /// The engine's way to a store.
-pub(crate) fn of_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTls>> {
+pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTls>> {
     let files = TlsFiles {
         ca: flags.store_ca_file.clone(),
         cert: flags.store_cert_file.clone(),
@@ -215,17 +215,17 @@ pub(crate) fn of_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTl
 
 impl ApiTls {
     /// A file that was named, or the one of that name in the directory.
-    fn file(&self, named: &Option<PathBuf>, usual: &str) -> Option<PathBuf> {
-        let in_directory = || Some(self.tlscertpath.as_ref()?.join(usual));
+    fn file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
+        let in_directory = || Some(self.tlscertpath.as_ref()?.join(default));
         named.clone().or_else(in_directory)
     }
 
     /// The files of an engine's TCP ports: all of them are needed.
     pub(crate) fn for_server(&self, crl: Option<PathBuf>) -> anyhow::Result<berth_docker_api::TlsFiles> {
-        let need = |named: &Option<PathBuf>, flag: &str, usual: &str| {
-            let file = self.file(named, usual);
+        let need = |named: &Option<PathBuf>, flag: &str, default: &str| {
+            let file = self.file(named, default);
             file.with_context(|| {
-                format!("{flag}: it is needed with --tlsverify (or --tlscertpath, with {usual} in it)")
+                format!("{flag}: it is needed with --tlsverify (or --tlscertpath, with {default} in it)")
             })
         };
         Ok(berth_docker_api::TlsFiles {
@@ -253,15 +253,15 @@ impl ApiTls {
 
 /// The way of a process to its own store. What answers at an address that this process listens on is itself, so that nothing
 /// has to be checked; where clients have to show a certificate, the store's own one has to be one for clients, too.
-pub(crate) fn of_own_store(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
+pub(crate) fn for_local_store(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
     if settings.cert.is_none() {
         return Ok(None);
     }
-    let shown = |file: &Option<PathBuf>| file.clone().filter(|_| settings.demand);
+    let client_identity = |file: &Option<PathBuf>| file.clone().filter(|_| settings.require_client_cert);
     let files = TlsFiles {
         ca: None,
-        cert: shown(&settings.cert),
-        key: shown(&settings.key),
+        cert: client_identity(&settings.cert),
+        key: client_identity(&settings.key),
         insecure: true,
     };
     Ok(Some(ClientTls::new(&files).context("--cert-file, --key-file")?))
@@ -272,51 +272,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_contradicts_itself_names_its_flags() {
+    fn conflicting_tls_flags_are_named_in_the_error() {
         let file = || Some(PathBuf::from("/f"));
-        let check = |kind, asked: PortTlsFlags| asked.settings(kind, Path::new("/d"));
+        let check = |kind, flags: PortTlsFlags| flags.settings(kind, Path::new("/d"));
         let both = PortTlsFlags {
             ca: file(),
             trusted_ca: file(),
             ..PortTlsFlags::default()
         };
         assert_eq!(
-            check(Kind::Peers, both),
+            check(ListenerKind::Peers, both),
             Err("--peer-ca-file: not together with --peer-trusted-ca-file".to_owned())
         );
-        let auto = |demand, cert| PortTlsFlags {
+        let auto = |require_client_cert, cert| PortTlsFlags {
             auto: true,
-            demand,
+            require_client_cert,
             cert,
             ..PortTlsFlags::default()
         };
         assert_eq!(
-            check(Kind::Clients, auto(true, None)),
+            check(ListenerKind::Clients, auto(true, None)),
             Err("--auto-tls: not together with --client-cert-auth".to_owned())
         );
         assert_eq!(
-            check(Kind::Peers, auto(false, file())),
+            check(ListenerKind::Peers, auto(false, file())),
             Err("--peer-auto-tls: not together with --peer-cert-file".to_owned())
         );
-        let own = check(Kind::Peers, auto(false, None)).expect("settings");
-        assert!(own.self_made && own.cert == Some(PathBuf::from("/d/fixtures/peer/cert.pem")));
+        let own = check(ListenerKind::Peers, auto(false, None)).expect("settings");
+        assert!(own.self_signed && own.cert == Some(PathBuf::from("/d/fixtures/peer/cert.pem")));
         let old = PortTlsFlags {
             ca: file(),
             ..PortTlsFlags::default()
         };
-        let old = check(Kind::Clients, old).expect("settings");
-        assert!(old.demand && old.trusted_ca == file());
+        let old = check(ListenerKind::Clients, old).expect("settings");
+        assert!(old.require_client_cert && old.trusted_ca == file());
     }
 
     #[test]
-    fn hosts_of_urls() {
-        for (url, wanted) in [
+    fn extracts_host_from_url() {
+        for (url, expected) in [
             ("https://h:1", Some("h")),
             ("https://[::1]:1/", Some("::1")),
             ("https://h", Some("h")),
             ("h:1", None),
         ] {
-            assert_eq!(host(url).as_deref(), wanted, "{url}");
+            assert_eq!(host(url).as_deref(), expected, "{url}");
         }
     }
 }

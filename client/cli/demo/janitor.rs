@@ -18,24 +18,24 @@ use anyhow::{Context, bail};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
-use super::world::{LOOK, Names};
+use super::environment::{POLL_INTERVAL, ResourceNames};
 use crate::daemon::config;
 use crate::terminal::report;
 
 /// The hidden command.
-pub(crate) const JANITOR: &str = "__janitor";
+pub(crate) const JANITOR_SUBCOMMAND: &str = "__janitor";
 
 /// What it says when the directory is there.
 pub(super) const READY: &[u8] = b"ready\n";
 
 /// Longest time for everything.
-pub(super) const LONGEST_WORK: Duration = Duration::from_secs(120);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Longest wait for the end of store and engine, which have lost their standard input too.
-const LONGEST_END: Duration = Duration::from_secs(45);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) fn run() -> ! {
-    match work(std::env::args_os().nth(2)) {
+    match wait_and_clean_up(std::env::args_os().nth(2)) {
         Ok(()) => exit(0),
         Err(error) => {
             report(&format!("the demo could not be cleaned up: {error:#}"));
@@ -44,7 +44,7 @@ pub(crate) fn run() -> ! {
     }
 }
 
-fn work(names: Option<OsString>) -> anyhow::Result<()> {
+fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
     // Only the end of the demo counts.
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT] {
@@ -52,73 +52,73 @@ fn work(names: Option<OsString>) -> anyhow::Result<()> {
     }
     signals.thread_block()?;
     let names = names.context("the names of the demo are needed")?;
-    let names: Names = serde_json::from_slice(names.as_encoded_bytes())?;
+    let names: ResourceNames = serde_json::from_slice(names.as_encoded_bytes())?;
     DirBuilder::new()
         .mode(0o700)
         .create(&names.directory)
         .with_context(|| names.directory.display().to_string())?;
     // A demo that has ended meanwhile does not read it.
     let _ = std::io::stdout().write_all(READY);
-    let mut news = String::new();
-    std::io::stdin().lock().read_to_string(&mut news)?;
-    let deadline = Instant::now() + LONGEST_WORK;
-    for id in processes(&news) {
-        await_end(id);
+    let mut input = String::new();
+    std::io::stdin().lock().read_to_string(&mut input)?;
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
+    for pid in latest_pids(&input) {
+        wait_or_kill(pid);
     }
-    if !news.lines().any(|line| line == "clean") && names.engine_dir().exists() {
+    if !input.lines().any(|line| line == "clean") && names.engine_dir().exists() {
         teardown(&names, deadline)?;
     }
     remove(&names.directory, deadline)
 }
 
 /// The last process of each name.
-fn processes(news: &str) -> Vec<i32> {
-    let named: BTreeMap<&str, i32> = news
+fn latest_pids(input: &str) -> Vec<i32> {
+    let named: BTreeMap<&str, i32> = input
         .lines()
         .filter_map(|line| line.split_once(' '))
-        .filter_map(|(name, id)| Some((name, id.parse().ok().filter(|id| *id > 1)?)))
+        .filter_map(|(name, pid)| Some((name, pid.parse().ok().filter(|pid| *pid > 1)?)))
         .collect();
     named.into_values().collect()
 }
 
 /// Waits for a process that is about to end by itself, and ends it when it does not.
-fn await_end(id: i32) {
-    let deadline = Instant::now() + LONGEST_END;
-    while Path::new(&format!("/proc/{id}")).exists() && !is_zombie(id) {
+fn wait_or_kill(pid: i32) {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    while Path::new(&format!("/proc/{pid}")).exists() && !is_zombie(pid) {
         if Instant::now() > deadline {
             // It may have ended just now.
-            let _ = kill(Pid::from_raw(id), Signal::SIGKILL);
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             return;
         }
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
 }
 
 /// Whether a process has ended and only its parent has not asked yet.
-fn is_zombie(id: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
+fn is_zombie(pid: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')')
         .is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'))
 }
 
 /// Starts the engine once more: it adopts what runs, sees the end of its standard input, and takes everything down.
-fn teardown(names: &Names, deadline: Instant) -> anyhow::Result<()> {
+fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     let executable = config::executable()?;
     loop {
-        let ended = names
+        let status = names
             .engine(&executable)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .status()
             .context("starting the engine to take everything down")?;
-        if ended.success() {
+        if status.success() {
             return Ok(());
         }
         if Instant::now() > deadline {
-            bail!("the engine that should take everything down ended with {ended}");
+            bail!("the engine that should take everything down ended with {status}");
         }
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
 }
 
@@ -130,7 +130,7 @@ fn remove(directory: &Path, deadline: Instant) -> anyhow::Result<()> {
             Err(error) if Instant::now() > deadline => {
                 return Err(error).with_context(|| directory.display().to_string());
             }
-            Err(_) => sleep(LOOK),
+            Err(_) => sleep(POLL_INTERVAL),
         }
     }
 }
@@ -140,11 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_process_of_a_name_counts() {
+    fn last_pid_of_each_name_wins() {
         assert_eq!(
-            processes("store 10\nengine 11\nengine 12\nclean\nx y\n"),
+            latest_pids("store 10\nengine 11\nengine 12\nclean\nx y\n"),
             [12, 10]
         );
-        assert_eq!(processes("engine 1\n"), Vec::<i32>::new());
+        assert_eq!(latest_pids("engine 1\n"), Vec::<i32>::new());
     }
 }

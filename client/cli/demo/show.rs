@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::demo::world::World;
+use crate::demo::environment::DemoEnvironment;
 use crate::terminal::print_line;
 
 /// Lines of each log that a failure shows.
@@ -12,11 +12,11 @@ pub(super) fn heading(text: &str) -> io::Result<()> {
     print_line(&format!("\n{text}"))
 }
 
-pub(super) fn right(text: &str) -> io::Result<()> {
+pub(super) fn success(text: &str) -> io::Result<()> {
     print_line(&format!("  ✓ {text}"))
 }
 
-pub(super) fn wrong(text: &str) -> io::Result<()> {
+pub(super) fn failure(text: &str) -> io::Result<()> {
     print_line(&format!("  ✗ {text}"))
 }
 
@@ -25,11 +25,11 @@ pub(super) fn wait(text: &str) -> io::Result<()> {
 }
 
 /// A command line that can be pasted.
-pub(super) fn command(words: &[&str]) -> io::Result<()> {
-    print_line(&format!("  $ {}", shell_line(words)))
+pub(super) fn command(args: &[&str]) -> io::Result<()> {
+    print_line(&format!("  $ {}", shell_line(args)))
 }
 
-pub(super) fn answer(text: &str) -> io::Result<()> {
+pub(super) fn response(text: &str) -> io::Result<()> {
     for line in text.trim_end().lines() {
         print_line(&format!("    {line}"))?;
     }
@@ -37,7 +37,7 @@ pub(super) fn answer(text: &str) -> io::Result<()> {
 }
 
 /// The ends of the logs of store and engine.
-pub(super) fn logs(world: &World) -> io::Result<()> {
+pub(super) fn logs(world: &DemoEnvironment) -> io::Result<()> {
     for path in world.logs() {
         let Ok(text) = std::fs::read_to_string(&path) else {
             continue;
@@ -52,17 +52,17 @@ pub(super) fn logs(world: &World) -> io::Result<()> {
 }
 
 /// Words as a shell takes them.
-fn shell_line(words: &[&str]) -> String {
-    let quoted: Vec<String> = words.iter().map(|word| quote(word)).collect();
+fn shell_line(args: &[&str]) -> String {
+    let quoted: Vec<String> = args.iter().map(|arg| quote(arg)).collect();
     quoted.join(" ")
 }
 
-fn quote(word: &str) -> String {
+fn quote(arg: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    if !word.is_empty() && word.bytes().all(plain) {
-        word.to_owned()
+    if !arg.is_empty() && arg.bytes().all(plain) {
+        arg.to_owned()
     } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+        format!("'{}'", arg.replace('\'', r"'\''"))
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_can_be_pasted() {
+    fn command_lines_are_shell_quoted() {
         assert_eq!(
             shell_line(&["curl", "-s", "http://h:1/k?a=b&c=d", "-d", "it's", ""]),
             r"curl -s 'http://h:1/k?a=b&c=d' -d 'it'\''s' ''"

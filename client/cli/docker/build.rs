@@ -9,16 +9,16 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use berth_engine::{Registries, RegistryOptions, named_to_header};
+use berth_engine::{Registries, RegistryOptions, encode_map_header};
 use berth_images::{
-    Ignored, LONGEST_DOCKERFILE, PackMode, decode_text, end_archive, pack_directory, pack_text,
+    IgnoreRules, MAX_DOCKERFILE_BYTES, PackMode, decode_text, end_archive, pack_directory, pack_text,
 };
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::docker::ProgressMessage;
 use serde_json::json;
 use tokio::net::unix::pipe::Receiver;
 
-use crate::args::{BuildArgs, Global, Output};
+use crate::args::{BuildArgs, GlobalFlags, Output};
 use crate::docker::containers::client;
 use crate::docker::docker_config::all_credentials;
 use crate::exit::{FAILED, Failure, Outcome};
@@ -26,49 +26,49 @@ use crate::terminal::{note_part, print_line};
 use contexts::Contexts;
 
 /// The name of a Dockerfile that is not in the folder.
-const OWN_DOCKERFILE: &str = ".dockerfile.berth";
+const EXTERNAL_DOCKERFILE_NAME: &str = ".dockerfile.berth";
 
 /// What the kernel keeps between the packer and the connection.
-const PIPE: usize = 64 << 10;
+const PIPE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Secrets in all, in bytes: they travel in the head of the request.
-const MOST_SECRETS: usize = 20 << 10;
+const MAX_SECRETS_BYTES: usize = 20 << 10;
 
 /// The longest archive that is fetched for a build, in bytes.
-const LONGEST_REMOTE: u64 = 64 << 30;
+const MAX_REMOTE_CONTEXT_BYTES: u64 = 64 << 30;
 
 /// What is looked at to tell an archive from a Dockerfile.
-const FIRST: u64 = 512;
+const SNIFF_BYTES: u64 = 512;
 
 /// Where an archive shows that it is one, and what stands there.
-const MARK: std::ops::Range<usize> = 257..262;
-const MARKS: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
+const TAR_MAGIC_RANGE: std::ops::Range<usize> = 257..262;
+const COMPRESSION_MAGICS: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
 
 /// What is sent.
-enum Files {
+enum ContextSource {
     /// A folder without what it leaves out, and a Dockerfile from elsewhere.
-    Folder {
+    Directory {
         path: PathBuf,
-        left_out: Vec<Vec<u8>>,
+        excluded: Vec<Vec<u8>>,
         dockerfile: Option<String>,
     },
     /// A Dockerfile alone.
-    Text(String),
+    DockerfileOnly(String),
     /// An archive, the first bytes of which were read, and the rest of it.
     Archive(Vec<u8>, Box<dyn Read + Send>),
 }
 
 /// What is no file and no flag.
 #[derive(Debug, Default)]
-pub(crate) struct Given {
+pub(crate) struct InlineInputs {
     /// The text of a Dockerfile, in the place of a file.
     pub(crate) dockerfile: Option<String>,
     /// Secrets by their ids.
     pub(crate) secrets: BTreeMap<String, String>,
 }
 
-pub(crate) async fn build(global: &Global, args: BuildArgs) -> Outcome {
-    let id = image(&client(global)?, &args, Given::default()).await?;
+pub(crate) async fn build(global: &GlobalFlags, args: BuildArgs) -> Outcome {
+    let id = build_image(&client(global)?, &args, InlineInputs::default()).await?;
     if let Some(file) = &args.iidfile {
         let written = fs::write(file, &id);
         written.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
@@ -81,38 +81,46 @@ pub(crate) async fn build(global: &Global, args: BuildArgs) -> Outcome {
 }
 
 /// Builds an image and gives its id.
-pub(crate) async fn image(client: &EngineClient, args: &BuildArgs, given: Given) -> Result<String, Failure> {
+pub(crate) async fn build_image(
+    client: &EngineClient,
+    args: &BuildArgs,
+    inputs: InlineInputs,
+) -> Result<String, Failure> {
     // What people call a Dockerfile that is sent under a name of ours.
-    let shown = match &args.file {
-        _ if given.dockerfile.is_some() => "dockerfile_inline".to_owned(),
+    let display_name = match &args.file {
+        _ if inputs.dockerfile.is_some() => "dockerfile_inline".to_owned(),
         Some(file) if file.as_os_str() == "-" => "standard input".to_owned(),
         Some(file) => file.display().to_string(),
         None => "Dockerfile".to_owned(),
     };
     let found = match args.context.to_str().filter(|context| is_remote(context)) {
         Some(url) => from_url(url, args).await,
-        None => files(args, given.dockerfile),
+        None => files(args, inputs.dockerfile),
     };
     let (files, dockerfile) = found.map_err(|error| Failure::usage(format!("{error:#}")))?;
-    let options = options(args, dockerfile, given.secrets);
+    let options = options(args, dockerfile, inputs.secrets);
     let options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
     let contexts = Contexts::read(&args.build_context);
     let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
-    if matches!(files, Files::Archive(..)) && !contexts.is_empty() {
+    if matches!(files, ContextSource::Archive(..)) && !contexts.is_empty() {
         return Err(Failure::usage(
             "--build-context: the files of the build must be a folder, and no archive".to_owned(),
         ));
     }
     let (reader, writer) = io::pipe()?;
-    let packing =
-        std::thread::spawn(move || files.write(&contexts, &mut BufWriter::with_capacity(PIPE, writer)));
+    let packing = std::thread::spawn(move || {
+        files.write(
+            &contexts,
+            &mut BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer),
+        )
+    });
     let archive = Receiver::from_owned_fd(OwnedFd::from(reader))?;
     let built = client.build(archive, &options).await;
     let built = match built {
-        Ok(lines) => show(lines, args.quiet).await,
+        Ok(lines) => show_progress(lines, args.quiet).await,
         Err(error) => Err(error.into()),
     };
-    let built = built.map_err(|failure| called(failure, &shown));
+    let built = built.map_err(|failure| with_dockerfile_name(failure, &display_name));
     // The engine has stopped reading when it has failed, and said why.
     match (built, packing.join()) {
         (Ok(id), Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::new(
@@ -124,11 +132,11 @@ pub(crate) async fn image(client: &EngineClient, args: &BuildArgs, given: Given)
 }
 
 /// A failure that names the Dockerfile as people do.
-fn called(failure: Failure, dockerfile: &str) -> Failure {
+fn with_dockerfile_name(failure: Failure, dockerfile: &str) -> Failure {
     let error = failure.error.map(|error| {
         let text = format!("{error:#}");
-        if text.contains(OWN_DOCKERFILE) {
-            anyhow::Error::msg(text.replace(OWN_DOCKERFILE, dockerfile))
+        if text.contains(EXTERNAL_DOCKERFILE_NAME) {
+            anyhow::Error::msg(text.replace(EXTERNAL_DOCKERFILE_NAME, dockerfile))
         } else {
             error
         }
@@ -137,7 +145,7 @@ fn called(failure: Failure, dockerfile: &str) -> Failure {
 }
 
 /// Shows what is said as it comes, and gives the id of the image.
-async fn show(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
+async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
     let mut id = None;
     while let Some(message) = lines.next::<ProgressMessage>().await? {
         if let Some(error) = message.error {
@@ -161,59 +169,62 @@ async fn show(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
 }
 
 /// What is to be sent, and where the Dockerfile is in it.
-fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(Files, String)> {
-    let usual = || "Dockerfile".to_owned();
+fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSource, String)> {
+    let default_name = || "Dockerfile".to_owned();
     if args.context.as_os_str() == "-" {
         return from_reader(Box::new(io::stdin()), args);
     }
-    let folder = &args.context;
-    let whole = fs::canonicalize(folder).with_context(|| folder.display().to_string())?;
+    let directory = &args.context;
+    let root = fs::canonicalize(directory).with_context(|| directory.display().to_string())?;
     let (dockerfile, name) = match &args.file {
-        _ if inline.is_some() => (inline, OWN_DOCKERFILE.to_owned()),
-        None => (None, usual()),
+        _ if inline.is_some() => (inline, EXTERNAL_DOCKERFILE_NAME.to_owned()),
+        None => (None, default_name()),
         Some(file) if file.as_os_str() == "-" => {
             let mut text = Vec::new();
             io::stdin()
-                .take(LONGEST_DOCKERFILE as u64)
+                .take(MAX_DOCKERFILE_BYTES as u64)
                 .read_to_end(&mut text)?;
-            (Some(decode_text(&text)), OWN_DOCKERFILE.to_owned())
+            (Some(decode_text(&text)), EXTERNAL_DOCKERFILE_NAME.to_owned())
         }
         Some(file) => {
-            let found = fs::canonicalize(file).or_else(|_| fs::canonicalize(whole.join(file)));
+            let found = fs::canonicalize(file).or_else(|_| fs::canonicalize(root.join(file)));
             let found = found.with_context(|| file.display().to_string())?;
-            match found.strip_prefix(&whole) {
-                Ok(below) => (None, below.to_string_lossy().into_owned()),
-                Err(_) => (Some(decode_text(&fs::read(&found)?)), OWN_DOCKERFILE.to_owned()),
+            match found.strip_prefix(&root) {
+                Ok(relative) => (None, relative.to_string_lossy().into_owned()),
+                Err(_) => (
+                    Some(decode_text(&fs::read(&found)?)),
+                    EXTERNAL_DOCKERFILE_NAME.to_owned(),
+                ),
             }
         }
     };
-    if dockerfile.is_none() && !whole.join(&name).is_file() {
-        anyhow::bail!("{}: there is no such file", whole.join(&name).display());
+    if dockerfile.is_none() && !root.join(&name).is_file() {
+        anyhow::bail!("{}: there is no such file", root.join(&name).display());
     }
-    let own = whole.join(format!("{name}.dockerignore"));
+    let own = root.join(format!("{name}.dockerignore"));
     let ignored = if own.exists() {
         own
     } else {
-        whole.join(".dockerignore")
+        root.join(".dockerignore")
     };
-    let files = Files::Folder {
-        left_out: left_out(&whole, &ignored, &name)?,
-        path: whole,
+    let files = ContextSource::Directory {
+        excluded: excluded_paths(&root, &ignored, &name)?,
+        path: root,
         dockerfile,
     };
     Ok((files, name))
 }
 
 /// What a file says is left out of a folder.
-fn left_out(folder: &Path, ignored: &Path, dockerfile: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+fn excluded_paths(directory: &Path, ignored: &Path, dockerfile: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let text = match fs::read(ignored) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         text => text.with_context(|| ignored.display().to_string())?,
     };
-    let ignored = Ignored::parse(&decode_text(&text)).with_context(|| ignored.display().to_string())?;
-    let mut left_out = Vec::new();
-    leave_out(folder, "", &ignored, dockerfile, &mut left_out)?;
-    Ok(left_out)
+    let ignored = IgnoreRules::parse(&decode_text(&text)).with_context(|| ignored.display().to_string())?;
+    let mut excluded = Vec::new();
+    collect_excluded(directory, "", &ignored, dockerfile, &mut excluded)?;
+    Ok(excluded)
 }
 
 /// Whether a context is on another host.
@@ -222,7 +233,7 @@ fn is_remote(context: &str) -> bool {
 }
 
 /// An archive or a Dockerfile on a web server.
-async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(Files, String)> {
+async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
     let path = url.split(['#', '?']).next().unwrap_or_default();
     let is_file = url.starts_with("http://") || url.starts_with("https://");
     anyhow::ensure!(
@@ -230,67 +241,81 @@ async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(Files, String)
         "{url}: repositories are not fetched: clone it, and build the folder"
     );
     let registries = Registries::new(RegistryOptions::default());
-    let file = registries.file(url, LONGEST_REMOTE).await?;
+    let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
     // It waits for the server.
     tokio::task::spawn_blocking(move || from_reader(reader, &args)).await?
 }
 
 /// An archive, or a Dockerfile alone.
-fn from_reader(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> anyhow::Result<(Files, String)> {
+fn from_reader(
+    mut reader: Box<dyn Read + Send>,
+    args: &BuildArgs,
+) -> anyhow::Result<(ContextSource, String)> {
     let mut first = Vec::new();
-    (&mut reader).take(FIRST).read_to_end(&mut first)?;
-    let is_archive = first.get(MARK) == Some(b"ustar") || MARKS.iter().any(|mark| first.starts_with(mark));
+    (&mut reader).take(SNIFF_BYTES).read_to_end(&mut first)?;
+    let is_archive = first.get(TAR_MAGIC_RANGE) == Some(b"ustar")
+        || COMPRESSION_MAGICS.iter().any(|magic| first.starts_with(magic));
     let name = args.file.as_ref().map(|file| file.to_string_lossy().into_owned());
     let name = name.unwrap_or_else(|| "Dockerfile".to_owned());
     if is_archive {
-        return Ok((Files::Archive(first, reader), name));
+        return Ok((ContextSource::Archive(first, reader), name));
     }
-    reader.take(LONGEST_DOCKERFILE as u64).read_to_end(&mut first)?;
-    Ok((Files::Text(decode_text(&first)), "Dockerfile".to_owned()))
+    reader.take(MAX_DOCKERFILE_BYTES as u64).read_to_end(&mut first)?;
+    Ok((
+        ContextSource::DockerfileOnly(decode_text(&first)),
+        "Dockerfile".to_owned(),
+    ))
 }
 
 /// Notes what is not sent. The engine needs the Dockerfile and `.dockerignore` whatever that says.
-fn leave_out(
+fn collect_excluded(
     directory: &Path,
-    below: &str,
-    ignored: &Ignored,
+    relative: &str,
+    ignored: &IgnoreRules,
     dockerfile: &str,
-    left_out: &mut Vec<Vec<u8>>,
+    excluded: &mut Vec<Vec<u8>>,
 ) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let path = format!("{below}{}", entry.file_name().to_string_lossy());
+        let path = format!("{relative}{}", entry.file_name().to_string_lossy());
         let is_needed =
             path == dockerfile || path == ".dockerignore" || dockerfile.starts_with(&format!("{path}/"));
         let is_directory = entry.file_type()?.is_dir();
-        if ignored.has(&path) && !is_needed && !(is_directory && ignored.takes_back()) {
-            left_out.push(path.into_bytes());
+        if ignored.excludes(&path) && !is_needed && !(is_directory && ignored.has_negations()) {
+            excluded.push(path.into_bytes());
         } else if is_directory {
-            leave_out(&entry.path(), &format!("{path}/"), ignored, dockerfile, left_out)?;
+            collect_excluded(&entry.path(), &format!("{path}/"), ignored, dockerfile, excluded)?;
         }
     }
     Ok(())
 }
 
-impl Files {
+impl ContextSource {
     fn write(self, contexts: &Contexts, writer: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Folder {
+            Self::Directory {
                 path,
-                left_out,
+                excluded,
                 dockerfile,
             } => {
-                let left_out: Vec<&[u8]> = left_out.iter().map(Vec::as_slice).collect();
-                let folder = File::open(path)?;
-                pack_directory(folder.into(), b"", PackMode::Everything, &left_out, None, writer)?;
+                let excluded: Vec<&[u8]> = excluded.iter().map(Vec::as_slice).collect();
+                let directory = File::open(path)?;
+                pack_directory(
+                    directory.into(),
+                    b"",
+                    PackMode::Everything,
+                    &excluded,
+                    None,
+                    writer,
+                )?;
                 if let Some(text) = dockerfile {
-                    pack_text(OWN_DOCKERFILE, &text, writer)?;
+                    pack_text(EXTERNAL_DOCKERFILE_NAME, &text, writer)?;
                 }
                 contexts.write(writer)?;
                 end_archive(writer)
             }
-            Self::Text(text) => {
+            Self::DockerfileOnly(text) => {
                 pack_text("Dockerfile", &text, writer)?;
                 contexts.write(writer)?;
                 end_archive(writer)
@@ -307,7 +332,7 @@ impl Files {
 fn options(
     args: &BuildArgs,
     dockerfile: String,
-    given: BTreeMap<String, String>,
+    inputs: BTreeMap<String, String>,
 ) -> anyhow::Result<BuildOptions> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
@@ -317,7 +342,7 @@ fn options(
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         (name.to_owned(), value.to_owned())
     });
-    let secrets = secrets(&args.secret, given)?;
+    let secrets = secrets(&args.secret, inputs)?;
     Ok(BuildOptions {
         dockerfile,
         names: args.tag.clone(),
@@ -329,8 +354,8 @@ fn options(
         no_cache: args.no_cache,
         pull: args.pull,
         platform: args.platform.clone(),
-        registries: Some(named_to_header(&all_credentials())),
-        secrets: (!secrets.is_empty()).then(|| named_to_header(&secrets)),
+        registries: Some(encode_map_header(&all_credentials())),
+        secrets: (!secrets.is_empty()).then(|| encode_map_header(&secrets)),
     })
 }
 
@@ -354,8 +379,8 @@ fn secrets(
     }
     let size: usize = secrets.values().map(String::len).sum();
     anyhow::ensure!(
-        size <= MOST_SECRETS,
-        "--secret: {size} bytes are more than {MOST_SECRETS}"
+        size <= MAX_SECRETS_BYTES,
+        "--secret: {size} bytes are more than {MAX_SECRETS_BYTES}"
     );
     Ok(secrets)
 }

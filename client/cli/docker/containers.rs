@@ -1,7 +1,7 @@
 //! ps, stop, restart, kill, rm, inspect, and what all commands for containers share; texts and exit codes are docker's.
 
+pub(crate) mod attach;
 pub(crate) mod files;
-pub(crate) mod join;
 pub(crate) mod operations;
 pub(crate) mod run;
 mod session;
@@ -10,7 +10,7 @@ pub(crate) mod time_args;
 use berth_sdk::{Endpoint, EngineClient, ListOptions, SdkError};
 use serde_json::json;
 
-use crate::args::{Global, InspectArgs, KillArgs, Output, PsArgs, RestartArgs, RmArgs, StopArgs};
+use crate::args::{GlobalFlags, InspectArgs, KillArgs, Output, PsArgs, RestartArgs, RmArgs, StopArgs};
 use crate::docker::output::{self, Width};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
@@ -21,14 +21,14 @@ const PLAIN_PORT: u16 = 2375;
 const TLS_PORT: u16 = 2376;
 
 /// Where the containers of all hosts are, unless `--socket` has said something else.
-const CLUSTER: &str = "unix:///run/berth/cluster.sock";
+const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 /// The client of the engine named on the command line.
-pub(crate) fn client(global: &Global) -> Result<EngineClient, Failure> {
+pub(crate) fn client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
     let tls = global.tls.for_client()?;
     let port = if tls.is_some() { TLS_PORT } else { PLAIN_PORT };
     let host = if global.host == "cluster" {
-        CLUSTER
+        DEFAULT_CLUSTER_SOCKET
     } else {
         &global.host
     };
@@ -39,7 +39,7 @@ pub(crate) fn client(global: &Global) -> Result<EngineClient, Failure> {
     Ok(EngineClient::new(endpoint).with_tls(tls))
 }
 
-pub(crate) async fn ps(global: &Global, args: PsArgs) -> Outcome {
+pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,
         limit: args.last.or(args.latest.then_some(1)),
@@ -65,13 +65,13 @@ pub(crate) async fn ps(global: &Global, args: PsArgs) -> Outcome {
 }
 
 /// `KEY=VALUE` words as pairs.
-pub(crate) fn filters(words: &[String]) -> Result<Vec<(String, String)>, Failure> {
-    let pair = |word: &String| {
-        word.split_once('=')
+pub(crate) fn filters(args: &[String]) -> Result<Vec<(String, String)>, Failure> {
+    let pair = |arg: &String| {
+        arg.split_once('=')
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .ok_or_else(|| Failure::usage(format!("--filter {word:?}: it must be KEY=VALUE")))
+            .ok_or_else(|| Failure::usage(format!("--filter {arg:?}: it must be KEY=VALUE")))
     };
-    words.iter().map(pair).collect()
+    args.iter().map(pair).collect()
 }
 
 pub(crate) fn width(full: bool) -> Width {
@@ -84,27 +84,27 @@ pub(crate) fn now() -> i64 {
     since.map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
 }
 
-pub(crate) async fn stop(global: &Global, args: StopArgs) -> Outcome {
+pub(crate) async fn stop(global: &GlobalFlags, args: StopArgs) -> Outcome {
     let client = client(global)?;
     let signal = args.signal.as_deref();
     let stop = async |name: &str| client.stop_by(name, signal, args.timeout).await;
-    each(global, &args.containers, "stopped", stop).await
+    for_each_name(global, &args.containers, "stopped", stop).await
 }
 
-pub(crate) async fn restart(global: &Global, args: RestartArgs) -> Outcome {
+pub(crate) async fn restart(global: &GlobalFlags, args: RestartArgs) -> Outcome {
     let client = client(global)?;
     let signal = args.signal.as_deref();
     let restart = async |name: &str| client.restart_by(name, signal, args.timeout).await;
-    each(global, &args.containers, "restarted", restart).await
+    for_each_name(global, &args.containers, "restarted", restart).await
 }
 
-pub(crate) async fn kill(global: &Global, args: KillArgs) -> Outcome {
+pub(crate) async fn kill(global: &GlobalFlags, args: KillArgs) -> Outcome {
     let client = client(global)?;
     let kill = async |name: &str| client.kill(name, args.signal.as_deref()).await;
-    each(global, &args.containers, "killed", kill).await
+    for_each_name(global, &args.containers, "killed", kill).await
 }
 
-pub(crate) async fn remove(global: &Global, args: RmArgs) -> Outcome {
+pub(crate) async fn remove(global: &GlobalFlags, args: RmArgs) -> Outcome {
     if args.recursive || args.dir || args.with_value.is_some() || args.with_index.is_some() {
         return Err(Failure::usage(
             "--recursive, --dir, --with-value and --with-index are for keys, which begin with a slash"
@@ -113,21 +113,21 @@ pub(crate) async fn remove(global: &Global, args: RmArgs) -> Outcome {
     }
     let client = client(global)?;
     let remove = async |name: &str| client.remove(name, args.force, args.volumes).await;
-    each(global, &args.names, "removed", remove).await
+    for_each_name(global, &args.names, "removed", remove).await
 }
 
 /// Does the same to one after the other and prints the names of those where it went well; the rest is told.
-pub(crate) async fn each(
-    global: &Global,
+pub(crate) async fn for_each_name(
+    global: &GlobalFlags,
     names: &[String],
-    done: &str,
+    action_name: &str,
     action: impl AsyncFn(&str) -> Result<(), SdkError>,
 ) -> Outcome {
     let mut code = 0;
     for name in names {
         match action(name).await {
             Ok(()) => match global.output {
-                Output::Json => print_line(&json!({ "Name": name, "Action": done }).to_string())?,
+                Output::Json => print_line(&json!({ "Name": name, "Action": action_name }).to_string())?,
                 Output::Text => print_line(name)?,
             },
             // The next one would fail the same way.
@@ -141,12 +141,12 @@ pub(crate) async fn each(
     Ok(code)
 }
 
-pub(crate) async fn inspect(global: &Global, args: InspectArgs) -> Outcome {
+pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome {
     let client = client(global)?;
     let mut found = Vec::new();
     let mut code = 0;
     for name in &args.names {
-        match document(&client, name, args.kind.as_deref()).await {
+        match inspect_object(&client, name, args.kind.as_deref()).await {
             Ok(document) => found.push(document),
             Err(Some(error)) => return Err(error),
             Err(None) => {
@@ -168,7 +168,7 @@ pub(crate) async fn inspect(global: &Global, args: InspectArgs) -> Outcome {
 }
 
 /// A container of that name, or else an image, unless one kind is wanted; `None` as an error when there is neither.
-async fn document(
+async fn inspect_object(
     client: &EngineClient,
     name: &str,
     kind: Option<&str>,

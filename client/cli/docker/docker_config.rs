@@ -11,7 +11,7 @@ use berth_engine::{Credentials, login_key};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::config_file::text_of;
+use crate::config_file::read_text_file;
 use crate::terminal::report;
 
 /// The file, with everything that others keep in it.
@@ -44,7 +44,7 @@ impl DockerConfig {
             let document = Map::new();
             return Ok(Self { path, document });
         }
-        let text = text_of(&path).with_context(|| path.display().to_string())?;
+        let text = read_text_file(&path).with_context(|| path.display().to_string())?;
         let document = if text.trim().is_empty() {
             Map::new()
         } else {
@@ -57,7 +57,8 @@ impl DockerConfig {
     pub(crate) fn credentials(&self, registry: &str) -> anyhow::Result<Option<Credentials>> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.helper(&key) {
-            return ask(&helper, "get", &key).map(|kept| kept.map(|kept| known(kept, &key)));
+            return query_helper(&helper, "get", &key)
+                .map(|stored| stored.map(|stored| from_stored(stored, &key)));
         }
         let all = self.document.get("auths").and_then(Value::as_object);
         let entry = all.into_iter().flatten().find(|(name, _)| login_key(name) == key);
@@ -65,7 +66,7 @@ impl DockerConfig {
         let credentials: Credentials = serde_json::from_value(entry.clone())
             .with_context(|| format!("{}: the login to {key} cannot be read", self.path.display()))?;
         let mut credentials = credentials
-            .whole()
+            .normalized()
             .with_context(|| self.path.display().to_string())?;
         credentials.serveraddress = key;
         Ok(Some(credentials).filter(|credentials| !credentials.is_empty()))
@@ -78,11 +79,11 @@ impl DockerConfig {
             .filter_map(|part| self.document.get(*part));
         let names = names.filter_map(Value::as_object).flat_map(Map::keys).cloned();
         let mut names: BTreeSet<String> = names.collect();
-        if let Some(store) = self.store() {
-            names.extend(read_or_none(listed(&store)).into_iter().flatten());
+        if let Some(store) = self.default_helper() {
+            names.extend(ok_or_warn(helper_registries(&store)).into_iter().flatten());
         }
         let found = names.into_iter().filter_map(|name| {
-            let credentials = read_or_none(self.credentials(&name))??;
+            let credentials = ok_or_warn(self.credentials(&name))??;
             Some((name, credentials))
         });
         found.collect()
@@ -92,18 +93,18 @@ impl DockerConfig {
     fn helper(&self, key: &str) -> Option<String> {
         let own = self.document.get("credHelpers").and_then(|all| all.get(key));
         match own.and_then(Value::as_str) {
-            Some(name) => program(name),
-            None => self.store(),
+            Some(name) => helper_program(name),
+            None => self.default_helper(),
         }
     }
 
     /// The program that keeps all other passwords.
-    fn store(&self) -> Option<String> {
-        program(self.document.get("credsStore")?.as_str()?)
+    fn default_helper(&self) -> Option<String> {
+        helper_program(self.document.get("credsStore")?.as_str()?)
     }
 
     /// Keeps a login. Says where, if anybody who reads the file can use it.
-    pub(crate) fn keep(&mut self, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
+    pub(crate) fn save_credentials(&mut self, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
         let key = login_key(&credentials.serveraddress).to_owned();
         let (username, secret) = if credentials.identitytoken.is_empty() {
             (credentials.username.as_str(), credentials.password.as_str())
@@ -112,7 +113,7 @@ impl DockerConfig {
         };
         if let Some(helper) = self.helper(&key) {
             let document = json!({ "ServerURL": key, "Username": username, "Secret": secret });
-            ask(&helper, "store", &document.to_string())?;
+            query_helper(&helper, "store", &document.to_string())?;
             return Ok(None);
         }
         let pair = Credentials {
@@ -124,7 +125,7 @@ impl DockerConfig {
             },
             ..Credentials::default()
         };
-        let mut entry = json!({ "auth": pair.joined() });
+        let mut entry = json!({ "auth": pair.to_basic_auth() });
         if !credentials.identitytoken.is_empty() {
             entry["identitytoken"] = Value::from(credentials.identitytoken.as_str());
         }
@@ -139,22 +140,22 @@ impl DockerConfig {
     }
 
     /// Forgets a login; false if there was none.
-    pub(crate) fn forget(&mut self, registry: &str) -> anyhow::Result<bool> {
+    pub(crate) fn remove_credentials(&mut self, registry: &str) -> anyhow::Result<bool> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.helper(&key) {
-            let was_there = ask(&helper, "get", &key)?.is_some();
-            ask(&helper, "erase", &key)?;
-            return Ok(was_there);
+            let existed = query_helper(&helper, "get", &key)?.is_some();
+            query_helper(&helper, "erase", &key)?;
+            return Ok(existed);
         }
         let all = self.document.get_mut("auths").and_then(Value::as_object_mut);
         let Some(all) = all else { return Ok(false) };
         let before = all.len();
         all.retain(|name, _| login_key(name) != key);
-        let was_there = all.len() < before;
-        if was_there {
+        let existed = all.len() < before;
+        if existed {
             self.write()?;
         }
-        Ok(was_there)
+        Ok(existed)
     }
 
     /// A new file in the place of the old one: nobody else may read it, and an end in between costs nothing.
@@ -189,57 +190,57 @@ impl DockerConfig {
 /// Who logged in to a registry. Where that cannot be found out, nobody did: many images are there for all, and a program that is
 /// gone leaves its name in the file.
 pub(crate) fn credentials_for(registry: &str) -> Option<Credentials> {
-    read_or_none(DockerConfig::read().and_then(|config| config.credentials(registry)))?
+    ok_or_warn(DockerConfig::read().and_then(|config| config.credentials(registry)))?
 }
 
 /// All logins that can be read, by registry.
 pub(crate) fn all_credentials() -> BTreeMap<String, Credentials> {
-    let config = read_or_none(DockerConfig::read());
+    let config = ok_or_warn(DockerConfig::read());
     config.map(|config| config.all_credentials()).unwrap_or_default()
 }
 
 /// Says why a login cannot be read. Once is enough: the reason is mostly the same for all registries.
-fn read_or_none<T>(read: anyhow::Result<T>) -> Option<T> {
-    static SAID: Once = Once::new();
+fn ok_or_warn<T>(read: anyhow::Result<T>) -> Option<T> {
+    static WARNED: Once = Once::new();
     read.inspect_err(|error| {
-        SAID.call_once(|| report(&format!("warning: going on without a login: {error:#}")))
+        WARNED.call_once(|| report(&format!("warning: going on without a login: {error:#}")))
     })
     .ok()
 }
 
-fn program(name: &str) -> Option<String> {
+fn helper_program(name: &str) -> Option<String> {
     (!name.is_empty()).then(|| format!("docker-credential-{name}"))
 }
 
 /// The registries whose passwords a program keeps.
-fn listed(program: &str) -> anyhow::Result<BTreeSet<String>> {
-    let text = run(program, "list", "")?.unwrap_or_default();
+fn helper_registries(program: &str) -> anyhow::Result<BTreeSet<String>> {
+    let text = run_helper(program, "list", "")?.unwrap_or_default();
     let users: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap_or_default();
     Ok(users.into_keys().collect())
 }
 
-fn known(kept: StoredCredentials, key: &str) -> Credentials {
+fn from_stored(stored: StoredCredentials, key: &str) -> Credentials {
     let mut credentials = Credentials {
         serveraddress: key.to_owned(),
         ..Credentials::default()
     };
-    if kept.username == "<token>" {
-        credentials.identitytoken = kept.secret;
+    if stored.username == "<token>" {
+        credentials.identitytoken = stored.secret;
     } else {
-        (credentials.username, credentials.password) = (kept.username, kept.secret);
+        (credentials.username, credentials.password) = (stored.username, stored.secret);
     }
     credentials
 }
 
 /// Asks a program that keeps passwords; none when it has nothing.
-fn ask(program: &str, order: &str, input: &str) -> anyhow::Result<Option<StoredCredentials>> {
-    let answer = run(program, order, input)?;
-    Ok(answer.and_then(|text| serde_json::from_str(&text).ok()))
+fn query_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option<StoredCredentials>> {
+    let response = run_helper(program, action, input)?;
+    Ok(response.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
-fn run(program: &str, order: &str, input: &str) -> anyhow::Result<Option<String>> {
+fn run_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option<String>> {
     let mut child = Command::new(program)
-        .arg(order)
+        .arg(action)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -251,10 +252,10 @@ fn run(program: &str, order: &str, input: &str) -> anyhow::Result<Option<String>
     let output = child.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
-        if order != "store" && text.contains("not found") {
+        if action != "store" && text.contains("not found") {
             return Ok(None);
         }
-        bail!("{program} {order}: {}", text.trim());
+        bail!("{program} {action}: {}", text.trim());
     }
     Ok(Some(text.into_owned()))
 }

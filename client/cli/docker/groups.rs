@@ -7,16 +7,16 @@ use berth_wire::docker::VolumeCreate;
 use serde_json::{Value, json};
 
 use crate::args::{
-    ContainerArgs, ContainerCommand, Global, ImageArgs, ImageCommand, InspectArgs, ListArgs, MoreCommand,
-    NamesArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs, SystemCommand,
-    VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    ContainerArgs, ContainerCommand, DockerCommand, GlobalFlags, ImageArgs, ImageCommand, InspectArgs,
+    ListArgs, NamesArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs,
+    SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 use crate::docker::build;
 use crate::docker::containers;
-use crate::docker::containers::{client, each, files, filters, join, operations, run, width};
+use crate::docker::containers::{attach, client, files, filters, for_each_name, operations, run, width};
 use crate::docker::images;
 use crate::docker::output;
-use crate::docker::prune::{Prune, prune, prune_all};
+use crate::docker::prune::{PruneKind, prune, prune_all};
 use crate::docker::registry;
 use crate::docker::stats;
 use crate::docker::system;
@@ -24,48 +24,48 @@ use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report};
 
-pub(crate) async fn more(global: &Global, command: MoreCommand) -> Outcome {
+pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Outcome {
     match command {
-        MoreCommand::Create(args) => run::create(global, *args).await,
-        MoreCommand::Exec(args) => join::exec(global, args).await,
-        MoreCommand::Attach(args) => join::attach(global, args).await,
-        MoreCommand::Wait(args) => operations::wait(global, args).await,
-        MoreCommand::Rename(args) => operations::rename(global, args).await,
-        MoreCommand::Port(args) => operations::port(global, args).await,
-        MoreCommand::Cp(args) => files::copy(global, args).await,
-        MoreCommand::Diff(args) => files::diff(global, args).await,
-        MoreCommand::Commit(args) => files::commit(global, args).await,
-        MoreCommand::Tag(args) => images::tag(global, args).await,
-        MoreCommand::Pull(args) => registry::pull(global, args).await,
-        MoreCommand::Push(args) => registry::push(global, args).await,
-        MoreCommand::Save(args) => registry::save(global, args).await,
-        MoreCommand::Search(args) => registry::search(global, args).await,
-        MoreCommand::Build(args) => build::build(global, *args).await,
-        MoreCommand::Load(args) => registry::load(global, args).await,
-        MoreCommand::History(args) => registry::history(global, args).await,
-        MoreCommand::Login(args) => registry::login(global, args).await,
-        MoreCommand::Logout(args) => registry::logout(&args),
-        MoreCommand::Events(args) => operations::events(global, args).await,
-        MoreCommand::Container(args) => container(global, args).await,
-        MoreCommand::Image(args) => image(global, args).await,
-        MoreCommand::Volume(args) => volume(global, args).await,
-        MoreCommand::Network(args) => network(global, args).await,
-        MoreCommand::System(args) => system(global, args).await,
-        MoreCommand::Pause(args) => stats::pause(global, args).await,
-        MoreCommand::Unpause(args) => stats::unpause(global, args).await,
-        MoreCommand::Top(args) => stats::top(global, args).await,
-        MoreCommand::Stats(args) => stats::stats(global, args).await,
+        DockerCommand::Create(args) => run::create(global, *args).await,
+        DockerCommand::Exec(args) => attach::exec(global, args).await,
+        DockerCommand::Attach(args) => attach::attach(global, args).await,
+        DockerCommand::Wait(args) => operations::wait(global, args).await,
+        DockerCommand::Rename(args) => operations::rename(global, args).await,
+        DockerCommand::Port(args) => operations::port(global, args).await,
+        DockerCommand::Cp(args) => files::copy(global, args).await,
+        DockerCommand::Diff(args) => files::diff(global, args).await,
+        DockerCommand::Commit(args) => files::commit(global, args).await,
+        DockerCommand::Tag(args) => images::tag(global, args).await,
+        DockerCommand::Pull(args) => registry::pull(global, args).await,
+        DockerCommand::Push(args) => registry::push(global, args).await,
+        DockerCommand::Save(args) => registry::save(global, args).await,
+        DockerCommand::Search(args) => registry::search(global, args).await,
+        DockerCommand::Build(args) => build::build(global, *args).await,
+        DockerCommand::Load(args) => registry::load(global, args).await,
+        DockerCommand::History(args) => registry::history(global, args).await,
+        DockerCommand::Login(args) => registry::login(global, args).await,
+        DockerCommand::Logout(args) => registry::logout(&args),
+        DockerCommand::Events(args) => operations::events(global, args).await,
+        DockerCommand::Container(args) => container(global, args).await,
+        DockerCommand::Image(args) => image(global, args).await,
+        DockerCommand::Volume(args) => volume(global, args).await,
+        DockerCommand::Network(args) => network(global, args).await,
+        DockerCommand::System(args) => system(global, args).await,
+        DockerCommand::Pause(args) => stats::pause(global, args).await,
+        DockerCommand::Unpause(args) => stats::unpause(global, args).await,
+        DockerCommand::Top(args) => stats::top(global, args).await,
+        DockerCommand::Stats(args) => stats::stats(global, args).await,
     }
 }
 
-async fn container(global: &Global, args: ContainerArgs) -> Outcome {
+async fn container(global: &GlobalFlags, args: ContainerArgs) -> Outcome {
     match args.command {
-        ContainerCommand::Attach(args) => join::attach(global, args).await,
+        ContainerCommand::Attach(args) => attach::attach(global, args).await,
         ContainerCommand::Commit(args) => files::commit(global, args).await,
         ContainerCommand::Cp(args) => files::copy(global, args).await,
         ContainerCommand::Create(args) => run::create(global, *args).await,
         ContainerCommand::Diff(args) => files::diff(global, args).await,
-        ContainerCommand::Exec(args) => join::exec(global, args).await,
+        ContainerCommand::Exec(args) => attach::exec(global, args).await,
         ContainerCommand::Export(args) => files::export(global, args).await,
         ContainerCommand::Inspect(args) => containers::inspect(global, args).await,
         ContainerCommand::Kill(args) => containers::kill(global, args).await,
@@ -73,12 +73,12 @@ async fn container(global: &Global, args: ContainerArgs) -> Outcome {
         ContainerCommand::Ls(args) => containers::ps(global, args).await,
         ContainerCommand::Pause(args) => stats::pause(global, args).await,
         ContainerCommand::Port(args) => operations::port(global, args).await,
-        ContainerCommand::Prune(args) => prune(global, &args, Prune::Containers).await,
+        ContainerCommand::Prune(args) => prune(global, &args, PruneKind::Containers).await,
         ContainerCommand::Rename(args) => operations::rename(global, args).await,
         ContainerCommand::Restart(args) => containers::restart(global, args).await,
         ContainerCommand::Rm(args) => containers::remove(global, args).await,
         ContainerCommand::Run(args) => run::run(global, *args).await,
-        ContainerCommand::Start(args) => join::start(global, args).await,
+        ContainerCommand::Start(args) => attach::start(global, args).await,
         ContainerCommand::Stats(args) => stats::stats(global, args).await,
         ContainerCommand::Stop(args) => containers::stop(global, args).await,
         ContainerCommand::Top(args) => stats::top(global, args).await,
@@ -88,7 +88,7 @@ async fn container(global: &Global, args: ContainerArgs) -> Outcome {
     }
 }
 
-async fn image(global: &Global, args: ImageArgs) -> Outcome {
+async fn image(global: &GlobalFlags, args: ImageArgs) -> Outcome {
     match args.command {
         ImageCommand::History(args) => registry::history(global, args).await,
         ImageCommand::Load(args) => registry::load(global, args).await,
@@ -99,35 +99,35 @@ async fn image(global: &Global, args: ImageArgs) -> Outcome {
         ImageCommand::Import(args) => images::import(global, args).await,
         ImageCommand::Inspect(args) => {
             let client = client(global)?;
-            let look = async |name: &str| Ok(serde_json::to_value(client.inspect_image(name).await?));
+            let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_image(name).await?));
             let InspectArgs { names, template, .. } = args;
-            inspect(&NamesArgs { names, template }, look).await
+            inspect(&NamesArgs { names, template }, fetch).await
         }
-        ImageCommand::Prune(args) => prune(global, &args, Prune::Images).await,
+        ImageCommand::Prune(args) => prune(global, &args, PruneKind::Images).await,
         ImageCommand::Rm(args) => images::remove(global, args).await,
         ImageCommand::Tag(args) => images::tag(global, args).await,
     }
 }
 
-async fn volume(global: &Global, args: VolumeArgs) -> Outcome {
+async fn volume(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     match args.command {
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
             let client = client(global)?;
-            let look = async |name: &str| Ok(serde_json::to_value(client.inspect_volume(name).await?));
-            inspect(&args, look).await
+            let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_volume(name).await?));
+            inspect(&args, fetch).await
         }
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
-        VolumeCommand::Prune(args) => prune(global, &args, Prune::Volumes).await,
+        VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
         VolumeCommand::Rm(RemoveArgs { names, force }) => {
             let client = client(global)?;
             let remove = async |name: &str| client.remove_volume(name, force).await;
-            each(global, &names, "removed", remove).await
+            for_each_name(global, &names, "removed", remove).await
         }
     }
 }
 
-async fn network(global: &Global, args: NetworkArgs) -> Outcome {
+async fn network(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
     let client = client(global)?;
     match args.command {
         NetworkCommand::Connect(args) => {
@@ -147,22 +147,22 @@ async fn network(global: &Global, args: NetworkArgs) -> Outcome {
             Ok(0)
         }
         NetworkCommand::Inspect(args) => {
-            let look = async |name: &str| Ok(Ok(client.inspect_network(name).await?));
-            inspect(&args, look).await
+            let fetch = async |name: &str| Ok(Ok(client.inspect_network(name).await?));
+            inspect(&args, fetch).await
         }
         NetworkCommand::Ls(args) => list_networks(global, args).await,
-        NetworkCommand::Prune(args) => prune(global, &args, Prune::Networks).await,
+        NetworkCommand::Prune(args) => prune(global, &args, PruneKind::Networks).await,
         NetworkCommand::Rm(RemoveArgs { names, force }) => {
             let remove = async |name: &str| match client.remove_network(name).await {
                 Err(error) if force && error.engine_status() == Some(404) => Ok(()),
                 removed => removed,
             };
-            each(global, &names, "removed", remove).await
+            for_each_name(global, &names, "removed", remove).await
         }
     }
 }
 
-async fn system(global: &Global, args: SystemArgs) -> Outcome {
+async fn system(global: &GlobalFlags, args: SystemArgs) -> Outcome {
     match args.command {
         SystemCommand::Df => disk_usage(global).await,
         SystemCommand::Events(args) => operations::events(global, args).await,
@@ -174,13 +174,13 @@ async fn system(global: &Global, args: SystemArgs) -> Outcome {
 /// Documents of several things in one list; those that are not there are told.
 async fn inspect(
     args: &NamesArgs,
-    look: impl AsyncFn(&str) -> Result<serde_json::Result<Value>, SdkError>,
+    fetch: impl AsyncFn(&str) -> Result<serde_json::Result<Value>, SdkError>,
 ) -> Outcome {
-    let mut found = Vec::new();
+    let mut documents = Vec::new();
     let mut code = 0;
     for name in &args.names {
-        match look(name).await {
-            Ok(document) => found.push(document?),
+        match fetch(name).await {
+            Ok(document) => documents.push(document?),
             Err(error) if error.engine_status().is_none() => return Err(error.into()),
             Err(error) => {
                 report(&error.chain());
@@ -190,25 +190,25 @@ async fn inspect(
     }
     if let Some(template) = &args.template {
         let format = Format::new(template)?;
-        for document in &found {
+        for document in &documents {
             print(&format.document(document)?)?;
         }
         return Ok(code);
     }
-    print_line(&serde_json::to_string_pretty(&found)?)?;
+    print_line(&serde_json::to_string_pretty(&documents)?)?;
     Ok(code)
 }
 
 /// `KEY=VALUE` words as a map; a key alone has an empty value.
-fn pairs(words: &[String]) -> BTreeMap<String, String> {
-    let pair = |word: &String| {
-        let (key, value) = word.split_once('=').unwrap_or((word, ""));
+fn pairs(args: &[String]) -> BTreeMap<String, String> {
+    let pair = |arg: &String| {
+        let (key, value) = arg.split_once('=').unwrap_or((arg, ""));
         (key.to_owned(), value.to_owned())
     };
-    words.iter().map(pair).collect()
+    args.iter().map(pair).collect()
 }
 
-async fn create_volume(global: &Global, args: VolumeCreateArgs) -> Outcome {
+async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome {
     let (options, output) = args.options.split(global.output);
     let request = VolumeCreate {
         name: args.name.unwrap_or_default(),
@@ -216,22 +216,22 @@ async fn create_volume(global: &Global, args: VolumeCreateArgs) -> Outcome {
         driver_opts: pairs(&options),
         labels: pairs(&args.label),
     };
-    let made = client(global)?.create_volume(&request).await?;
+    let created = client(global)?.create_volume(&request).await?;
     match output {
-        Output::Json => print_line(&serde_json::to_string(&made)?)?,
-        Output::Text => print_line(&made.name)?,
+        Output::Json => print_line(&serde_json::to_string(&created)?)?,
+        Output::Text => print_line(&created.name)?,
     }
     Ok(0)
 }
 
-async fn list_volumes(global: &Global, args: ListArgs) -> Outcome {
+async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
     let mut rows = client(global)?.volumes(&filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if let Some(template) = &args.template {
-        let shown = rows
+        let fields = rows
             .into_iter()
             .map(|row| vec![("Name", row.name), ("Driver", row.driver)]);
-        Format::new(template)?.print(&[("Name", "VOLUME NAME"), ("Driver", "DRIVER")], shown.collect())?;
+        Format::new(template)?.print(&[("Name", "VOLUME NAME"), ("Driver", "DRIVER")], fields.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -248,16 +248,16 @@ async fn list_volumes(global: &Global, args: ListArgs) -> Outcome {
     Ok(0)
 }
 
-async fn create_network(global: &Global, args: NetworkCreateArgs) -> Outcome {
+async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcome {
     if args.gateway.len().max(args.ip_range.len()) > args.subnet.len() {
         return Err(Failure::usage(
             "--gateway and --ip-range need a --subnet in the same place".to_owned(),
         ));
     }
     let (driver_options, output) = args.options.split(global.output);
-    let subnet = |(place, subnet): (usize, &String)| {
-        let gateway = args.gateway.get(place).cloned();
-        (subnet.clone(), gateway, args.ip_range.get(place).cloned())
+    let subnet = |(index, subnet): (usize, &String)| {
+        let gateway = args.gateway.get(index).cloned();
+        (subnet.clone(), gateway, args.ip_range.get(index).cloned())
     };
     let options = NetworkOptions {
         subnets: args.subnet.iter().enumerate().map(subnet).collect(),
@@ -277,7 +277,7 @@ async fn create_network(global: &Global, args: NetworkCreateArgs) -> Outcome {
     Ok(0)
 }
 
-async fn list_networks(global: &Global, args: ListArgs) -> Outcome {
+async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
     let mut rows = client(global)?.networks(&filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     let width = width(args.no_trunc);
@@ -288,7 +288,7 @@ async fn list_networks(global: &Global, args: ListArgs) -> Outcome {
             ("Driver", "DRIVER"),
             ("Scope", "SCOPE"),
         ];
-        let shown = rows.into_iter().map(|row| {
+        let fields = rows.into_iter().map(|row| {
             let id = output::id(&row.id, width);
             vec![
                 ("ID", id),
@@ -297,7 +297,7 @@ async fn list_networks(global: &Global, args: ListArgs) -> Outcome {
                 ("Scope", row.scope),
             ]
         });
-        Format::new(template)?.print(&TITLES, shown.collect())?;
+        Format::new(template)?.print(&TITLES, fields.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -322,7 +322,7 @@ async fn list_networks(global: &Global, args: ListArgs) -> Outcome {
     Ok(0)
 }
 
-async fn disk_usage(global: &Global) -> Outcome {
+async fn disk_usage(global: &GlobalFlags) -> Outcome {
     let usage = client(global)?.disk_usage().await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&usage)?)?;
@@ -343,16 +343,21 @@ async fn disk_usage(global: &Global) -> Outcome {
         .filter(|row| matches!(row.state.as_str(), "running" | "paused" | "restarting"));
     let written = usage.containers.iter().filter_map(|row| row.size_rw).sum();
     let used_volumes = usage.volumes.iter().filter(|row| row.usage_data.ref_count > 0);
-    let kept = usage.volumes.iter().map(|row| row.usage_data.size.max(0)).sum();
-    let in_work = usage.build_cache.iter().filter(|row| row.in_use);
+    let volume_bytes = usage.volumes.iter().map(|row| row.usage_data.size.max(0)).sum();
+    let cache_in_use = usage.build_cache.iter().filter(|row| row.in_use);
     let lines = [
         line("Images", usage.images.len(), used_images, usage.layers_size),
         line("Containers", usage.containers.len(), running.count(), written),
-        line("Local Volumes", usage.volumes.len(), used_volumes.count(), kept),
+        line(
+            "Local Volumes",
+            usage.volumes.len(),
+            used_volumes.count(),
+            volume_bytes,
+        ),
         line(
             "Build Cache",
             usage.build_cache.len(),
-            in_work.count(),
+            cache_in_use.count(),
             usage.builder_size,
         ),
     ];

@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::args::{Global, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
+use crate::args::{GlobalFlags, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
 use crate::docker::containers::files::name_and_tag;
 use crate::docker::containers::{client, now, width};
 use crate::docker::output;
@@ -17,7 +17,7 @@ use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report};
 
-pub(crate) async fn images(global: &Global, args: ImagesArgs) -> Outcome {
+pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
     let mut filters = crate::docker::containers::filters(&args.filter)?;
     filters.extend(
         args.reference
@@ -42,7 +42,7 @@ pub(crate) async fn images(global: &Global, args: ImagesArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn import(global: &Global, args: ImportArgs) -> Outcome {
+pub(crate) async fn import(global: &GlobalFlags, args: ImportArgs) -> Outcome {
     let options = ImportOptions {
         reference: args.reference,
         changes: args.change,
@@ -51,7 +51,7 @@ pub(crate) async fn import(global: &Global, args: ImportArgs) -> Outcome {
     let client = client(global)?;
     let url = args.archive.to_str().unwrap_or_default();
     if url.starts_with("http://") || url.starts_with("https://") {
-        return imported(global, &client.import_url(url, &options).await?);
+        return print_image_id(global, &client.import_url(url, &options).await?);
     }
     let progress = ProgressBar::no_length();
     let (archive, length): (Box<dyn AsyncRead + Send + Unpin>, Option<u64>) = if args.archive
@@ -79,10 +79,10 @@ pub(crate) async fn import(global: &Global, args: ImportArgs) -> Outcome {
     };
     let id = client.import(counted, &options).await;
     progress.finish_and_clear();
-    imported(global, &id?)
+    print_image_id(global, &id?)
 }
 
-fn imported(global: &Global, id: &str) -> Outcome {
+fn print_image_id(global: &GlobalFlags, id: &str) -> Outcome {
     match global.output {
         Output::Json => print_line(&json!({ "Id": id }).to_string())?,
         Output::Text => print_line(id)?,
@@ -110,7 +110,7 @@ impl AsyncRead for CountingReader {
     }
 }
 
-pub(crate) async fn remove(global: &Global, args: RmiArgs) -> Outcome {
+pub(crate) async fn remove(global: &GlobalFlags, args: RmiArgs) -> Outcome {
     let client = client(global)?;
     let mut code = 0;
     for image in &args.images {
@@ -136,7 +136,7 @@ pub(crate) async fn remove(global: &Global, args: RmiArgs) -> Outcome {
     Ok(code)
 }
 
-pub(crate) async fn tag(global: &Global, args: TagArgs) -> Outcome {
+pub(crate) async fn tag(global: &GlobalFlags, args: TagArgs) -> Outcome {
     let (repository, tag) = name_and_tag(&args.reference);
     let tag = tag.unwrap_or_else(|| "latest".to_owned());
     client(global)?.tag(&args.image, &repository, &tag).await?;

@@ -8,10 +8,10 @@ use comfy_table::{Table, presets};
 use crate::format::Row;
 
 /// Digits of an id that people see.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 
 /// Characters of a command that a list shows.
-const SHORT_COMMAND: usize = 20;
+const SHORT_COMMAND_LEN: usize = 20;
 
 /// How much of long texts a list shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> S
         table.add_row([
             id(&row.id, width),
             image_name(&row.image, width),
-            format!("\"{}\"", shorten(&row.command, SHORT_COMMAND, width)),
+            format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
             format!("{} ago", age(now - row.created)),
             row.status.clone(),
             ports(&row.ports),
@@ -53,7 +53,7 @@ pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> S
 }
 
 /// A time in Unix seconds, as docker's client writes it.
-fn moment_text(seconds: i64) -> String {
+fn format_timestamp(seconds: i64) -> String {
     let time = time::OffsetDateTime::from_unix_timestamp(seconds);
     let time = time.unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let (hour, minute, second) = time.to_hms();
@@ -95,9 +95,9 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
         ("Image", image_name(&row.image, width)),
         (
             "Command",
-            format!("\"{}\"", shorten(&row.command, SHORT_COMMAND, width)),
+            format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
         ),
-        ("CreatedAt", moment_text(row.created)),
+        ("CreatedAt", format_timestamp(row.created)),
         ("RunningFor", format!("{} ago", age(now - row.created))),
         ("Ports", ports(&row.ports)),
         ("State", row.state.clone()),
@@ -129,14 +129,14 @@ pub(crate) const IMAGE_TITLES: [(&str, &str); 7] = [
 ];
 
 /// One line for an image: a name, its tag, its digest.
-struct Named {
+struct ImageNameRow {
     repository: String,
     tag: String,
     digest: String,
 }
 
 /// Each tag with the digest that its repository has, and digests without a tag; one line at least.
-fn named(row: &ImageSummary) -> Vec<Named> {
+fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
     const NONE: &str = "<none>";
     let digests: Vec<(&str, &str)> = row
         .repo_digests
@@ -152,22 +152,22 @@ fn named(row: &ImageSummary) -> Vec<Named> {
         let known = digests.iter().find(|(other, _)| *other == repository);
         known.map_or(NONE, |(_, digest)| digest).to_owned()
     };
-    let tagged = tags.iter().map(|(repository, tag)| Named {
+    let tagged = tags.iter().map(|(repository, tag)| ImageNameRow {
         repository: (*repository).to_owned(),
         tag: (*tag).to_owned(),
         digest: digest_of(repository),
     });
-    let alone = digests
+    let untagged = digests
         .iter()
         .filter(|(repository, _)| tags.iter().all(|(other, _)| other != repository));
-    let alone = alone.map(|(repository, digest)| Named {
+    let untagged = untagged.map(|(repository, digest)| ImageNameRow {
         repository: (*repository).to_owned(),
         tag: NONE.to_owned(),
         digest: (*digest).to_owned(),
     });
-    let mut all: Vec<Named> = tagged.chain(alone).collect();
+    let mut all: Vec<ImageNameRow> = tagged.chain(untagged).collect();
     if all.is_empty() {
-        all.push(Named {
+        all.push(ImageNameRow {
             repository: NONE.to_owned(),
             tag: NONE.to_owned(),
             digest: NONE.to_owned(),
@@ -178,38 +178,38 @@ fn named(row: &ImageSummary) -> Vec<Named> {
 
 /// An image by docker's words, once for each of its names.
 pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row> {
-    let one = |name: Named| {
+    let one = |name: ImageNameRow| {
         vec![
             ("ID", id(&row.id, width)),
             ("Repository", name.repository),
             ("Tag", name.tag),
             ("Digest", name.digest),
             ("CreatedSince", format!("{} ago", age(now - row.created))),
-            ("CreatedAt", moment_text(row.created)),
+            ("CreatedAt", format_timestamp(row.created)),
             ("Size", size(row.size)),
         ]
     };
-    named(row).into_iter().map(one).collect()
+    name_rows(row).into_iter().map(one).collect()
 }
 
 /// A text in one line, which ends early where it is long.
-fn in_line(text: &str, width: Width, longest: usize) -> String {
+fn single_line(text: &str, width: Width, max_chars: usize) -> String {
     let text = text.replace(['\n', '\t'], " ");
-    if width == Width::Full || text.chars().count() <= longest {
+    if width == Width::Full || text.chars().count() <= max_chars {
         return text;
     }
-    text.chars().take(longest - 1).chain(['…']).collect()
+    text.chars().take(max_chars - 1).chain(['…']).collect()
 }
 
 /// What a registry has found.
-pub(crate) fn found(rows: &[SearchResult], width: Width) -> String {
+pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
     /// What people see of a description.
-    const SHORT: usize = 45;
+    const MAX_DESCRIPTION_CHARS: usize = 45;
     let mut table = table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for row in rows {
         table.add_row([
             row.name.clone(),
-            in_line(&row.description, width, SHORT),
+            single_line(&row.description, width, MAX_DESCRIPTION_CHARS),
             row.star_count.to_string(),
             if row.is_official { "[OK]" } else { "" }.to_owned(),
         ]);
@@ -220,10 +220,10 @@ pub(crate) fn found(rows: &[SearchResult], width: Width) -> String {
 /// How an image came about; `now` in Unix seconds.
 pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> String {
     /// What people see of an instruction.
-    const SHORT: usize = 45;
+    const MAX_INSTRUCTION_CHARS: usize = 45;
     let mut table = table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
     for step in steps {
-        let by = in_line(&step.created_by, width, SHORT);
+        let by = single_line(&step.created_by, width, MAX_INSTRUCTION_CHARS);
         let created = if step.created > 0 {
             format!("{} ago", age(now - step.created))
         } else {
@@ -242,13 +242,13 @@ pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> Str
 
 /// The list of images, with their digests or without; `now` in Unix seconds.
 pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i64) -> String {
-    let mut head = vec!["REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "SIZE"];
+    let mut header = vec!["REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "SIZE"];
     if !digests {
-        head.remove(2);
+        header.remove(2);
     }
-    let mut table = table(&head);
+    let mut table = table(&header);
     for row in rows {
-        for name in named(row) {
+        for name in name_rows(row) {
             let mut line = vec![
                 name.repository,
                 name.tag,
@@ -267,8 +267,8 @@ pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i6
 }
 
 /// Lines under a head.
-pub(crate) fn columns(head: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = table(head);
+pub(crate) fn columns(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
+    let mut table = table(header);
     for line in lines {
         table.add_row(line);
     }
@@ -314,7 +314,7 @@ pub(crate) fn id(id: &str, width: Width) -> String {
         Width::Full => id.to_owned(),
         Width::Short => {
             let digits = id.strip_prefix("sha256:").unwrap_or(id);
-            digits.chars().take(SHORT_ID).collect()
+            digits.chars().take(SHORT_ID_LEN).collect()
         }
     }
 }
@@ -399,10 +399,10 @@ pub(crate) fn size(bytes: i64) -> String {
     format!("{number}{}", UNITS[unit])
 }
 
-fn table(head: &[&str]) -> Table {
+fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
-    table.set_header(head);
+    table.set_header(header);
     for column in table.column_iter_mut() {
         column.set_padding((0, 3));
     }
@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_containers() {
+    fn formats_container_table() {
         let row = ContainerSummary {
             id: "0123456789abcdef0123".to_owned(),
             names: vec!["/web".to_owned()],
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_images() {
+    fn formats_image_table() {
         let row = ImageSummary {
             id: "sha256:0123456789abcdef".to_owned(),
             repo_tags: vec!["app:latest".to_owned(), "r:5000/app:1".to_owned()],
@@ -469,8 +469,8 @@ mod tests {
     }
 
     #[test]
-    fn ages_and_sizes() {
-        for (seconds, wanted) in [
+    fn formats_ages_and_sizes() {
+        for (seconds, expected) in [
             (-3, "Less than a second"),
             (1, "1 second"),
             (59, "59 seconds"),
@@ -483,9 +483,9 @@ mod tests {
             (100 * 86_400, "3 months"),
             (800 * 86_400, "2 years"),
         ] {
-            assert_eq!(age(seconds), wanted);
+            assert_eq!(age(seconds), expected);
         }
-        for (bytes, wanted) in [
+        for (bytes, expected) in [
             (0, "0B"),
             (999, "999B"),
             (1000, "1kB"),
@@ -494,7 +494,7 @@ mod tests {
             (123_456_789, "123MB"),
             (8_589_934_592, "8.58GB"),
         ] {
-            assert_eq!(size(bytes), wanted);
+            assert_eq!(size(bytes), expected);
         }
     }
 }

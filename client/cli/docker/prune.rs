@@ -2,15 +2,15 @@
 
 use serde_json::json;
 
-use crate::args::{Global, Output, PruneArgs, SystemPruneArgs};
+use crate::args::{GlobalFlags, Output, PruneArgs, SystemPruneArgs};
 use crate::docker::containers::{client, filters};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{agrees, print_line};
+use crate::terminal::{confirm_removal, print_line};
 
 /// What is removed when nobody uses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Prune {
+pub(crate) enum PruneKind {
     Containers,
     Images,
     Volumes,
@@ -18,28 +18,32 @@ pub(crate) enum Prune {
 }
 
 /// Names of what was removed, and the bytes that it took.
-struct Removed {
+struct PruneSummary {
     names: Vec<String>,
     bytes: u64,
 }
 
-async fn remove_unused(global: &Global, args: &PruneArgs, what: Prune) -> Result<Removed, Failure> {
+async fn remove_unused(
+    global: &GlobalFlags,
+    args: &PruneArgs,
+    kind: PruneKind,
+) -> Result<PruneSummary, Failure> {
     let client = client(global)?;
-    let mut wanted = filters(&args.filter)?;
-    Ok(match what {
-        Prune::Containers => {
-            let pruned = client.prune_containers(&wanted).await?;
-            Removed {
+    let mut prune_filters = filters(&args.filter)?;
+    Ok(match kind {
+        PruneKind::Containers => {
+            let pruned = client.prune_containers(&prune_filters).await?;
+            PruneSummary {
                 names: pruned.containers_deleted.unwrap_or_default(),
                 bytes: pruned.space_reclaimed,
             }
         }
-        Prune::Images => {
+        PruneKind::Images => {
             let dangling = if args.all { "false" } else { "true" };
-            wanted.push(("dangling".to_owned(), dangling.to_owned()));
-            let pruned = client.prune_images(&wanted).await?;
+            prune_filters.push(("dangling".to_owned(), dangling.to_owned()));
+            let pruned = client.prune_images(&prune_filters).await?;
             let items = pruned.images_deleted.unwrap_or_default();
-            Removed {
+            PruneSummary {
                 names: items
                     .into_iter()
                     .filter_map(|item| item.deleted.or(item.untagged))
@@ -47,43 +51,46 @@ async fn remove_unused(global: &Global, args: &PruneArgs, what: Prune) -> Result
                 bytes: pruned.space_reclaimed,
             }
         }
-        Prune::Volumes => {
+        PruneKind::Volumes => {
             if args.all {
-                wanted.push(("all".to_owned(), "true".to_owned()));
+                prune_filters.push(("all".to_owned(), "true".to_owned()));
             }
-            let pruned = client.prune_volumes(&wanted).await?;
-            Removed {
+            let pruned = client.prune_volumes(&prune_filters).await?;
+            PruneSummary {
                 names: pruned.volumes_deleted.unwrap_or_default(),
                 bytes: pruned.space_reclaimed,
             }
         }
-        Prune::Networks => Removed {
-            names: client.prune_networks(&wanted).await?,
+        PruneKind::Networks => PruneSummary {
+            names: client.prune_networks(&prune_filters).await?,
             bytes: 0,
         },
     })
 }
 
-impl Prune {
+impl PruneKind {
     /// What goes, in docker's words.
-    fn words(self, all: bool) -> &'static str {
+    fn description(self, all: bool) -> &'static str {
         match (self, all) {
-            (Prune::Containers, _) => "all stopped containers",
-            (Prune::Images, false) => "all dangling images",
-            (Prune::Images, true) => "all images without at least one container associated to them",
-            (Prune::Volumes, false) => "all anonymous volumes not used by at least one container",
-            (Prune::Volumes, true) => {
+            (PruneKind::Containers, _) => "all stopped containers",
+            (PruneKind::Images, false) => "all dangling images",
+            (PruneKind::Images, true) => "all images without at least one container associated to them",
+            (PruneKind::Volumes, false) => "all anonymous volumes not used by at least one container",
+            (PruneKind::Volumes, true) => {
                 "all volumes not used by at least one container, named ones with their data included"
             }
-            (Prune::Networks, _) => "all networks not used by at least one container",
+            (PruneKind::Networks, _) => "all networks not used by at least one container",
         }
     }
 }
 
 /// What a person is asked before anything goes.
-fn question(kinds: &[(Prune, bool)], filters: &[String]) -> String {
+fn confirmation_prompt(kinds: &[(PruneKind, bool)], filters: &[String]) -> String {
     let line = |text: &str| format!("  - {text}\n");
-    let kinds: String = kinds.iter().map(|(kind, all)| line(kind.words(*all))).collect();
+    let kinds: String = kinds
+        .iter()
+        .map(|(kind, all)| line(kind.description(*all)))
+        .collect();
     let filters: String = filters.iter().map(|filter| line(filter)).collect();
     let only = if filters.is_empty() {
         ""
@@ -93,28 +100,28 @@ fn question(kinds: &[(Prune, bool)], filters: &[String]) -> String {
     format!("WARNING! This will remove:\n{kinds}{only}{filters}\n")
 }
 
-pub(crate) async fn prune(global: &Global, args: &PruneArgs, what: Prune) -> Outcome {
-    if !args.force && !agrees(&question(&[(what, args.all)], &args.filter))? {
+pub(crate) async fn prune(global: &GlobalFlags, args: &PruneArgs, kind: PruneKind) -> Outcome {
+    if !args.force && !confirm_removal(&confirmation_prompt(&[(kind, args.all)], &args.filter))? {
         return Ok(0);
     }
-    let removed = remove_unused(global, args, what).await?;
+    let removed = remove_unused(global, args, kind).await?;
     show_removed(global, &removed)
 }
 
-pub(crate) async fn prune_all(global: &Global, args: &SystemPruneArgs) -> Outcome {
+pub(crate) async fn prune_all(global: &GlobalFlags, args: &SystemPruneArgs) -> Outcome {
     let mut kinds = vec![
-        (Prune::Containers, false),
-        (Prune::Networks, false),
-        (Prune::Images, args.prune.all),
+        (PruneKind::Containers, false),
+        (PruneKind::Networks, false),
+        (PruneKind::Images, args.prune.all),
     ];
     if args.volumes {
         // Those with a name are never meant here.
-        kinds.insert(1, (Prune::Volumes, false));
+        kinds.insert(1, (PruneKind::Volumes, false));
     }
-    if !args.prune.force && !agrees(&question(&kinds, &args.prune.filter))? {
+    if !args.prune.force && !confirm_removal(&confirmation_prompt(&kinds, &args.prune.filter))? {
         return Ok(0);
     }
-    let mut removed = Removed {
+    let mut removed = PruneSummary {
         names: Vec::new(),
         bytes: 0,
     };
@@ -130,7 +137,7 @@ pub(crate) async fn prune_all(global: &Global, args: &SystemPruneArgs) -> Outcom
     show_removed(global, &removed)
 }
 
-fn show_removed(global: &Global, removed: &Removed) -> Outcome {
+fn show_removed(global: &GlobalFlags, removed: &PruneSummary) -> Outcome {
     if global.output == Output::Json {
         let document = json!({ "Deleted": removed.names, "SpaceReclaimed": removed.bytes });
         print_line(&document.to_string())?;
@@ -146,20 +153,20 @@ fn show_removed(global: &Global, removed: &Removed) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::{Prune, question};
+    use super::{PruneKind, confirmation_prompt};
 
     #[test]
-    fn a_person_reads_what_will_go() {
-        let asked = question(
+    fn prompt_lists_the_kinds_and_filters_to_prune() {
+        let prompt = confirmation_prompt(
             &[
-                (Prune::Containers, false),
-                (Prune::Volumes, true),
-                (Prune::Images, false),
+                (PruneKind::Containers, false),
+                (PruneKind::Volumes, true),
+                (PruneKind::Images, false),
             ],
             &["until=24h".to_owned()],
         );
         assert_eq!(
-            asked,
+            prompt,
             "WARNING! This will remove:\n  - all stopped containers\n  - all volumes not used by at least one container, named \
              ones with their data included\n  - all dangling images\n\nOnly what matches:\n  - until=24h\n\n"
         );

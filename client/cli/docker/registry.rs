@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::io::AsyncRead;
 
 use crate::args::{
-    Global, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
+    GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs,
+    SearchArgs,
 };
 use crate::docker::containers::{client, filters, now, width};
 use crate::docker::docker_config;
@@ -26,12 +27,12 @@ pub(crate) fn credentials_for(registry: &str) -> Option<String> {
     docker_config::credentials_for(registry).map(|credentials| credentials.to_header())
 }
 
-pub(crate) fn named(text: &str) -> Result<Reference, Failure> {
+pub(crate) fn parse_reference(text: &str) -> Result<Reference, Failure> {
     Ok(Reference::parse(text)?)
 }
 
-pub(crate) async fn pull(global: &Global, args: PullArgs) -> Outcome {
-    let name = named(&args.image)?;
+pub(crate) async fn pull(global: &GlobalFlags, args: PullArgs) -> Outcome {
+    let name = parse_reference(&args.image)?;
     let options = PullOptions {
         credentials: credentials_for(name.registry()),
         reference: args.image,
@@ -40,7 +41,7 @@ pub(crate) async fn pull(global: &Global, args: PullArgs) -> Outcome {
     };
     let messages = client(global)?.pull(&options).await?;
     Progress::new(args.quiet).follow(messages).await?;
-    said(
+    print_name(
         global,
         &if options.all_tags {
             name.name()
@@ -50,7 +51,7 @@ pub(crate) async fn pull(global: &Global, args: PullArgs) -> Outcome {
     )
 }
 
-fn said(global: &Global, name: &str) -> Outcome {
+fn print_name(global: &GlobalFlags, name: &str) -> Outcome {
     match global.output {
         Output::Json => print_line(&json!({ "Name": name }).to_string())?,
         Output::Text => print_line(name)?,
@@ -58,22 +59,22 @@ fn said(global: &Global, name: &str) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn search(global: &Global, args: SearchArgs) -> Outcome {
+pub(crate) async fn search(global: &GlobalFlags, args: SearchArgs) -> Outcome {
     let credentials = credentials_for(searched_registry(&args.term));
-    let wanted = filters(&args.filter)?;
+    let search_filters = filters(&args.filter)?;
     let client = client(global)?;
-    let found = client.search(&args.term, args.limit, &wanted, credentials.as_deref());
-    let found = found.await?;
+    let results = client.search(&args.term, args.limit, &search_filters, credentials.as_deref());
+    let results = results.await?;
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&found)?)?,
-        Output::Text => print(&output::found(&found, width(args.no_trunc)))?,
+        Output::Json => print_line(&serde_json::to_string(&results)?)?,
+        Output::Text => print(&output::search_results(&results, width(args.no_trunc)))?,
     }
     Ok(0)
 }
 
 /// Gets the image of a container that is to be made, with a word about it.
-pub(crate) async fn pull_for(client: &EngineClient, image: &str, quiet: bool) -> Result<(), Failure> {
-    let name = named(image)?;
+pub(crate) async fn pull_for_create(client: &EngineClient, image: &str, quiet: bool) -> Result<(), Failure> {
+    let name = parse_reference(image)?;
     if !quiet {
         note(&format!("Unable to find image '{}' locally", name.familiar()));
     }
@@ -86,14 +87,14 @@ pub(crate) async fn pull_for(client: &EngineClient, image: &str, quiet: bool) ->
     Progress::new(quiet).follow(messages).await.map(drop)
 }
 
-pub(crate) async fn push(global: &Global, args: PushArgs) -> Outcome {
-    let name = named(&args.image)?;
+pub(crate) async fn push(global: &GlobalFlags, args: PushArgs) -> Outcome {
+    let name = parse_reference(&args.image)?;
     let credentials = credentials_for(name.registry());
     let messages = client(global)?
         .push(&args.image, args.all_tags, credentials.as_deref())
         .await?;
     Progress::new(args.quiet).follow(messages).await?;
-    said(
+    print_name(
         global,
         &if args.all_tags {
             name.name()
@@ -103,7 +104,7 @@ pub(crate) async fn push(global: &Global, args: PushArgs) -> Outcome {
     )
 }
 
-pub(crate) async fn save(global: &Global, args: SaveArgs) -> Outcome {
+pub(crate) async fn save(global: &GlobalFlags, args: SaveArgs) -> Outcome {
     if args.file.is_none() && std::io::stdout().is_terminal() {
         return Err(Failure::usage(
             "an archive does not belong on a terminal: name a file with -o, or use a pipe".to_owned(),
@@ -113,8 +114,8 @@ pub(crate) async fn save(global: &Global, args: SaveArgs) -> Outcome {
     let mut out: Box<dyn std::io::Write> = match &args.file {
         None => Box::new(std::io::stdout().lock()),
         Some(file) => {
-            let made = std::fs::File::create(file);
-            Box::new(made.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?)
+            let created = std::fs::File::create(file);
+            Box::new(created.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?)
         }
     };
     while let Some(bytes) = archive.next().await? {
@@ -124,7 +125,7 @@ pub(crate) async fn save(global: &Global, args: SaveArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn load(global: &Global, args: LoadArgs) -> Outcome {
+pub(crate) async fn load(global: &GlobalFlags, args: LoadArgs) -> Outcome {
     let archive: Box<dyn AsyncRead + Send + Unpin> = match args.input.as_deref() {
         None if std::io::stdin().is_terminal() => {
             return Err(Failure::usage(
@@ -146,7 +147,7 @@ async fn open(path: &Path) -> Result<tokio::fs::File, Failure> {
     file.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
-pub(crate) async fn history(global: &Global, args: HistoryArgs) -> Outcome {
+pub(crate) async fn history(global: &GlobalFlags, args: HistoryArgs) -> Outcome {
     let steps = client(global)?.history(&args.image).await?;
     let shown = width(args.no_trunc);
     match global.output {
@@ -161,16 +162,16 @@ pub(crate) async fn history(global: &Global, args: HistoryArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
+pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
     let serveraddress = login_key(args.server.as_deref().unwrap_or_default()).to_owned();
-    let say = |text: &str| crate::terminal::note_part(text);
+    let prompt = |text: &str| crate::terminal::note_part(text);
     let username = match args.username {
         Some(username) => username,
         None if args.password_stdin => {
             return Err(Failure::usage("--password-stdin needs --username".to_owned()));
         }
         None => {
-            say("Username: ")?;
+            prompt("Username: ")?;
             let mut line = String::new();
             std::io::stdin().read_line(&mut line)?;
             line.trim().to_owned()
@@ -187,7 +188,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
         None if args.password_stdin => std::io::read_to_string(std::io::stdin())?
             .trim_end_matches(['\r', '\n'])
             .to_owned(),
-        None => password::ask("Password: ", say)?,
+        None => password::prompt("Password: ", prompt)?,
     };
     let mut credentials = Credentials {
         username,
@@ -195,31 +196,31 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
         serveraddress,
         ..Credentials::default()
     };
-    let answer = client(global)?
+    let response = client(global)?
         .login(&serde_json::to_value(&credentials)?)
         .await?;
-    credentials.identitytoken = answer.identity_token;
-    let kept = DockerConfig::read()
-        .and_then(|mut config| config.keep(&credentials))
+    credentials.identitytoken = response.identity_token;
+    let saved = DockerConfig::read()
+        .and_then(|mut config| config.save_credentials(&credentials))
         .context("the login was right, and is not kept");
-    if let Some(path) = kept.map_err(|error| Failure::usage(format!("{error:#}")))? {
+    if let Some(path) = saved.map_err(|error| Failure::usage(format!("{error:#}")))? {
         report(&format!(
             "the password is kept as it is in {}; \"credsStore\" there names a program that hides it",
             path.display()
         ));
     }
-    print_line(&answer.status)?;
+    print_line(&response.status)?;
     Ok(0)
 }
 
 pub(crate) fn logout(args: &LogoutArgs) -> Outcome {
     let key = login_key(args.server.as_deref().unwrap_or_default());
-    let forgotten = DockerConfig::read().and_then(|mut config| config.forget(key));
-    let words = if forgotten.map_err(|error| Failure::usage(format!("{error:#}")))? {
+    let removed = DockerConfig::read().and_then(|mut config| config.remove_credentials(key));
+    let message = if removed.map_err(|error| Failure::usage(format!("{error:#}")))? {
         "Removing login credentials for"
     } else {
         "Not logged in to"
     };
-    print_line(&format!("{words} {key}"))?;
+    print_line(&format!("{message} {key}"))?;
     Ok(0)
 }

@@ -1,13 +1,13 @@
 //! From the words of `berth run` to the request that makes the container. Pure: what must be read is given.
 
-mod more;
+mod extra_flags;
 mod mount;
 mod ports;
 #[cfg(test)]
 mod tests;
 mod update;
 
-pub(crate) use more::Streams;
+pub(crate) use extra_flags::Streams;
 pub(crate) use update::update_request;
 
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl fmt::Display for FlagError {
 
 impl std::error::Error for FlagError {}
 
-fn refuse(flag: &'static str, text: &str, reason: impl ToString) -> FlagError {
+fn flag_error(flag: &'static str, text: &str, reason: impl ToString) -> FlagError {
     FlagError {
         flag,
         text: text.to_owned(),
@@ -62,13 +62,16 @@ fn refuse(flag: &'static str, text: &str, reason: impl ToString) -> FlagError {
 ///
 /// # Errors
 /// The first flag that cannot be understood, or is not supported at this end.
-pub(crate) fn create_request(args: &RunArgs, around: &Environment<'_>) -> Result<CreateRequest, FlagError> {
+pub(crate) fn create_request(
+    args: &RunArgs,
+    local_env: &Environment<'_>,
+) -> Result<CreateRequest, FlagError> {
     let ports = ports::parse(&args.publish, &args.expose)?;
-    let mut config = container_config(args, around)?;
+    let mut config = container_config(args, local_env)?;
     config.exposed_ports = ports.exposed;
-    more::of_container(&mut config, &args.more, around)?;
-    let mut host_config = host_config(args, around)?;
-    more::of_host(&mut host_config, &args.more)?;
+    extra_flags::apply_to_container_config(&mut config, &args.more, local_env)?;
+    let mut host_config = host_config(args, local_env)?;
+    extra_flags::apply_to_host_config(&mut host_config, &args.more)?;
     host_config.port_bindings = ports.bindings;
     host_config.publish_all_ports = args.publish_all;
     for volume in &args.volume {
@@ -85,7 +88,7 @@ pub(crate) fn create_request(args: &RunArgs, around: &Environment<'_>) -> Result
             .endpoints_config
             .insert(network.clone(), Some(endpoint(args)));
     }
-    host_config.links = some(&args.link);
+    host_config.links = non_empty(&args.link);
     host_config.network_mode = network;
     Ok(CreateRequest {
         config,
@@ -94,11 +97,11 @@ pub(crate) fn create_request(args: &RunArgs, around: &Environment<'_>) -> Result
     })
 }
 
-fn container_config(args: &RunArgs, around: &Environment<'_>) -> Result<ContainerConfig, FlagError> {
+fn container_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<ContainerConfig, FlagError> {
     if args.detach && !args.more.attach.is_empty() {
-        return Err(refuse("--attach", "", "conflicts with --detach"));
+        return Err(flag_error("--attach", "", "conflicts with --detach"));
     }
-    let streams = Streams::of(args);
+    let streams = Streams::from_args(args);
     Ok(ContainerConfig {
         hostname: args.hostname.clone().unwrap_or_default(),
         domainname: args.domainname.clone().unwrap_or_default(),
@@ -109,14 +112,14 @@ fn container_config(args: &RunArgs, around: &Environment<'_>) -> Result<Containe
         attach_stderr: streams.stderr,
         open_stdin: args.interactive,
         stdin_once: streams.stdin && args.interactive,
-        env: environment(&args.env, &args.env_file, around)?,
+        env: environment(&args.env, &args.env_file, local_env)?,
         cmd: Some(args.command().to_vec())
-            .filter(|words| !words.is_empty())
+            .filter(|command| !command.is_empty())
             .map(Words),
         image: args.image().to_owned(),
         volumes: PathSet::new(),
         working_dir: args.workdir.clone().unwrap_or_default(),
-        entrypoint: args.entrypoint.clone().map(|word| Words(vec![word])),
+        entrypoint: args.entrypoint.clone().map(|program| Words(vec![program])),
         labels: pairs("--label", &args.label, true)?,
         stop_signal: args.stop_signal.clone().unwrap_or_default(),
         stop_timeout: args.stop_timeout,
@@ -124,35 +127,35 @@ fn container_config(args: &RunArgs, around: &Environment<'_>) -> Result<Containe
     })
 }
 
-fn host_config(args: &RunArgs, around: &Environment<'_>) -> Result<HostConfig, FlagError> {
+fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig, FlagError> {
     let size = |flag, text: &Option<String>| match text.as_deref() {
         None => Ok(0),
         Some("-1") if flag == "--memory-swap" => Ok(-1),
-        Some(text) => size::bytes(text).map_err(|reason| refuse(flag, text, reason)),
+        Some(text) => size::bytes(text).map_err(|reason| flag_error(flag, text, reason)),
     };
     let nano_cpus = match args.cpus.as_deref() {
         None => 0,
-        Some(text) => size::nano_cpus(text).map_err(|reason| refuse("--cpus", text, reason))?,
+        Some(text) => size::nano_cpus(text).map_err(|reason| flag_error("--cpus", text, reason))?,
     };
     Ok(HostConfig {
         auto_remove: args.rm,
         privileged: args.privileged,
         readonly_rootfs: args.read_only,
-        cap_add: more::capabilities(&args.cap_add),
-        cap_drop: more::capabilities(&args.cap_drop),
-        security_opt: some(&security_options(args, around)?),
-        group_add: some(&args.group_add),
+        cap_add: extra_flags::capabilities(&args.cap_add),
+        cap_drop: extra_flags::capabilities(&args.cap_drop),
+        security_opt: non_empty(&security_options(args, local_env)?),
+        group_add: non_empty(&args.group_add),
         devices: devices(&args.device),
-        device_cgroup_rules: some(&args.device_cgroup_rule),
+        device_cgroup_rules: non_empty(&args.device_cgroup_rule),
         pid_mode: args.pid.clone().unwrap_or_default(),
         ipc_mode: args.ipc.clone().unwrap_or_default(),
         uts_mode: args.uts.clone().unwrap_or_default(),
         cgroupns_mode: args.cgroupns.clone().unwrap_or_default(),
-        volumes_from: some(&args.volumes_from),
-        dns: some(&args.dns),
-        dns_search: some(&args.dns_search),
-        dns_options: some(&args.dns_option),
-        extra_hosts: some(&more::extra_hosts(&args.add_host)?),
+        volumes_from: non_empty(&args.volumes_from),
+        dns: non_empty(&args.dns),
+        dns_search: non_empty(&args.dns_search),
+        dns_options: non_empty(&args.dns_option),
+        extra_hosts: non_empty(&extra_flags::extra_hosts(&args.add_host)?),
         tmpfs: tmpfs(&args.tmpfs),
         shm_size: size("--shm-size", &args.shm_size)?,
         memory: size("--memory", &args.memory)?,
@@ -198,7 +201,7 @@ fn devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
 fn endpoint(args: &RunArgs) -> EndpointSettings {
     let fixed = args.ip.is_some() || args.ip6.is_some();
     EndpointSettings {
-        aliases: some(&args.network_alias),
+        aliases: non_empty(&args.network_alias),
         mac_address: args.mac_address.clone().unwrap_or_default(),
         ipam_config: fixed.then(|| EndpointIpam {
             ipv4_address: args.ip.clone().unwrap_or_default(),
@@ -209,20 +212,20 @@ fn endpoint(args: &RunArgs) -> EndpointSettings {
     }
 }
 
-fn some(words: &[String]) -> Option<Vec<String>> {
-    (!words.is_empty()).then(|| words.to_vec())
+fn non_empty(values: &[String]) -> Option<Vec<String>> {
+    (!values.is_empty()).then(|| values.to_vec())
 }
 
 /// Files first, so that flags win.
 pub(crate) fn environment(
     env: &[String],
     files: &[PathBuf],
-    around: &Environment<'_>,
+    local_env: &Environment<'_>,
 ) -> Result<Vec<String>, FlagError> {
     let mut lines = Vec::new();
     for path in files {
         let name = path.to_string_lossy();
-        let text = (around.file)(path).map_err(|error| refuse("--env-file", &name, error))?;
+        let text = (local_env.file)(path).map_err(|error| flag_error("--env-file", &name, error))?;
         for line in text.lines().map(str::trim_start) {
             if !line.is_empty() && !line.starts_with('#') {
                 lines.push(("--env-file", line.to_owned()));
@@ -234,7 +237,7 @@ pub(crate) fn environment(
     for (flag, line) in lines {
         let name = line.split('=').next().unwrap_or_default();
         if name.is_empty() || (flag == "--env-file" && name.contains(char::is_whitespace)) {
-            return Err(refuse(
+            return Err(flag_error(
                 flag,
                 &line,
                 "the name of the variable is missing or has a blank in it",
@@ -242,7 +245,7 @@ pub(crate) fn environment(
         }
         if line.contains('=') {
             variables.push(line);
-        } else if let Some(value) = (around.variable)(name) {
+        } else if let Some(value) = (local_env.variable)(name) {
             variables.push(format!("{name}={value}"));
         }
     }
@@ -253,7 +256,7 @@ fn pairs(flag: &'static str, texts: &[String], bare: bool) -> Result<BTreeMap<St
     let pair = |text: &String| match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         None if bare && !text.is_empty() => Ok((text.clone(), String::new())),
-        _ => Err(refuse(flag, text, "it must be NAME=VALUE")),
+        _ => Err(flag_error(flag, text, "it must be NAME=VALUE")),
     };
     texts.iter().map(pair).collect()
 }
@@ -279,7 +282,7 @@ fn ulimits(texts: &[String]) -> Result<Vec<Ulimit>, FlagError> {
     };
     texts
         .iter()
-        .map(|text| limit(text).ok_or_else(|| refuse("--ulimit", text, "it must be NAME=SOFT[:HARD]")))
+        .map(|text| limit(text).ok_or_else(|| flag_error("--ulimit", text, "it must be NAME=SOFT[:HARD]")))
         .collect()
 }
 
@@ -295,7 +298,7 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
                 maximum_retry_count,
             })
         }
-        _ => Err(refuse(
+        _ => Err(flag_error(
             "--restart",
             text,
             "it must be no, on-failure[:N], always or unless-stopped",
@@ -304,13 +307,13 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
 }
 
 /// A seccomp profile is sent, not named: the engine may see other files.
-fn security_options(args: &RunArgs, around: &Environment<'_>) -> Result<Vec<String>, FlagError> {
+fn security_options(args: &RunArgs, local_env: &Environment<'_>) -> Result<Vec<String>, FlagError> {
     let option = |text: &String| match text.split_once('=') {
         Some(("seccomp", name)) if name != "unconfined" && name != "builtin" => {
-            let profile =
-                (around.file)(Path::new(name)).map_err(|error| refuse("--security-opt", text, error))?;
+            let profile = (local_env.file)(Path::new(name))
+                .map_err(|error| flag_error("--security-opt", text, error))?;
             let profile: serde_json::Value =
-                serde_json::from_str(&profile).map_err(|error| refuse("--security-opt", text, error))?;
+                serde_json::from_str(&profile).map_err(|error| flag_error("--security-opt", text, error))?;
             Ok(format!("seccomp={profile}"))
         }
         _ => Ok(text.clone()),

@@ -5,31 +5,31 @@ use std::time::Duration;
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::{BlkioEntry, ContainerStats};
 
-use crate::args::{Global, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
-use crate::docker::containers::{client, each};
+use crate::args::{GlobalFlags, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
+use crate::docker::containers::{client, for_each_name};
 use crate::exit::{Failure, Outcome};
 use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
 
 /// Between the two looks whose difference is the load.
-const BETWEEN: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Blanks between two columns.
-const GAP: usize = 3;
+const COLUMN_GAP: usize = 3;
 
-pub(crate) async fn pause(global: &Global, args: PauseArgs) -> Outcome {
+pub(crate) async fn pause(global: &GlobalFlags, args: PauseArgs) -> Outcome {
     let client = client(global)?;
     let pause = async |name: &str| client.pause(name).await;
-    each(global, &args.containers, "paused", pause).await
+    for_each_name(global, &args.containers, "paused", pause).await
 }
 
-pub(crate) async fn unpause(global: &Global, args: UnpauseArgs) -> Outcome {
+pub(crate) async fn unpause(global: &GlobalFlags, args: UnpauseArgs) -> Outcome {
     let client = client(global)?;
     let unpause = async |name: &str| client.unpause(name).await;
-    each(global, &args.containers, "unpaused", unpause).await
+    for_each_name(global, &args.containers, "unpaused", unpause).await
 }
 
-pub(crate) async fn top(global: &Global, args: TopArgs) -> Outcome {
+pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
     let (container, arguments) = args.split();
     let found = client(global)?.top(container, &arguments).await?;
     match global.output {
@@ -39,7 +39,7 @@ pub(crate) async fn top(global: &Global, args: TopArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn stats(global: &Global, args: StatsArgs) -> Outcome {
+pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
     let client = client(global)?;
     let names = if args.containers.is_empty() {
         let running = client.list(&ListOptions::default()).await?;
@@ -47,17 +47,17 @@ pub(crate) async fn stats(global: &Global, args: StatsArgs) -> Outcome {
     } else {
         args.containers.clone()
     };
-    let before = look(&client, &names).await?;
+    let before = sample(&client, &names).await?;
     if !names.is_empty() {
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
-    let mut now = look(&client, &names).await?;
+    let mut now = sample(&client, &names).await?;
     for (now, before) in now.iter_mut().zip(before) {
         now.preread = before.read;
         now.precpu_stats = before.cpu_stats;
     }
     if let Some(format) = &args.template {
-        Format::new(format)?.print(&TITLES, now.iter().map(by_word).collect())?;
+        Format::new(format)?.print(&TITLES, now.iter().map(template_row).collect())?;
         return Ok(0);
     }
     match global.output {
@@ -73,7 +73,7 @@ pub(crate) async fn stats(global: &Global, args: StatsArgs) -> Outcome {
     Ok(0)
 }
 
-async fn look(client: &EngineClient, names: &[String]) -> Result<Vec<ContainerStats>, Failure> {
+async fn sample(client: &EngineClient, names: &[String]) -> Result<Vec<ContainerStats>, Failure> {
     let mut all = Vec::new();
     for name in names {
         all.push(client.stats(name).await?);
@@ -102,7 +102,7 @@ fn row(stats: &ContainerStats) -> [String; 9] {
     };
     [
         stats.name.trim_start_matches('/').to_owned(),
-        load(stats),
+        cpu_percent(stats),
         bytes(used),
         bytes(memory.limit),
         bytes(network(|stats| stats.rx_bytes)),
@@ -127,10 +127,10 @@ const TITLES: [(&str, &str); 9] = [
 ];
 
 /// The same by docker's words.
-fn by_word(stats: &ContainerStats) -> Row {
-    const SHORT_ID: usize = 12;
+fn template_row(stats: &ContainerStats) -> Row {
+    const SHORT_ID_LEN: usize = 12;
     let [name, load, used, limit, received, sent, read, written, processes] = row(stats);
-    let short: String = stats.id.chars().take(SHORT_ID).collect();
+    let short: String = stats.id.chars().take(SHORT_ID_LEN).collect();
     let memory = &stats.memory_stats;
     let share = u128::from(memory.usage) * 10_000;
     let share = share.checked_div(u128::from(memory.limit)).unwrap_or_default();
@@ -148,7 +148,7 @@ fn by_word(stats: &ContainerStats) -> Row {
 }
 
 /// Hundredths of a percent of one CPU between two looks, as text.
-fn load(stats: &ContainerStats) -> String {
+fn cpu_percent(stats: &ContainerStats) -> String {
     let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
     let own = now
         .cpu_usage
@@ -181,7 +181,7 @@ fn table(titles: &[String], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let texts = std::iter::once(titles).chain(rows.iter().map(Vec::as_slice));
         let lengths = texts.filter_map(|texts| Some(texts.get(column)?.chars().count()));
-        lengths.max().unwrap_or_default() + GAP
+        lengths.max().unwrap_or_default() + COLUMN_GAP
     };
     let widths: Vec<usize> = (0..titles.len()).map(width).collect();
     let mut text = String::new();
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn formats_bytes_tables_and_cpu_percent() {
         assert_eq!(bytes(1023), "1023B");
         assert_eq!(bytes(64 * 1024 * 1024), "64.0MiB");
         assert_eq!(bytes(1536), "1.5KiB");
@@ -209,10 +209,10 @@ mod tests {
         let row = ["value", "x"].map(ToOwned::to_owned).to_vec();
         assert_eq!(table(&titles, &[row]), "A       LONG\nvalue   x\n");
         let mut stats = ContainerStats::default();
-        assert_eq!(load(&stats), "0.00");
+        assert_eq!(cpu_percent(&stats), "0.00");
         stats.cpu_stats.cpu_usage.total_usage = 500;
         stats.cpu_stats.system_cpu_usage = 2000;
         stats.cpu_stats.online_cpus = 2;
-        assert_eq!(load(&stats), "50.00");
+        assert_eq!(cpu_percent(&stats), "50.00");
     }
 }

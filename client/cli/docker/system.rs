@@ -3,10 +3,10 @@
 use berth_sdk::EtcdClient;
 use serde_json::json;
 
-use crate::args::{Global, InfoArgs, Output};
+use crate::args::{GlobalFlags, InfoArgs, Output};
 use crate::docker::containers::client;
+use crate::docker::hints;
 use crate::docker::output;
-use crate::docker::remedy;
 use crate::exit::{FAILED, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report};
@@ -15,7 +15,7 @@ use crate::terminal::{print, print_line, report};
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The versions of everything that answers. Fails when neither engine nor store does.
-pub(crate) async fn version(global: &Global, store: &EtcdClient, args: InfoArgs) -> Outcome {
+pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
     let client = client(global)?;
     let (engine, store) = tokio::join!(client.version(), store.version());
     let code = if engine.is_err() && store.is_err() {
@@ -41,19 +41,19 @@ pub(crate) async fn version(global: &Global, store: &EtcdClient, args: InfoArgs)
             "engine: {} (API {}, {} or newer)",
             engine.version, engine.api_version, engine.min_api_version
         ))?,
-        Err(error) => report(&format!("engine: {}", remedy::with_remedy(&error.into()))),
+        Err(error) => report(&format!("engine: {}", hints::with_hint(&error.into()))),
     }
     match store {
         Ok(store) => print_line(&format!(
             "store: {} (cluster {})",
             store.etcdserver, store.etcdcluster
         ))?,
-        Err(error) => report(&format!("store: {}", remedy::with_remedy(&error.into()))),
+        Err(error) => report(&format!("store: {}", hints::with_hint(&error.into()))),
     }
     Ok(code)
 }
 
-pub(crate) async fn info(global: &Global, args: InfoArgs) -> Outcome {
+pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
     let info = client(global)?.info().await?;
     if let Some(template) = &args.template {
         print(&Format::new(template)?.document(&info)?)?;

@@ -2,7 +2,7 @@
 
 /// A block that is open.
 struct Block<'a> {
-    word: &'a str,
+    keyword: &'a str,
     line: usize,
     /// Its last part has begun.
     has_else: bool,
@@ -18,12 +18,12 @@ pub(crate) fn check(text: &str) -> Result<(), (usize, String)> {
         let Some((inside, after)) = split_action(action) else {
             return Ok(());
         };
-        step(&mut open, inside, line).map_err(|why| (line, why))?;
+        step(&mut open, inside, line).map_err(|reason| (line, reason))?;
         line += lines(&action[..action.len() - after.len()]);
         rest = after;
     }
     match open.pop() {
-        Some(Block { word, line, .. }) => Err((line, format!("{{{{{word}}}}} has no {{{{end}}}}"))),
+        Some(Block { keyword, line, .. }) => Err((line, format!("{{{{{keyword}}}}} has no {{{{end}}}}"))),
         None => Ok(()),
     }
 }
@@ -33,10 +33,10 @@ fn lines(text: &str) -> usize {
 }
 
 fn step<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(), String> {
-    let (word, behind) = first_word(inside);
-    match word {
+    let (keyword, remainder) = split_keyword(inside);
+    match keyword {
         "if" | "with" | "range" | "define" | "block" => open.push(Block {
-            word,
+            keyword,
             line,
             has_else: false,
         }),
@@ -46,15 +46,15 @@ fn step<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(
         }
         "else" => {
             let block = open.last_mut();
-            let block = block.filter(|block| ["if", "with", "range"].contains(&block.word));
+            let block = block.filter(|block| ["if", "with", "range"].contains(&block.keyword));
             let block = block.ok_or("{{else}} stands outside of {{if}}, {{range}} and {{with}}")?;
             if block.has_else {
-                return Err(format!("{{{{{}}}}} has an {{{{else}}}} already", block.word));
+                return Err(format!("{{{{{}}}}} has an {{{{else}}}} already", block.keyword));
             }
-            block.has_else = first_word(behind).0.is_empty();
+            block.has_else = split_keyword(remainder).0.is_empty();
         }
-        "break" | "continue" if !open.iter().any(|block| block.word == "range") => {
-            return Err(format!("{{{{{word}}}}} stands outside of {{{{range}}}}"));
+        "break" | "continue" if !open.iter().any(|block| block.keyword == "range") => {
+            return Err(format!("{{{{{keyword}}}}} stands outside of {{{{range}}}}"));
         }
         _ => {}
     }
@@ -62,10 +62,10 @@ fn step<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(
 }
 
 /// The first word and what stands behind it; an empty one where something else stands there.
-fn first_word(text: &str) -> (&str, &str) {
+fn split_keyword(text: &str) -> (&str, &str) {
     let text = text.trim_start();
-    let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
-    text.split_at(text.find(|letter| !is_part(letter)).unwrap_or(text.len()))
+    let is_part = |character: char| character.is_alphanumeric() || character == '_';
+    text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
 }
 
 /// What stands in an action, and what follows its end; none when it has no end.
@@ -74,18 +74,18 @@ fn split_action(text: &str) -> Option<(&str, &str)> {
         .strip_prefix('-')
         .filter(|rest| rest.starts_with(char::is_whitespace));
     let inside = trimmed.unwrap_or(text);
-    if let Some(remark) = inside.trim_start().strip_prefix("/*") {
-        let (_, after) = remark.split_once("*/")?;
+    if let Some(comment) = inside.trim_start().strip_prefix("/*") {
+        let (_, after) = comment.split_once("*/")?;
         return Some(("", after.split_once("}}")?.1));
     }
     let mut quote = None;
-    let mut letters = inside.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match (quote, letter) {
-            (Some('"' | '\''), '\\') => drop(letters.next()),
-            (Some(begun), letter) if begun == letter => quote = None,
+    let mut chars = inside.char_indices();
+    while let Some((at, character)) = chars.next() {
+        match (quote, character) {
+            (Some('"' | '\''), '\\') => drop(chars.next()),
+            (Some(opening), character) if opening == character => quote = None,
             (Some(_), _) => {}
-            (None, '"' | '\'' | '`') => quote = Some(letter),
+            (None, '"' | '\'' | '`') => quote = Some(character),
             (None, _) => {
                 if let Some(after) = inside[at..].strip_prefix("}}") {
                     return Some((&inside[..at], after));
@@ -101,7 +101,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn each_block_has_one_end() {
+    fn detects_unbalanced_blocks() {
         for text in [
             "",
             "a {{if true}}b{{else if x}}c{{else}}d{{- end -}} e",
@@ -114,7 +114,7 @@ mod tests {
         ] {
             assert_eq!(check(text), Ok(()), "{text}");
         }
-        for (text, line, wanted) in [
+        for (text, line, expected) in [
             ("a\n{{end}}\nb", 2, "{{end}} is one too many"),
             ("{{if x}}{{end}}\n\n{{- end}}", 3, "{{end}} is one too many"),
             ("a\n{{if true}}\nb", 2, "{{if}} has no {{end}}"),
@@ -132,8 +132,11 @@ mod tests {
                 "{{break}} stands outside of {{range}}",
             ),
         ] {
-            let (at, why) = check(text).expect_err(text);
-            assert!(at == line && why.starts_with(wanted), "{text}: {at} {why}");
+            let (at, reason) = check(text).expect_err(text);
+            assert!(
+                at == line && reason.starts_with(expected),
+                "{text}: {at} {reason}"
+            );
         }
     }
 }

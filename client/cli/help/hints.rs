@@ -1,6 +1,6 @@
 //! What to type instead of words that make no sense, where the parser's own tips do not know it.
 
-mod foreign;
+mod other_tools;
 
 use std::ffi::OsString;
 
@@ -11,15 +11,15 @@ use clap::{Command, CommandFactory as _, Error};
 use crate::args::Cli;
 
 /// Commands that are named as examples.
-const NAMED: usize = 3;
+const MAX_EXAMPLES: usize = 3;
 
 /// What to say instead of the parser's own words.
-pub(crate) fn hint(error: &Error, words: &[OsString]) -> Option<String> {
+pub(crate) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::InvalidSubcommand {
-        return misplaced(error, words);
+        return misplaced(error, args);
     }
     match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(name)) if path(error).is_empty() => foreign::command(name),
+        Some(ContextValue::String(name)) if path(error).is_empty() => other_tools::command(name),
         Some(_) | None => None,
     }
 }
@@ -29,8 +29,8 @@ fn path(error: &Error) -> Vec<String> {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else {
         return Vec::new();
     };
-    let whole = Cli::command();
-    let mut command = &whole;
+    let root = Cli::command();
+    let mut command = &root;
     let mut path = Vec::new();
     let usage = usage.to_string();
     for word in usage
@@ -50,9 +50,9 @@ fn path(error: &Error) -> Vec<String> {
 /// The error with a usage line that shows what has to be typed. The parser's own also shows what variables have set.
 pub(crate) fn with_short_usage(mut error: Error) -> Error {
     if error.get(ContextKind::Usage).is_some() {
-        let mut whole = Cli::command();
-        whole.build();
-        if let Some(usage) = usage(&mut whole, &path(&error)) {
+        let mut root = Cli::command();
+        root.build();
+        if let Some(usage) = usage(&mut root, &path(&error)) {
             error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
         }
     }
@@ -67,7 +67,7 @@ fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
 }
 
 /// Flags on the wrong side of their command, and those of other programs. The parser knows the flags in front of a command only.
-fn misplaced(error: &Error, words: &[OsString]) -> Option<String> {
+fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument {
         return None;
     }
@@ -75,7 +75,7 @@ fn misplaced(error: &Error, words: &[OsString]) -> Option<String> {
         return None;
     };
     let cli = Cli::command();
-    let before = words
+    let before = args
         .iter()
         .skip(1)
         .take_while(|word| !word.to_string_lossy().starts_with(flag.as_str()));
@@ -89,7 +89,7 @@ fn misplaced(error: &Error, words: &[OsString]) -> Option<String> {
                 .is_some_and(|name| flag.strip_prefix("--") == Some(name));
             let short = argument
                 .get_short()
-                .is_some_and(|letter| *flag == format!("-{letter}"));
+                .is_some_and(|character| *flag == format!("-{character}"));
             long || short
         })
     };
@@ -97,14 +97,14 @@ fn misplaced(error: &Error, words: &[OsString]) -> Option<String> {
         let command = command.to_string_lossy();
         return has(&&cli)
             .then(|| format!("{flag} stands in front of the command: berth {flag} … {command} …"))
-            .or_else(|| foreign::flag(&command, flag));
+            .or_else(|| other_tools::flag(&command, flag));
     }
     let commands: Vec<&str> = cli.get_subcommands().filter(has).map(Command::get_name).collect();
     let (first, rest) = commands.split_first()?;
     let mut text = format!("{flag} stands behind its command: berth {first} {flag} …");
     if !rest.is_empty() {
-        let more = if rest.len() > NAMED { ", …" } else { "" };
-        let rest: Vec<&str> = rest.iter().take(NAMED).copied().collect();
+        let more = if rest.len() > MAX_EXAMPLES { ", …" } else { "" };
+        let rest: Vec<&str> = rest.iter().take(MAX_EXAMPLES).copied().collect();
         text += &format!(" (also {}{more})", rest.join(", "));
     }
     Some(text)
@@ -117,13 +117,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_on_the_wrong_side_of_a_command() {
+    fn misplaced_flags_get_a_hint() {
         let check = |line: &str| {
-            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let error = Cli::try_parse_from(&words)
+            let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = Cli::try_parse_from(&args)
                 .map(drop)
                 .expect_err("no such flag there");
-            misplaced(&error, &words)
+            misplaced(&error, &args)
         };
         let hint = check("berth --data-dir /x dev").expect("a flag of some commands");
         assert!(

@@ -15,15 +15,15 @@ use crate::complete;
 use crate::terminal;
 
 /// The word that asks for it.
-pub(crate) const WORD: &str = "__manual";
+pub(crate) const SUBCOMMAND: &str = "__manual";
 
 /// How wide comments are.
 const WIDTH: usize = 90;
 
 /// What only one of the services can mean: their units say it.
-const OF_ONE_SERVICE: [&str; 2] = ["BERTH_CONFIG", "BERTH_DATA_DIR"];
+const PER_SERVICE_VARIABLES: [&str; 2] = ["BERTH_CONFIG", "BERTH_DATA_DIR"];
 
-const HEAD: &str = "\
+const ENV_FILE_HEADER: &str = "\
 # Settings of berth.service, berth-store.service and berth-engine.service, as VARIABLE=VALUE.
 # `systemctl restart` of the service makes changes count; running containers stay as they are.
 # What stands here behind a # is the value that holds anyway, or an empty one.
@@ -43,13 +43,13 @@ pub(crate) fn run() -> ! {
 }
 
 fn write(root: &Path) -> anyhow::Result<()> {
-    let made = |place: &str| {
-        let directory = root.join(place);
+    let ensure_dir = |subdir: &str| {
+        let directory = root.join(subdir);
         fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
         anyhow::Ok(directory)
     };
-    clap_mangen::generate_to(Cli::command(), made("usr/share/man/man1")?)?;
-    for (shell, place, file) in [
+    clap_mangen::generate_to(Cli::command(), ensure_dir("usr/share/man/man1")?)?;
+    for (shell, subdir, file) in [
         (Shell::Bash, "usr/share/bash-completion/completions", "berth"),
         (Shell::Fish, "usr/share/fish/vendor_completions.d", "berth.fish"),
         (Shell::Zsh, "usr/share/zsh/vendor-completions", "_berth"),
@@ -60,15 +60,15 @@ fn write(root: &Path) -> anyhow::Result<()> {
             script.clear();
             clap_complete::generate(shell, &mut Cli::command(), "berth", &mut script);
         }
-        fs::write(made(place)?.join(file), script)?;
+        fs::write(ensure_dir(subdir)?.join(file), script)?;
     }
-    Ok(fs::write(made("etc/default")?.join("berth"), settings())?)
+    Ok(fs::write(ensure_dir("etc/default")?.join("berth"), settings())?)
 }
 
 /// Every variable of the servers, with its help and what holds without it.
 fn settings() -> String {
-    let mut text = HEAD.to_owned();
-    let mut seen: HashSet<String> = OF_ONE_SERVICE.map(str::to_owned).into();
+    let mut text = ENV_FILE_HEADER.to_owned();
+    let mut seen: HashSet<String> = PER_SERVICE_VARIABLES.map(str::to_owned).into();
     let command = Cli::command();
     for server in ["store", "engine"] {
         let server = command.find_subcommand(server);
@@ -90,9 +90,9 @@ fn settings() -> String {
 }
 
 /// Lines of comment, broken between words.
-fn comment(text: &mut String, words: &str) {
+fn comment(text: &mut String, help: &str) {
     let mut width = 0;
-    for word in words.split_whitespace() {
+    for word in help.split_whitespace() {
         if width == 0 || width + 1 + word.len() > WIDTH {
             if width > 0 {
                 text.push('\n');
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_comments_until_somebody_changes_them() {
+    fn env_file_lists_defaults_commented_out() {
         let text = settings();
         assert!(
             text.lines().all(|line| line.is_empty() || line.starts_with('#')),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_page() {
+    fn every_command_has_a_man_page() {
         let root = std::env::temp_dir().join(format!("berth-manual-{}", std::process::id()));
         write(&root).expect("written");
         let page = fs::read_to_string(root.join("usr/share/man/man1/berth-run.1"));

@@ -16,16 +16,16 @@ use anyhow::{Context, anyhow, bail};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Machine, MachineDriver};
 
-use crate::args::{Global, MachineCommand, MachineNames};
+use crate::args::{GlobalFlags, MachineCommand, MachineNames};
 use crate::docker::containers::client;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirms, note, print_line, report};
+use crate::terminal::{confirm, note, print_line, report};
 use shell::Shell;
 
-pub(super) async fn run(global: &Global, command: MachineCommand) -> Outcome {
+pub(super) async fn run(global: &GlobalFlags, command: MachineCommand) -> Outcome {
     let machines = Machines::read(client(global)?).await;
-    let done = async { machines?.carry_out(global, command).await };
-    done.await.map_err(|error| Failure::new(FAILED, error))
+    let result = async { machines?.execute(global, command).await };
+    result.await.map_err(|error| Failure::new(FAILED, error))
 }
 
 /// The machines of the cluster that this host belongs to.
@@ -33,7 +33,7 @@ struct Machines {
     engine: EngineClient,
     all: Vec<Machine>,
     /// The id of this host.
-    own: String,
+    own_host_id: String,
 }
 
 impl Machines {
@@ -44,7 +44,7 @@ impl Machines {
             .context("machines are hosts of a cluster, and this host belongs to none: berth up makes one")?;
         Ok(Self {
             all: engine.machines().await?,
-            own: own.host.id,
+            own_host_id: own.host.id,
             engine,
         })
     }
@@ -55,9 +55,13 @@ impl Machines {
     }
 
     /// A machine that this host can work on.
-    fn reach(&self, name: &str) -> anyhow::Result<&Machine> {
+    fn find_manageable(&self, name: &str) -> anyhow::Result<&Machine> {
         let machine = self.find(name)?;
-        if machine.driver.home().is_some_and(|(owner, _)| owner != self.own) {
+        if machine
+            .driver
+            .home()
+            .is_some_and(|(owner, _)| owner != self.own_host_id)
+        {
             bail!(
                 "{name} is a {} machine of another host: run this there",
                 machine.driver.name()
@@ -66,7 +70,7 @@ impl Machines {
         Ok(machine)
     }
 
-    async fn carry_out(&self, global: &Global, command: MachineCommand) -> anyhow::Result<u8> {
+    async fn execute(&self, global: &GlobalFlags, command: MachineCommand) -> anyhow::Result<u8> {
         match command {
             MachineCommand::Create(args) => self.create(&args).await?,
             MachineCommand::Ls(args) => return self.list(global, &args).await,
@@ -81,36 +85,40 @@ impl Machines {
             MachineCommand::Config(machine) => client_files::config(self.find(&machine.name)?)?,
             MachineCommand::Env(args) => client_files::env(self, &args)?,
             MachineCommand::Ssh { machine, command } => {
-                return end_of(Shell::of(self.reach(&machine)?)?.login(&command));
+                return run_interactive(Shell::for_machine(self.find_manageable(&machine)?)?.login(&command));
             }
-            MachineCommand::Scp(args) => return end_of(shell::scp(self, &args)?),
+            MachineCommand::Scp(args) => return run_interactive(shell::scp(self, &args)?),
             MachineCommand::Ip(names) => {
                 return Ok(self.each(&names, |machine| Ok(print_line(&machine.address)?)));
             }
-            MachineCommand::Start(names) => return Ok(self.each(&names, |one| start(self.reach(&one.name)?))),
+            MachineCommand::Start(names) => {
+                return Ok(self.each(&names, |one| start(self.find_manageable(&one.name)?)));
+            }
             MachineCommand::Stop(names) => {
-                return Ok(self.each(&names, |one| stop(self.reach(&one.name)?, true)));
+                return Ok(self.each(&names, |one| stop(self.find_manageable(&one.name)?, true)));
             }
             MachineCommand::Kill(names) => {
-                return Ok(self.each(&names, |one| stop(self.reach(&one.name)?, false)));
+                return Ok(self.each(&names, |one| stop(self.find_manageable(&one.name)?, false)));
             }
             MachineCommand::Restart(names) => {
-                return Ok(self.each(&names, |one| restart(self.reach(&one.name)?)));
+                return Ok(self.each(&names, |one| restart(self.find_manageable(&one.name)?)));
             }
             MachineCommand::RegenerateCerts { machines, force } => {
                 if force
-                    || confirms(
+                    || confirm(
                         "Certificates that docker's clients have for these machines become void.\n",
                         "nothing was changed",
                     )?
                 {
-                    return Ok(self.each(&machines, |one| create::certify_anew(self.reach(&one.name)?)));
+                    return Ok(self.each(&machines, |one| {
+                        create::regenerate_certs(self.find_manageable(&one.name)?)
+                    }));
                 }
             }
             MachineCommand::Upgrade(names) => {
                 // The first failure ends it: the store has to keep its majority.
                 for name in &names.names {
-                    upgrade(self.reach(name)?)
+                    upgrade(self.find_manageable(name)?)
                         .with_context(|| format!("{name} was not upgraded, nor any machine after it"))?;
                 }
             }
@@ -138,7 +146,7 @@ impl Machines {
             "About to remove {}. A local or virtual machine is deleted with its volumes; any other leaves the cluster and keeps its containers.\n",
             names.names.join(", ")
         );
-        if !force && !yes && !confirms(&question, "nothing was removed")? {
+        if !force && !yes && !confirm(&question, "nothing was removed")? {
             return Ok(0);
         }
         let mut code = 0;
@@ -156,7 +164,7 @@ impl Machines {
 
     async fn remove(&self, name: &str, force: bool) -> anyhow::Result<()> {
         let machine = self.find(name)?;
-        let is_in = async || {
+        let is_in_cluster = async || {
             Ok::<_, anyhow::Error>(
                 self.engine
                     .hosts()
@@ -165,14 +173,16 @@ impl Machines {
                     .any(|row| row.host.id == machine.host),
             )
         };
-        let mut removed = self.reach(name).map(drop);
-        if removed.is_ok() && is_in().await? {
+        let mut removed = self.find_manageable(name).map(drop);
+        if removed.is_ok() && is_in_cluster().await? {
             removed = match &machine.driver {
                 // Its containers fail over.
                 MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
                     Ok(self.engine.remove_host(&machine.host, true).await?)
                 }
-                MachineDriver::Generic { .. } => Shell::of(machine)?.service(&["berth", "leave"]).map(drop),
+                MachineDriver::Generic { .. } => Shell::for_machine(machine)?
+                    .service(&["berth", "leave"])
+                    .map(drop),
             };
         }
         if machine.driver.home().is_some() {
@@ -185,7 +195,7 @@ impl Machines {
                     "{error:#}; -f removes {name} from the cluster all the same"
                 ));
             }
-            Err(_) if is_in().await? => self.engine.remove_host(&machine.host, true).await?,
+            Err(_) if is_in_cluster().await? => self.engine.remove_host(&machine.host, true).await?,
             Err(_) => {}
         }
         self.engine.remove_machine(name).await?;
@@ -194,7 +204,7 @@ impl Machines {
 }
 
 /// Runs a program on the terminal; its exit code is ours.
-fn end_of(mut command: Command) -> anyhow::Result<u8> {
+fn run_interactive(mut command: Command) -> anyhow::Result<u8> {
     let program = command.get_program().to_string_lossy().into_owned();
     let status = command
         .status()
@@ -205,7 +215,7 @@ fn end_of(mut command: Command) -> anyhow::Result<u8> {
         .unwrap_or(FAILED))
 }
 
-fn need_local(machine: &Machine, action: &str) -> anyhow::Result<()> {
+fn require_local(machine: &Machine, action: &str) -> anyhow::Result<()> {
     match machine.driver {
         MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => Ok(()),
         MachineDriver::Generic { .. } => bail!("{}: generic driver does not support {action}", machine.name),
@@ -213,12 +223,12 @@ fn need_local(machine: &Machine, action: &str) -> anyhow::Result<()> {
 }
 
 fn start(machine: &Machine) -> anyhow::Result<()> {
-    need_local(machine, "start")?;
+    require_local(machine, "start")?;
     if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         qemu::boot(machine)?;
     } else {
         local::power_on(machine)?;
-        let shell = Shell::of(machine)?;
+        let shell = Shell::for_machine(machine)?;
         shell.service(&["name", &machine.name])?;
         shell.service(&["start"])?;
     }
@@ -226,9 +236,9 @@ fn start(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn stop(machine: &Machine, is_gentle: bool) -> anyhow::Result<()> {
-    need_local(machine, if is_gentle { "stop" } else { "kill" })?;
-    if !is_gentle {
+fn stop(machine: &Machine, graceful: bool) -> anyhow::Result<()> {
+    require_local(machine, if graceful { "stop" } else { "kill" })?;
+    if !graceful {
         local::power_off(machine)?;
     } else if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         qemu::shut_down(machine)?;
@@ -238,7 +248,7 @@ fn stop(machine: &Machine, is_gentle: bool) -> anyhow::Result<()> {
     note(&format!(
         "Machine \"{}\" was {}.",
         machine.name,
-        if is_gentle { "stopped" } else { "killed" }
+        if graceful { "stopped" } else { "killed" }
     ));
     Ok(())
 }
@@ -247,15 +257,15 @@ fn restart(machine: &Machine) -> anyhow::Result<()> {
     if machine.driver.home().is_some() {
         return stop(machine, true).and_then(|()| start(machine));
     }
-    Shell::of(machine)?.go_down("reboot")?;
+    Shell::for_machine(machine)?.run_power_action("reboot")?;
     note(&format!("Machine \"{}\" is restarting.", machine.name));
     Ok(())
 }
 
 /// Replaces the program by this one. The containers run on, and the store answers there again before this returns.
 fn upgrade(machine: &Machine) -> anyhow::Result<()> {
-    let shell = Shell::of(machine)?;
-    create::check(&shell)?;
+    let shell = Shell::for_machine(machine)?;
+    create::check_compatible(&shell)?;
     shell.install()?;
     shell.service(&["restart"])?;
     shell.service(&["settle"])?;

@@ -1,8 +1,8 @@
 //! `berth elect`: one leader among many. The leader module of the server is used where it has one; elsewhere it is a key with
 //! a time to live, which holds the leader's name.
 
-mod in_key;
-mod in_module;
+mod key_based;
+mod module_based;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,20 +17,20 @@ use crate::keys::kv::Session;
 use crate::keys::store_module::has_module;
 use crate::lease::{Lease, Renewal};
 use crate::terminal::{print_line, report};
-use berth_discovery::follow::{Files, Follower, Patience, Wait};
-use in_key::KeyCandidate;
-use in_module::ModuleCandidate;
+use berth_discovery::follow::{Debounce, Follower, KeyValueMap, StoreBackoff};
+use key_based::KeyCandidate;
+use module_based::ModuleCandidate;
 
 /// Each leader is printed at once.
-const AT_ONCE: Wait = Wait {
+const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
-    longest: Duration::ZERO,
+    max_delay: Duration::ZERO,
 };
 
 /// One who stands for election.
 trait Candidate {
     /// Waits until this one leads. After a future that was dropped, [`Candidate::step_down`] is needed.
-    async fn stand(&self) -> Result<Lease, Failure>;
+    async fn campaign(&self) -> Result<Lease, Failure>;
 
     /// Leads longer.
     async fn renew(&self, client: &EtcdClient) -> Renewal;
@@ -44,17 +44,17 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
     let client = session.client();
     let path = key_path("/mod/v2/leader", &args.key);
     let has_module = tokio::select! {
-        has_module = async { has_module(client, &path, &mut Patience::saying(report)).await } => has_module,
+        has_module = async { has_module(client, &path, &mut StoreBackoff::with_logger(report)).await } => has_module,
         received = signals.next() => return Ok(received.map(|_| 0)?),
     };
     // The first value there is the leader's name.
     let observed = if has_module {
-        in_module::queue(&args.key)
+        module_based::queue_directory(&args.key)
     } else {
         args.key.clone()
     };
-    let mut leaders = Leaders {
-        follower: Follower::new(client, vec![observed], AT_ONCE).saying(report),
+    let mut leaders = LeaderPrinter {
+        follower: Follower::new(client, vec![observed], NO_DEBOUNCE).with_logger(report),
         shown: None,
     };
     let Some(name) = args.name.filter(|_| !args.listen) else {
@@ -73,19 +73,19 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
             name,
             ttl,
         };
-        take_part(client, &candidate, (name, ttl), leaders, &mut signals).await
+        run_candidate(client, &candidate, (name, ttl), leaders, &mut signals).await
     } else {
         let candidate = KeyCandidate::new(client, &args.key, name, ttl);
-        take_part(client, &candidate, (name, ttl), leaders, &mut signals).await
+        run_candidate(client, &candidate, (name, ttl), leaders, &mut signals).await
     }
 }
 
 /// Stands for election and leads, again and again until a signal.
-async fn take_part(
+async fn run_candidate(
     client: &EtcdClient,
     candidate: &impl Candidate,
     (name, ttl): (&str, u64),
-    mut leaders: Leaders,
+    mut leaders: LeaderPrinter,
     signals: &mut Signals,
 ) -> Outcome {
     let ended = tokio::select! {
@@ -99,8 +99,10 @@ async fn take_part(
     };
     let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
     // A store that refuses the candidate has said why.
-    if let Some(why) = stepped_down.err().filter(|_| ended.is_ok()) {
-        report(&format!("{name} keeps its place until its time is over: {why}"));
+    if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
+        report(&format!(
+            "{name} keeps its place until its time is over: {reason}"
+        ));
     }
     ended
 }
@@ -109,36 +111,38 @@ async fn lead(
     client: &EtcdClient,
     candidate: &impl Candidate,
     name: &str,
-    leaders: &mut Leaders,
+    leaders: &mut LeaderPrinter,
 ) -> Result<Infallible, Failure> {
     loop {
         let lease = tokio::select! {
-            lease = candidate.stand() => lease?,
+            lease = candidate.campaign() => lease?,
             never = leaders.observe(Some(name)) => match never? {},
         };
         leaders.show(Some(name))?;
-        let client = client.clone().with_limit(lease.longest_try());
-        let loss = lease.keep(async || candidate.renew(&client).await, |_| {}).await;
+        let client = client.clone().with_limit(lease.renewal_timeout());
+        let loss = lease
+            .keep_alive(async || candidate.renew(&client).await, |_| {})
+            .await;
         leaders.shown = None;
         report(&format!("{name} leads no longer: {loss}"));
     }
 }
 
 /// Prints the leaders of an election.
-struct Leaders {
+struct LeaderPrinter {
     follower: Follower,
     /// The one that was printed last.
     shown: Option<String>,
 }
 
-impl Leaders {
+impl LeaderPrinter {
     /// Prints one leader after the other. One who stands prints its own name only when it leads: a member that lags may still tell
     /// of the last time.
     async fn observe(&mut self, own: Option<&str>) -> Result<Infallible, Failure> {
         loop {
             let change = self.follower.next().await;
-            let change = change.map_err(|failures| exit::keys(failures.into_error()))?;
-            let leader = first(&change.files);
+            let change = change.map_err(|failures| exit::store_failure(failures.into_error()))?;
+            let leader = first_value(&change.files);
             if leader.is_none() || leader != own {
                 self.show(leader)?;
             }
@@ -158,6 +162,6 @@ impl Leaders {
 }
 
 /// The places of a queue have names in their order.
-fn first(files: &Files) -> Option<&str> {
+fn first_value(files: &KeyValueMap) -> Option<&str> {
     files.values().next().map(String::as_str)
 }

@@ -1,8 +1,8 @@
 //! The command line of etcdctl's v2 API: what a script written for it says is done in the same words, with the same
 //! output and the same exit codes.
 
+mod commands;
 mod flags;
-mod table;
 mod users;
 
 use std::ffi::OsString;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use berth_sdk::TlsFiles;
 use tokio::runtime::Builder;
 
+use self::commands::{CommandSpec, GLOBAL_FLAGS, UNSUPPORTED_COMMANDS, command_help, command_spec, help};
 use self::flags::{FlagValues, parse, reorder};
-use self::table::{ABSENT, CommandSpec, GLOBAL, help, word, word_help};
 use crate::args::{
     DirArgs, GetArgs, HealthArgs, LsArgs, MemberCommand, MkArgs, RmArgs, SetArgs, UpdateArgs, WatchArgs,
 };
 use crate::discover;
 use crate::exit::{Failure, Outcome};
-use crate::keys::kv::{self, Connection, DirRequest, Session, Shape};
+use crate::keys::kv::{self, ConnectionConfig, DirRequest, KeyFormat, Session};
 use crate::terminal::{note, print, report};
 
 /// The etcdctl that this one follows. Scripts look at it to choose flags.
@@ -29,16 +29,16 @@ const VERSION: &str = "3.4.23";
 const NO_SUCH_COMMAND: u8 = 3;
 
 /// Longest wait for one member, as etcdctl has it.
-const LIMIT: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest wait for a command other than a watch, as etcdctl has it.
-const TOTAL_LIMIT: Duration = Duration::from_secs(5);
+const DEFAULT_TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-const ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
+const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
 /// Does what a command line of etcdctl says; returns the exit code.
-pub(crate) fn run(words: &[OsString]) -> u8 {
-    carry_out(words).unwrap_or_else(|Failure { code, error }| {
+pub(crate) fn run(args: &[OsString]) -> u8 {
+    execute(args).unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
             // The words are etcdctl's, and those have no name in front.
             note(&format!("{error:#}"));
@@ -47,37 +47,37 @@ pub(crate) fn run(words: &[OsString]) -> u8 {
     })
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn carry_out(words: &[OsString]) -> Outcome {
-    if let Some(api) = variable("ETCDCTL_API").filter(|api| api != "2") {
+fn execute(args: &[OsString]) -> Outcome {
+    if let Some(api) = env_var("ETCDCTL_API").filter(|api| api != "2") {
         return Err(Failure::usage(format!(
             "ETCDCTL_API={api} is not supported: berth is etcdctl for the v2 API, ETCDCTL_API=2"
         )));
     }
     let mut texts = Vec::new();
-    for word in words.iter().skip(1) {
-        let text = word.to_str();
+    for arg in args.iter().skip(1) {
+        let text = arg.to_str();
         texts.push(
-            text.ok_or_else(|| Failure::usage(format!("{word:?} is not UTF-8")))?
+            text.ok_or_else(|| Failure::usage(format!("{arg:?} is not UTF-8")))?
                 .to_owned(),
         );
     }
-    let (global, rest) = match parse(GLOBAL, &texts) {
+    let (global, rest) = match parse(GLOBAL_FLAGS, &texts) {
         Ok(parsed) => parsed,
-        Err(why) => {
-            print(&format!("Incorrect Usage. {why}\n\n{}", help()))?;
-            return Err(Failure::usage(why));
+        Err(reason) => {
+            print(&format!("Incorrect Usage. {reason}\n\n{}", help()))?;
+            return Err(Failure::usage(reason));
         }
     };
-    if global.is("version") {
+    if global.is_set("version") {
         print(&format!("etcdctl version: {VERSION}\nAPI version: 2\n"))?;
         return Ok(0);
     }
     match rest.split_first() {
-        Some((name, rest)) if !global.is("help") => command(&global, name, rest),
+        Some((name, rest)) if !global.is_set("help") => run_command(&global, name, rest),
         Some(_) | None => {
             print(&help())?;
             Ok(0)
@@ -85,8 +85,8 @@ fn carry_out(words: &[OsString]) -> Outcome {
     }
 }
 
-fn no_such(name: &str) -> Failure {
-    let text = if ABSENT.contains(&name) {
+fn unknown_command(name: &str) -> Failure {
+    let text = if UNSUPPORTED_COMMANDS.contains(&name) {
         format!("etcdctl {name} is not supported by berth")
     } else {
         format!("No help topic for '{name}'")
@@ -94,65 +94,65 @@ fn no_such(name: &str) -> Failure {
     Failure::new(NO_SUCH_COMMAND, anyhow::Error::msg(text))
 }
 
-fn command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
+fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
     if matches!(name, "help" | "h") {
         let text = match rest.first() {
             None => help(),
-            Some(name) => word_help(word(name).ok_or_else(|| no_such(name))?),
+            Some(name) => command_help(command_spec(name).ok_or_else(|| unknown_command(name))?),
         };
         print(&text)?;
         return Ok(0);
     }
-    let word = word(name).ok_or_else(|| no_such(name))?;
-    let (given, args) = match parse(word.flags, &reorder(word.flags, rest)) {
+    let spec = command_spec(name).ok_or_else(|| unknown_command(name))?;
+    let (flags, args) = match parse(spec.flags, &reorder(spec.flags, rest)) {
         Ok(parsed) => parsed,
-        Err(why) => {
-            print(&format!("Incorrect Usage: {why}\n\n{}", word_help(word)))?;
-            return Err(Failure::usage(why));
+        Err(reason) => {
+            print(&format!("Incorrect Usage: {reason}\n\n{}", command_help(spec)))?;
+            return Err(Failure::usage(reason));
         }
     };
-    if given.is("help") {
-        print(&word_help(word))?;
+    if flags.is_set("help") {
+        print(&command_help(spec))?;
         return Ok(0);
     }
-    let invocation = Invocation { word, given, args };
+    let invocation = Invocation { spec, flags, args };
     let session = session(global)?;
-    let sync = !global.is("no-sync");
+    let sync = !global.is_set("no-sync");
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(invocation.carry_out(session, sync))
+    runtime.block_on(invocation.execute(session, sync))
 }
 
 /// The connection that the flags and the environment ask for.
 fn session(global: &FlagValues) -> Result<Session, Failure> {
     let domain = global
         .text("discovery-srv")
-        .or_else(|| variable("ETCDCTL_DISCOVERY_SRV"));
-    let found = domain.map(|domain| {
+        .or_else(|| env_var("ETCDCTL_DISCOVERY_SRV"));
+    let discovered = domain.map(|domain| {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let dns_server = variable("BERTH_DNS_SERVER").and_then(|server| server.parse().ok());
+        let dns_server = env_var("BERTH_DNS_SERVER").and_then(|server| server.parse().ok());
         discover::endpoints(&runtime, domain, dns_server)
     });
-    let found = found
+    let discovered = discovered
         .transpose()?
-        .map(|found| secure(&found, global.is("insecure-discovery")));
-    let file = |flag, name| global.text(flag).or_else(|| variable(name)).map(PathBuf::from);
+        .map(|discovered| filter_insecure_endpoints(&discovered, global.is_set("insecure-discovery")));
+    let file = |flag, name| global.text(flag).or_else(|| env_var(name)).map(PathBuf::from);
     let endpoints = global
         .text("endpoints")
-        .or_else(|| variable("ETCDCTL_ENDPOINTS"))
+        .or_else(|| env_var("ETCDCTL_ENDPOINTS"))
         .or_else(|| global.text("endpoint"))
-        .or_else(|| variable("ETCDCTL_ENDPOINT"))
+        .or_else(|| env_var("ETCDCTL_ENDPOINT"))
         .or_else(|| global.text("peers"))
-        .or_else(|| variable("ETCDCTL_PEERS"));
-    let endpoints = match found.filter(|found| !found.is_empty()) {
-        Some(found) => found,
-        None => endpoints.unwrap_or_else(|| ENDPOINTS.to_owned()),
+        .or_else(|| env_var("ETCDCTL_PEERS"));
+    let endpoints = match discovered.filter(|discovered| !discovered.is_empty()) {
+        Some(discovered) => discovered,
+        None => endpoints.unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned()),
     };
-    let connection = Connection {
+    let connection = ConnectionConfig {
         endpoints,
-        limit: Some(global.time("timeout").unwrap_or(LIMIT)),
-        total: Some(global.time("total-timeout").unwrap_or(TOTAL_LIMIT)),
-        debug: global.is("debug"),
-        user: global.text("username").or_else(|| variable("ETCDCTL_USERNAME")),
+        request_timeout: Some(global.time("timeout").unwrap_or(DEFAULT_TIMEOUT)),
+        total_timeout: Some(global.time("total-timeout").unwrap_or(DEFAULT_TOTAL_TIMEOUT)),
+        debug: global.is_set("debug"),
+        user: global.text("username").or_else(|| env_var("ETCDCTL_USERNAME")),
         tls: TlsFiles {
             ca: file("ca-file", "ETCDCTL_CA_FILE"),
             cert: file("cert-file", "ETCDCTL_CERT_FILE"),
@@ -160,50 +160,54 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
             insecure: false,
         },
     };
-    let shape = match global.text("output").as_deref() {
-        None | Some("simple") => Shape::Simple,
-        Some("extended") => Shape::Extended,
-        Some("json") => Shape::Json,
-        Some(name) => Shape::Unknown(name.to_owned()),
+    let output_format = match global.text("output").as_deref() {
+        None | Some("simple") => KeyFormat::Simple,
+        Some("extended") => KeyFormat::Extended,
+        Some("json") => KeyFormat::Json,
+        Some(name) => KeyFormat::Unknown(name.to_owned()),
     };
-    Session::of_etcdctl(connection, shape)
+    Session::for_etcdctl(connection, output_format)
 }
 
 /// Of what records named, members without TLS count only where that is wished: anybody may have made the records.
-fn secure(found: &str, insecure: bool) -> String {
-    let counts = |url: &&str| {
-        let counts = insecure || url.starts_with("https://");
-        if !counts {
+fn filter_insecure_endpoints(discovered: &str, insecure: bool) -> String {
+    let is_allowed = |url: &&str| {
+        let is_allowed = insecure || url.starts_with("https://");
+        if !is_allowed {
             report(&format!("ignoring discovered insecure endpoint {url:?}"));
         }
-        counts
+        is_allowed
     };
-    found.split(',').filter(counts).collect::<Vec<_>>().join(",")
+    discovered
+        .split(',')
+        .filter(is_allowed)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// A command with its flags and its other words.
 struct Invocation {
-    word: &'static CommandSpec,
-    given: FlagValues,
+    spec: &'static CommandSpec,
+    flags: FlagValues,
     args: Vec<String>,
 }
 
 impl Invocation {
-    async fn carry_out(self, mut session: Session, sync: bool) -> Outcome {
-        if matches!(self.word.name, "user" | "role" | "auth") {
-            return users::carry_out(self, session, sync).await;
+    async fn execute(self, mut session: Session, sync: bool) -> Outcome {
+        if matches!(self.spec.name, "user" | "role" | "auth") {
+            return users::execute(self, session, sync).await;
         }
-        if self.word.name == "member" {
+        if self.spec.name == "member" {
             return self.member(session, sync).await;
         }
         // The health is that of the members, and asking one of them for the list is part of it.
-        if sync && self.word.name != "cluster-health" {
+        if sync && self.spec.name != "cluster-health" {
             session.sync().await?;
         }
-        session.announce();
-        match self.word.name {
+        session.log_endpoints();
+        match self.spec.name {
             "cluster-health" => {
-                let forever = self.given.is("forever");
+                let forever = self.flags.is_set("forever");
                 kv::members::health(&session, HealthArgs { forever }).await
             }
             "watch" | "exec-watch" => self.watch(&session).await,
@@ -218,27 +222,27 @@ impl Invocation {
     }
 
     fn ttl(&self) -> Option<u64> {
-        self.given.count("ttl")
+        self.flags.positive_number("ttl")
     }
 
     /// An index that a key must have; 0 is none, and a negative one wraps around, as etcdctl has it.
     fn index(&self, flag: &str) -> Option<u64> {
-        let index = self.given.number(flag).cast_unsigned();
+        let index = self.flags.number(flag).cast_unsigned();
         (index != 0).then_some(index)
     }
 
     async fn read(&self, session: &Session) -> Outcome {
-        let sort = self.given.is("sort");
-        let quorum = self.given.is("quorum");
-        if self.word.name == "get" {
+        let sort = self.flags.is_set("sort");
+        let quorum = self.flags.is_set("quorum");
+        if self.spec.name == "get" {
             let key = self.key(session)?;
             return kv::get(session, GetArgs { key, sort, quorum }).await;
         }
         let args = LsArgs {
             key: self.args.first().cloned().unwrap_or_else(|| "/".to_owned()),
             sort,
-            recursive: self.given.is("recursive"),
-            slash: self.given.is("p"),
+            recursive: self.flags.is_set("recursive"),
+            slash: self.flags.is_set("p"),
             quorum,
         };
         kv::ls(session, args).await
@@ -248,7 +252,7 @@ impl Invocation {
         let key = self.key(session)?;
         let value = self.args.get(1).cloned();
         let ttl = self.ttl();
-        match self.word.name {
+        match self.spec.name {
             "set" => {
                 let args = SetArgs {
                     key,
@@ -258,13 +262,13 @@ impl Invocation {
                     update: false,
                     dir: false,
                     refresh: false,
-                    swap_with_value: self.given.text("swap-with-value"),
+                    swap_with_value: self.flags.text("swap-with-value"),
                     swap_with_index: self.index("swap-with-index"),
                 };
                 kv::set(session, args).await
             }
             "mk" => {
-                let in_order = self.given.is("in-order");
+                let in_order = self.flags.is_set("in-order");
                 let args = MkArgs {
                     key,
                     value,
@@ -274,7 +278,7 @@ impl Invocation {
                 kv::mk(session, args).await
             }
             "update" => kv::update(session, UpdateArgs { key, value, ttl }).await,
-            "mkdir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Make).await,
+            "mkdir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Create).await,
             "setdir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Set).await,
             "updatedir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Update).await,
             "rmdir" => kv::rmdir(session, &key).await,
@@ -287,67 +291,67 @@ impl Invocation {
             names: vec![key],
             force: false,
             volumes: false,
-            recursive: self.given.is("recursive"),
-            dir: self.given.is("dir"),
-            with_value: self.given.text("with-value"),
+            recursive: self.flags.is_set("recursive"),
+            dir: self.flags.is_set("dir"),
+            with_value: self.flags.text("with-value"),
             with_index: self.index("with-index"),
         };
         kv::remove(session, args).await
     }
 
     async fn watch(&self, session: &Session) -> Outcome {
-        let recursive = self.given.is("recursive");
-        let after_index = self.given.count("after-index");
-        if self.word.name == "watch" {
+        let recursive = self.flags.is_set("recursive");
+        let after_index = self.flags.positive_number("after-index");
+        if self.spec.name == "watch" {
             let args = WatchArgs {
                 key: self.key(session)?,
                 recursive,
-                forever: self.given.is("forever"),
+                forever: self.flags.is_set("forever"),
                 after_index,
             };
             return kv::watch::watch(session, args).await;
         }
-        let mut words = self.args.iter().filter(|word| *word != "--").cloned();
-        let (Some(key), true) = (words.next(), self.args.len() > 1) else {
+        let mut positional = self.args.iter().filter(|arg| *arg != "--").cloned();
+        let (Some(key), true) = (positional.next(), self.args.len() > 1) else {
             return Err(session.usage("key and command to exec required"));
         };
-        let command: Vec<OsString> = words.map(OsString::from).collect();
-        let changes = kv::watch::Changes::new(session, &key, recursive, after_index);
+        let command: Vec<OsString> = positional.map(OsString::from).collect();
+        let changes = kv::watch::ChangeStream::new(session, &key, recursive, after_index);
         kv::watch::exec_watch(session, changes, &command).await
     }
 
     async fn member(&self, mut session: Session, sync: bool) -> Outcome {
-        let words: Vec<&str> = self.args.iter().map(String::as_str).collect();
-        let asks = |text: &str| Err(Failure::usage(text.to_owned()));
-        let command = match words.as_slice() {
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        let usage_error = |text: &str| Err(Failure::usage(text.to_owned()));
+        let command = match args.as_slice() {
             [] => {
-                print(&word_help(self.word))?;
+                print(&command_help(self.spec))?;
                 return Ok(0);
             }
             ["list"] => MemberCommand::List,
-            ["list", ..] => return asks("No arguments accepted"),
+            ["list", ..] => return usage_error("No arguments accepted"),
             ["add", name, peer_url] => MemberCommand::Add {
                 name: (*name).to_owned(),
                 peer_url: (*peer_url).to_owned(),
             },
-            ["add", ..] => return asks("Provide a name and a single member peerURL"),
+            ["add", ..] => return usage_error("Provide a name and a single member peerURL"),
             ["remove", id] => MemberCommand::Remove { id: (*id).to_owned() },
-            ["remove", ..] => return asks("Provide a single member ID"),
+            ["remove", ..] => return usage_error("Provide a single member ID"),
             ["update", id, peer_urls] => MemberCommand::Update {
                 id: (*id).to_owned(),
                 peer_urls: (*peer_urls).to_owned(),
             },
             ["update", ..] => {
-                return asks(
+                return usage_error(
                     "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)",
                 );
             }
-            [name, ..] => return Err(no_such(name)),
+            [name, ..] => return Err(unknown_command(name)),
         };
         if sync {
             session.sync().await?;
         }
-        session.announce();
+        session.log_endpoints();
         kv::members::member(&session, command).await
     }
 }

@@ -1,6 +1,6 @@
 //! The commands on keys, under the name of berth and under etcdctl's: what they ask, what they print, how they end.
 
-mod chosen;
+mod endpoint_filter;
 pub(crate) mod exec;
 mod failures;
 pub(crate) mod lookup;
@@ -20,13 +20,13 @@ use crate::args::{DirArgs, GetArgs, LsArgs, MkArgs, RmArgs, SetArgs, UpdateArgs}
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print;
 
-pub(crate) use session::{Connection, Session, Shape, Style};
+pub(crate) use session::{CliStyle, ConnectionConfig, KeyFormat, Session};
 
 /// What is to become of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirRequest {
     /// It must not be there.
-    Make,
+    Create,
     /// It, or a file in its place, may be there.
     Set,
     /// It must be there.
@@ -54,10 +54,10 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Outcome {
     if !args.refresh && !args.dir {
         call = call.form("value", value);
     }
-    let answer = session.send(&call).await?;
+    let response = session.send(&call).await?;
     // There is no value to print for a directory, and none was given for a refreshed key.
-    if answer.event.node.value.is_some() || !session.is_simple() {
-        session.show(&answer)?;
+    if response.event.node.value.is_some() || !session.is_simple() {
+        session.show(&response)?;
     }
     Ok(0)
 }
@@ -73,7 +73,7 @@ fn read_value(session: &Session) -> Result<String, Failure> {
 
 pub(crate) async fn mk(session: &Session, args: MkArgs) -> Outcome {
     let value = args.value.map_or_else(|| read_value(session), Ok)?;
-    let answer = if args.in_order {
+    let response = if args.in_order {
         let call = KeysCall::post(&args.key).form("value", value);
         session.send(&call.form_if("ttl", args.ttl)).await?
     } else {
@@ -82,7 +82,7 @@ pub(crate) async fn mk(session: &Session, args: MkArgs) -> Outcome {
             .form("value", value);
         session.send_once(&call.form_if("ttl", args.ttl)).await?
     };
-    session.show(&answer)?;
+    session.show(&response)?;
     Ok(0)
 }
 
@@ -100,37 +100,37 @@ pub(crate) async fn dir(session: &Session, args: DirArgs, request: DirRequest) -
     let call = KeysCall::put(&args.key)
         .query("dir", true)
         .form_if("ttl", args.ttl);
-    let answer = match request {
-        DirRequest::Make => session.send_once(&call.query("prevExist", false)).await?,
+    let response = match request {
+        DirRequest::Create => session.send_once(&call.query("prevExist", false)).await?,
         DirRequest::Set => session.send(&call).await?,
         DirRequest::Update => session.send(&call.query("prevExist", true)).await?,
     };
     if !session.is_simple() {
-        session.show(&answer)?;
+        session.show(&response)?;
     }
     Ok(0)
 }
 
 pub(crate) async fn get(session: &Session, args: GetArgs) -> Outcome {
-    let sorted = args.sort || session.style() == Style::Berth;
+    let sorted = args.sort || session.style() == CliStyle::Berth;
     let call = KeysCall::get(&args.key, false, sorted, args.quorum);
-    let answer = session.send(&call).await?;
-    if answer.event.node.dir {
-        let key = &answer.event.node.key;
+    let response = session.send(&call).await?;
+    if response.event.node.dir {
+        let key = &response.event.node.key;
         return Err(Failure::usage(format!("{key}: is a directory")));
     }
-    session.show(&answer)?;
+    session.show(&response)?;
     Ok(0)
 }
 
 pub(crate) async fn ls(session: &Session, args: LsArgs) -> Outcome {
-    let sorted = args.sort || session.style() == Style::Berth;
+    let sorted = args.sort || session.style() == CliStyle::Berth;
     let call = KeysCall::get(&args.key, args.recursive, sorted, args.quorum);
-    let answer = session.send(&call).await?;
+    let response = session.send(&call).await?;
     if session.is_simple() {
-        print(&listing(&answer.event.node, args.slash))?;
+        print(&listing(&response.event.node, args.slash))?;
     } else {
-        session.show(&answer)?;
+        session.show(&response)?;
     }
     Ok(0)
 }
@@ -173,21 +173,21 @@ pub(crate) async fn remove(session: &Session, args: RmArgs) -> Outcome {
             .query_if("recursive", args.recursive.then_some(true))
             .query_if("prevValue", args.with_value.as_deref())
             .query_if("prevIndex", args.with_index);
-        removed(session, &call).await?;
+        send_delete(session, &call).await?;
     }
     Ok(0)
 }
 
 pub(crate) async fn rmdir(session: &Session, key: &str) -> Outcome {
-    removed(session, &KeysCall::delete(key).query("dir", true)).await?;
+    send_delete(session, &KeysCall::delete(key).query("dir", true)).await?;
     Ok(0)
 }
 
-async fn removed(session: &Session, call: &KeysCall) -> Result<(), Failure> {
-    let answer = session.send_once(call).await?;
+async fn send_delete(session: &Session, call: &KeysCall) -> Result<(), Failure> {
+    let response = session.send_once(call).await?;
     // A directory has no value to print.
-    if !answer.event.node.dir || !session.is_simple() {
-        session.show(&answer)?;
+    if !response.event.node.dir || !session.is_simple() {
+        session.show(&response)?;
     }
     Ok(())
 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn listings() {
+    fn formats_directory_listings() {
         let tree = node(
             r#"{"key":"/","dir":true,"nodes":[{"key":"/d","dir":true,"nodes":[{"key":"/d/x","value":"1"}]},{"key":"/f","value":""}]}"#,
         );
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_told_from_containers() {
+    fn leading_slash_distinguishes_keys_from_containers() {
         assert!(is_key("/message") && !is_key("web"));
     }
 }

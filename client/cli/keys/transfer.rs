@@ -18,7 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::args::{ExportArgs, ImportWords};
+use crate::args::{ExportArgs, ImportCommandArgs};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::note;
@@ -26,19 +26,20 @@ use batch::Batch;
 use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 
 /// Longest line that is read. The rest of a longer one is skipped, and the line is reported as bad.
-const LONGEST_LINE: u64 = 16 * 1024 * 1024;
+const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Requests that are under way at the same time. At the bound the next line waits for one of them.
-const MOST_WRITES: usize = 32;
+const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// So many keys of an import are written one by one as their lines come; further ones are gathered in batches.
-const SINGLE_KEYS: usize = 1000;
+const UNBATCHED_KEYS: usize = 1000;
 
 /// Bad lines that are named one by one; the sum at the end counts all of them.
-const MOST_NAMED: usize = 1000;
+const MAX_REPORTED_ERRORS: usize = 1000;
 
 /// What people may have instead.
-const READABLE: &str = "`berth import --keys` reads what `berth export` writes, and answers of /v2/keys";
+const INPUT_FORMAT_HINT: &str =
+    "`berth import --keys` reads what `berth export` writes, and answers of /v2/keys";
 
 /// The number of a key that has no line of its own.
 const NO_LINE: u64 = 0;
@@ -50,7 +51,7 @@ const NO_LINE: u64 = 0;
     deny_unknown_fields,
     expecting = "an object such as {\"key\":\"/a\",\"value\":\"1\"}"
 )]
-struct Line {
+struct ExportLine {
     key: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value: Option<String>,
@@ -64,8 +65,8 @@ struct Line {
     modified_index: u64,
 }
 
-impl Line {
-    fn of(node: &Node) -> Self {
+impl ExportLine {
+    fn from_node(node: &Node) -> Self {
         Self {
             key: node.key.clone(),
             value: if node.dir { None } else { node.value.clone() },
@@ -79,12 +80,12 @@ impl Line {
 
     /// Reads a line, with every key below `prefix`.
     fn parse(text: &str, prefix: &str) -> Result<Self, String> {
-        let line: Self = serde_json::from_str(text).map_err(|error| words(&error))?;
-        line.below(prefix)
+        let line: Self = serde_json::from_str(text).map_err(|error| describe_json_error(&error))?;
+        line.validate_with_prefix(prefix)
     }
 
     /// The line as it will be written, if it can be.
-    fn below(mut self, prefix: &str) -> Result<Self, String> {
+    fn validate_with_prefix(mut self, prefix: &str) -> Result<Self, String> {
         if !self.key.starts_with('/') || self.key.trim_matches('/').is_empty() {
             return Err(format!("key {:?} is not below /", self.key));
         }
@@ -105,7 +106,7 @@ impl Line {
 }
 
 /// What is wrong with JSON, without the place.
-fn words(error: &serde_json::Error) -> String {
+fn describe_json_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "it ends in the middle".to_owned();
     }
@@ -120,11 +121,11 @@ fn words(error: &serde_json::Error) -> String {
     }
 }
 
-fn bar(counted: &str) -> ProgressBar {
+fn bar(unit: &str) -> ProgressBar {
     // indicatif draws on standard error, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
     if let Ok(style) =
-        ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {counted} {{elapsed}} {{msg}}"))
+        ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {unit} {{elapsed}} {{msg}}"))
     {
         bar.set_style(style);
     }
@@ -137,32 +138,32 @@ pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
         return Err(Failure::usage(format!("{name:?}: a key begins with a slash")));
     }
     let out: Box<dyn Write> = match &args.file {
-        Some(path) => Box::new(File::create(path).map_err(|error| named(path, error))?),
+        Some(path) => Box::new(File::create(path).map_err(|error| file_error(path, error))?),
         None => Box::new(io::stdout().lock()),
     };
-    let session = session.keeping_connections();
+    let session = session.with_keep_alive();
     let mut export = Export {
         session: &session,
         out: BufWriter::new(out),
         bar: bar("lines"),
         count: 0,
-        gone: 0,
+        removed_directories: 0,
     };
     for key in &args.keys {
-        export.below(key).await?;
+        export.export_subtree(key).await?;
     }
     export.out.flush()?;
     export.bar.finish_and_clear();
-    if export.gone > 0 {
+    if export.removed_directories > 0 {
         note(&format!(
             "berth: {} directories were removed while they were exported",
-            export.gone
+            export.removed_directories
         ));
     }
     Ok(0)
 }
 
-fn named(path: &Path, error: io::Error) -> Failure {
+fn file_error(path: &Path, error: io::Error) -> Failure {
     Failure::usage(format!("{}: {error}", path.display()))
 }
 
@@ -171,12 +172,12 @@ struct Export<'a> {
     out: BufWriter<Box<dyn Write>>,
     bar: ProgressBar,
     count: u64,
-    gone: u64,
+    removed_directories: u64,
 }
 
 impl Export<'_> {
     /// Writes a key with everything below it, parents in front of their children.
-    async fn below(&mut self, key: &str) -> Result<(), Failure> {
+    async fn export_subtree(&mut self, key: &str) -> Result<(), Failure> {
         let root = self
             .list(key)
             .await
@@ -185,14 +186,16 @@ impl Export<'_> {
             self.write(&root)?;
         }
         // Directories that are still to be listed, the next one last.
-        let mut waiting = self.level(root.nodes)?;
+        let mut waiting = self.write_listing(root.nodes)?;
         while let Some(key) = waiting.pop() {
             match self.list(&key).await {
                 Ok(node) => {
-                    let mut inner = self.level(node.nodes)?;
+                    let mut inner = self.write_listing(node.nodes)?;
                     waiting.append(&mut inner);
                 }
-                Err(failures) if code(&failures) == Some(KEY_NOT_FOUND) => self.gone += 1,
+                Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => {
+                    self.removed_directories += 1
+                }
                 Err(failures) => return Err(self.session.failed(failures, false)),
             }
         }
@@ -205,7 +208,7 @@ impl Export<'_> {
     }
 
     /// Writes the nodes of one listing and returns the directories among them, the first one last.
-    fn level(&mut self, nodes: Vec<Node>) -> Result<Vec<String>, Failure> {
+    fn write_listing(&mut self, nodes: Vec<Node>) -> Result<Vec<String>, Failure> {
         let mut directories = Vec::new();
         for node in nodes {
             self.write(&node)?;
@@ -218,7 +221,7 @@ impl Export<'_> {
     }
 
     fn write(&mut self, node: &Node) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.out, &Line::of(node)).map_err(io::Error::from)?;
+        serde_json::to_writer(&mut self.out, &ExportLine::from_node(node)).map_err(io::Error::from)?;
         self.out.write_all(b"\n")?;
         self.count += 1;
         self.bar.set_position(self.count);
@@ -226,43 +229,48 @@ impl Export<'_> {
     }
 }
 
-fn code(failures: &Failures) -> Option<u16> {
+fn error_code(failures: &Failures) -> Option<u16> {
     failures.refusal()?.store_code()
 }
 
-pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
+pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcome {
     let path = &args.image.archive;
     let input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin().lock())
     } else {
-        Box::new(File::open(path).map_err(|error| named(path, error))?)
+        Box::new(File::open(path).map_err(|error| file_error(path, error))?)
     };
     let mut input = BufReader::new(input);
-    let begins = input.fill_buf().map_err(|error| named(path, error))?;
-    let input: Box<dyn BufRead> = if begins.starts_with(&[0xff, 0xfe]) || begins.starts_with(&[0xfe, 0xff]) {
-        // Text of two bytes a letter has no lines before it is read.
-        let mut all = Vec::new();
-        input.read_to_end(&mut all).map_err(|error| named(path, error))?;
-        Box::new(io::Cursor::new(unmarked(all)))
-    } else {
-        Box::new(input)
-    };
-    let session = session.keeping_connections();
+    let first_bytes = input.fill_buf().map_err(|error| file_error(path, error))?;
+    let input: Box<dyn BufRead> =
+        if first_bytes.starts_with(&[0xff, 0xfe]) || first_bytes.starts_with(&[0xfe, 0xff]) {
+            // Text of two bytes a letter has no lines before it is read.
+            let mut all = Vec::new();
+            input
+                .read_to_end(&mut all)
+                .map_err(|error| file_error(path, error))?;
+            Box::new(io::Cursor::new(unmarked(all)))
+        } else {
+            Box::new(input)
+        };
+    let session = session.with_keep_alive();
     let mut import = Import {
         session: &session,
         skip_existing: args.skip_existing,
         bar: bar("lines"),
         writes: JoinSet::new(),
         batch: Batch::default(),
-        singles_left: SINGLE_KEYS,
-        busy: HashSet::new(),
+        singles_left: UNBATCHED_KEYS,
+        pending_keys: HashSet::new(),
         summary: ImportSummary::default(),
     };
-    let ended = import.all(input, args.prefix.as_deref().unwrap_or("")).await;
+    let ended = import
+        .import_all(input, args.prefix.as_deref().unwrap_or(""))
+        .await;
     import.bar.finish_and_clear();
     note(&import.summary.text());
-    if import.summary.is_of_something_else() {
-        note(&format!("berth: {READABLE}"));
+    if import.summary.all_failed() {
+        note(&format!("berth: {INPUT_FORMAT_HINT}"));
     }
     ended?;
     Ok(if import.summary.failed > 0 { FAILED } else { 0 })
@@ -279,7 +287,7 @@ struct ImportSummary {
 
 impl ImportSummary {
     /// Not one line was a key.
-    fn is_of_something_else(&self) -> bool {
+    fn all_failed(&self) -> bool {
         self.failed > 0 && self.keys + self.directories + self.skipped == 0
     }
 
@@ -294,10 +302,10 @@ impl ImportSummary {
 /// What became of one line.
 #[derive(Debug)]
 enum LineResult {
-    Yes,
+    Written,
     Skipped,
-    Refused(String),
-    Broken(Failures),
+    Rejected(String),
+    Indeterminate(Failures),
 }
 
 struct Import<'a> {
@@ -309,14 +317,14 @@ struct Import<'a> {
     batch: Batch,
     singles_left: usize,
     /// The keys of `writes` and `batch`: two lines of one key keep their order.
-    busy: HashSet<String>,
+    pending_keys: HashSet<String>,
     summary: ImportSummary,
 }
 
 impl Import<'_> {
-    async fn all(&mut self, mut input: impl BufRead, prefix: &str) -> Result<(), Failure> {
-        if documents::is_whole(input.fill_buf()?) {
-            return self.whole(input, prefix).await;
+    async fn import_all(&mut self, mut input: impl BufRead, prefix: &str) -> Result<(), Failure> {
+        if documents::is_document(input.fill_buf()?) {
+            return self.import_document(input, prefix).await;
         }
         let mut number = 0;
         while let Some(text) = next_line(&mut input)? {
@@ -325,64 +333,66 @@ impl Import<'_> {
             let line = match text {
                 Ok(text) if text.trim().is_empty() => continue,
                 // Editors on Windows begin a file with a mark.
-                Ok(text) => Line::parse(text.trim_start_matches('\u{feff}'), prefix),
-                Err(why) => Err(why.to_owned()),
+                Ok(text) => ExportLine::parse(text.trim_start_matches('\u{feff}'), prefix),
+                Err(reason) => Err(reason.to_owned()),
             };
             match line {
                 Ok(line) => self.put(number, line).await?,
-                Err(why) => self.bad(number, &why),
+                Err(reason) => self.record_failure(number, &reason),
             }
         }
         self.finish().await
     }
 
     /// Reads a text whose lines are no keys. One that cannot be read to its end changes nothing.
-    async fn whole(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
+    async fn import_document(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
         let mut text = Vec::new();
-        input.take(documents::LONGEST + 1).read_to_end(&mut text)?;
-        if u64::try_from(text.len()).is_ok_and(|length| length > documents::LONGEST) {
+        input
+            .take(documents::MAX_DOCUMENT_BYTES + 1)
+            .read_to_end(&mut text)?;
+        if u64::try_from(text.len()).is_ok_and(|length| length > documents::MAX_DOCUMENT_BYTES) {
             return Err(Failure::usage(format!(
                 "JSON that is not in lines is read up to {} MiB: `berth --endpoints URL export` writes lines",
-                documents::LONGEST >> 20
+                documents::MAX_DOCUMENT_BYTES >> 20
             )));
         }
         let nodes = documents::nodes(&unmarked(text)).map_err(Failure::usage)?;
         for node in nodes {
             self.bar.inc(1);
-            match Line::of(&node).below(prefix) {
+            match ExportLine::from_node(&node).validate_with_prefix(prefix) {
                 Ok(line) => self.put(NO_LINE, line).await?,
-                Err(why) => self.bad(NO_LINE, &why),
+                Err(reason) => self.record_failure(NO_LINE, &reason),
             }
         }
         self.finish().await
     }
 
-    fn bad(&mut self, number: u64, why: &str) {
+    fn record_failure(&mut self, number: u64, reason: &str) {
         self.summary.failed += 1;
-        if self.summary.failed <= MOST_NAMED {
-            let place = if number == NO_LINE {
+        if self.summary.failed <= MAX_REPORTED_ERRORS {
+            let location = if number == NO_LINE {
                 String::new()
             } else {
                 format!("line {number}: ")
             };
-            self.bar.suspend(|| note(&format!("berth: {place}{why}")));
+            self.bar.suspend(|| note(&format!("berth: {location}{reason}")));
         }
     }
 
-    async fn put(&mut self, number: u64, line: Line) -> Result<(), Failure> {
+    async fn put(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
         if line.dir {
             // The lines below it must find it there, with its TTL.
             self.finish().await?;
-            let written = directory(self.session, &line, self.skip_existing).await;
-            if matches!(written, LineResult::Yes) {
+            let written = write_directory(self.session, &line, self.skip_existing).await;
+            if matches!(written, LineResult::Written) {
                 self.summary.directories += 1;
             }
-            return self.settle(number, &line.key, written);
+            return self.record_result(number, &line.key, written);
         }
-        if self.busy.contains(&line.key) {
+        if self.pending_keys.contains(&line.key) {
             self.finish().await?;
         }
-        self.busy.insert(line.key.clone());
+        self.pending_keys.insert(line.key.clone());
         self.batch.push(number, line);
         self.singles_left = self.singles_left.saturating_sub(1);
         if self.singles_left > 0 || self.batch.is_full() {
@@ -394,7 +404,7 @@ impl Import<'_> {
     /// Begins to write the lines that were gathered.
     async fn send(&mut self) -> Result<(), Failure> {
         if !self.batch.is_empty() {
-            self.drain(MOST_WRITES - 1).await?;
+            self.drain(MAX_CONCURRENT_WRITES - 1).await?;
             let batch = std::mem::take(&mut self.batch);
             self.writes
                 .spawn(batch.write(self.session.clone(), self.skip_existing));
@@ -415,23 +425,23 @@ impl Import<'_> {
                 break;
             };
             for (number, key, written) in ended? {
-                self.busy.remove(&key);
-                if matches!(written, LineResult::Yes) {
+                self.pending_keys.remove(&key);
+                if matches!(written, LineResult::Written) {
                     self.summary.keys += 1;
                 }
-                self.settle(number, &key, written)?;
+                self.record_result(number, &key, written)?;
             }
         }
         Ok(())
     }
 
-    fn settle(&mut self, number: u64, key: &str, written: LineResult) -> Result<(), Failure> {
+    fn record_result(&mut self, number: u64, key: &str, written: LineResult) -> Result<(), Failure> {
         match written {
-            LineResult::Yes => {}
+            LineResult::Written => {}
             LineResult::Skipped => self.summary.skipped += 1,
-            LineResult::Refused(why) => self.bad(number, &format!("key {key:?}: {why}")),
-            LineResult::Broken(failures) => {
-                self.bad(number, &format!("key {key:?} may or may not be written"));
+            LineResult::Rejected(reason) => self.record_failure(number, &format!("key {key:?}: {reason}")),
+            LineResult::Indeterminate(failures) => {
+                self.record_failure(number, &format!("key {key:?} may or may not be written"));
                 return Err(self.session.failed(failures, false));
             }
         }
@@ -442,12 +452,17 @@ impl Import<'_> {
 /// The next line without its end, or why it cannot be read as one; `None` at the end of the input.
 fn next_line(input: &mut impl BufRead) -> io::Result<Option<Result<String, &'static str>>> {
     let mut bytes = Vec::new();
-    if input.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut bytes)? == 0 {
+    if input
+        .by_ref()
+        .take(MAX_LINE_BYTES)
+        .read_until(b'\n', &mut bytes)?
+        == 0
+    {
         return Ok(None);
     }
     if bytes.last() == Some(&b'\n') {
         bytes.pop();
-    } else if u64::try_from(bytes.len()).is_ok_and(|length| length >= LONGEST_LINE) {
+    } else if u64::try_from(bytes.len()).is_ok_and(|length| length >= MAX_LINE_BYTES) {
         skip_line(input)?;
         return Ok(Some(Err("it is longer than 16 MiB")));
     }
@@ -468,19 +483,19 @@ fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
     }
 }
 
-async fn file(session: &Session, line: &Line, skip_existing: bool) -> LineResult {
+async fn write_key(session: &Session, line: &ExportLine, skip_existing: bool) -> LineResult {
     let call = KeysCall::put(&line.key)
         .query_if("prevExist", skip_existing.then_some(false))
         .form("value", line.value.as_deref().unwrap_or_default())
         .form_if("ttl", line.ttl);
     match session.client().send(&call).await {
-        Ok(_) => LineResult::Yes,
-        Err(failures) if skip_existing && code(&failures) == Some(KEY_EXISTS) => LineResult::Skipped,
-        Err(failures) => not_written(failures),
+        Ok(_) => LineResult::Written,
+        Err(failures) if skip_existing && error_code(&failures) == Some(KEY_EXISTS) => LineResult::Skipped,
+        Err(failures) => classify_write_failure(failures),
     }
 }
 
-async fn directory(session: &Session, line: &Line, skip_existing: bool) -> LineResult {
+async fn write_directory(session: &Session, line: &ExportLine, skip_existing: bool) -> LineResult {
     let call = KeysCall::put(&line.key)
         .query("dir", true)
         .form_if("ttl", line.ttl);
@@ -489,35 +504,35 @@ async fn directory(session: &Session, line: &Line, skip_existing: bool) -> LineR
         .send(&call.clone().query("prevExist", false))
         .await
     {
-        Ok(_) => return LineResult::Yes,
-        Err(failures) if code(&failures) == Some(KEY_EXISTS) => {}
-        Err(failures) => return not_written(failures),
+        Ok(_) => return LineResult::Written,
+        Err(failures) if error_code(&failures) == Some(KEY_EXISTS) => {}
+        Err(failures) => return classify_write_failure(failures),
     }
     match session
         .client()
         .send(&KeysCall::get(&line.key, false, false, true))
         .await
     {
-        Ok(answer) if !answer.event.node.dir => {
-            return LineResult::Refused("a key is where the directory belongs".to_owned());
+        Ok(response) if !response.event.node.dir => {
+            return LineResult::Rejected("a key is where the directory belongs".to_owned());
         }
         Ok(_) => {}
-        Err(failures) => return not_written(failures),
+        Err(failures) => return classify_write_failure(failures),
     }
     // Without a TTL there is nothing to change in a directory that is there, unless it would go.
     if skip_existing {
         return LineResult::Skipped;
     }
     match session.client().send(&call.query("prevExist", true)).await {
-        Ok(_) => LineResult::Yes,
-        Err(failures) => not_written(failures),
+        Ok(_) => LineResult::Written,
+        Err(failures) => classify_write_failure(failures),
     }
 }
 
-fn not_written(failures: Failures) -> LineResult {
+fn classify_write_failure(failures: Failures) -> LineResult {
     match failures.refusal() {
-        Some(refusal) if refusal.is_store_refusal() => LineResult::Refused(refusal.to_string()),
-        Some(_) | None => LineResult::Broken(failures),
+        Some(store_error) if store_error.is_store_refusal() => LineResult::Rejected(store_error.to_string()),
+        Some(_) | None => LineResult::Indeterminate(failures),
     }
 }
 

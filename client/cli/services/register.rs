@@ -1,9 +1,9 @@
 //! `berth register`: processes that are no containers, found as those are. The announcer keeps their keys; here it is told which
 //! of them run and work.
 
-mod board;
 mod file;
 mod health;
+mod registry;
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -24,13 +24,13 @@ use crate::exit::{Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::{StopSignals, report};
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
-use board::Board;
+use registry::LocalRegistry;
 
 /// Longest time that a signal waits until the keys are gone. What is left goes by its time to live.
-const LONGEST_PARTING: Duration = Duration::from_secs(5);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time between two looks whether the file of services has changed.
-const LOOK: Duration = Duration::from_secs(1);
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
     let services = services(&args).map_err(Failure::usage)?;
@@ -40,44 +40,44 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
     } else {
         log::Level::Warn
     });
-    let (running, told) = watch::channel(Arc::default());
-    let mut board = Board::new(running);
-    let Some((program, words)) = args.command.split_first() else {
-        let mut end = StopSignals::new()?;
-        board.replace(services);
-        let keys = Keys::keep(session, &args, told);
+    let (running, registrations) = watch::channel(Arc::default());
+    let mut registry = LocalRegistry::new(running);
+    let Some((program, program_args)) = args.command.split_first() else {
+        let mut stop_signals = StopSignals::new()?;
+        registry.replace(services);
+        let keys = AnnouncerHandle::spawn(session, &args, registrations);
         tokio::select! {
-            failure = follow(&mut board, args.file.as_deref()) => return failure,
-            _ = end.next() => {}
+            failure = follow(&mut registry, args.file.as_deref()) => return failure,
+            _ = stop_signals.next() => {}
         }
-        keys.take().await;
+        keys.deregister().await;
         return Ok(0);
     };
     let mut signals = Signals::new()?;
-    let mut keys = Some(Keys::keep(session, &args, told));
-    let child = Child::start(program, words, &[], None)?;
-    board.replace(services);
+    let mut keys = Some(AnnouncerHandle::spawn(session, &args, registrations));
+    let child = Child::start(program, program_args, &[], None)?;
+    registry.replace(services);
     loop {
         tokio::select! {
-            ended = child.ended() => {
+            ended = child.exited() => {
                 if let Some(keys) = keys.take() {
-                    keys.take().await;
+                    keys.deregister().await;
                 }
                 return Ok(ended?.code);
             }
             received = signals.next() => {
                 let received = received?;
-                let ends = matches!(received.signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
-                if let Some(keys) = keys.take_if(|_| ends) {
+                let is_terminating = matches!(received.signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
+                if let Some(keys) = keys.take_if(|_| is_terminating) {
                     // Whoever asks a second time does not want to wait.
                     tokio::select! {
-                        () = keys.take() => {}
+                        () = keys.deregister() => {}
                         _ = signals.next() => {}
                     }
                 }
-                child.pass_on(received);
+                child.forward_signal(received);
             }
-            failure = follow(&mut board, args.file.as_deref()), if keys.is_some() => {
+            failure = follow(&mut registry, args.file.as_deref()), if keys.is_some() => {
                 // The command goes on as it is registered.
                 if let Err(Failure { error: Some(error), .. }) = failure {
                     report(&format!("{error:#}"));
@@ -96,72 +96,72 @@ fn services(args: &RegisterArgs) -> Result<Vec<ServiceFlags>, String> {
 
 /// Keeps the list of what works up to date, and reads the file anew when it has changed. It ends only when signals cannot be
 /// waited for.
-async fn follow(board: &mut Board, file: Option<&Path>) -> Outcome {
+async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
     let Some(file) = file else {
-        board.follow().await;
+        registry.follow().await;
         return Ok(0);
     };
-    let mut anew = signal(SignalKind::hangup())?;
+    let mut sighup = signal(SignalKind::hangup())?;
     // The first look reads it again: it may have changed since.
-    let mut seen = None;
+    let mut last_stamp = None;
     loop {
         tokio::select! {
-            () = board.follow() => {}
-            _ = anew.recv() => {}
-            () = changed(file, seen) => {}
+            () = registry.follow() => {}
+            _ = sighup.recv() => {}
+            () = changed(file, last_stamp) => {}
         }
-        seen = stamp(file);
+        last_stamp = stamp(file);
         match file::load(file) {
-            Ok(services) => board.replace(services),
+            Ok(services) => registry.replace(services),
             Err(why) => report(&format!("the services stay as they are: {why}")),
         }
     }
 }
 
 /// What is another one when somebody has saved a file.
-type Stamp = Option<(u64, u64, i64, i64)>;
+type FileStamp = Option<(u64, u64, i64, i64)>;
 
-fn stamp(file: &Path) -> Stamp {
+fn stamp(file: &Path) -> FileStamp {
     let stamp = |data: Metadata| (data.ino(), data.len(), data.mtime(), data.mtime_nsec());
     std::fs::metadata(file).ok().map(stamp)
 }
 
-async fn changed(file: &Path, seen: Stamp) {
-    while stamp(file) == seen {
-        sleep(LOOK).await;
+async fn changed(file: &Path, last_stamp: FileStamp) {
+    while stamp(file) == last_stamp {
+        sleep(FILE_POLL_INTERVAL).await;
     }
 }
 
 /// The announcer at work.
-struct Keys {
+struct AnnouncerHandle {
     announcer: JoinHandle<()>,
     stop: oneshot::Sender<KeysAtShutdown>,
 }
 
-impl Keys {
-    fn keep(
+impl AnnouncerHandle {
+    fn spawn(
         session: &Session,
         args: &RegisterArgs,
-        told: watch::Receiver<berth_wire::registration::Registrations>,
+        registrations: watch::Receiver<berth_wire::registration::Registrations>,
     ) -> Self {
         // The next process does without a list: what one that was killed has left goes with its lease.
-        let registered = RegisteredKeys::of_this_process();
+        let registered = RegisteredKeys::in_memory();
         let store = session.client().clone();
         let announcer = Announcer::new(store, &args.prefix, args.ttl, None, registered)
             .with_layouts(args.registry_layout.clone());
         let (stop, stopped) = oneshot::channel();
         Self {
-            announcer: tokio::spawn(announcer.run(told, stopped)),
+            announcer: tokio::spawn(announcer.run(registrations, stopped)),
             stop,
         }
     }
 
     /// Takes the keys away.
-    async fn take(self) {
+    async fn deregister(self) {
         let Self { announcer, stop } = self;
         // One that has ended has none.
-        let _ = stop.send(KeysAtShutdown::TakeKeys);
-        if timeout(LONGEST_PARTING, announcer).await.is_err() {
+        let _ = stop.send(KeysAtShutdown::Delete);
+        if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
             report("the store does not answer, the keys are left to their time to live");
         }
     }

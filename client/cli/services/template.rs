@@ -1,17 +1,17 @@
 //! `berth template`: files made of keys and services, put in their places whole, and told to whoever reads them.
 
+mod atomic_file;
 mod commands;
 mod fields;
-mod foreign;
+mod instrument;
 mod jobs;
 mod keys;
-mod marker;
+mod migration_hints;
 mod pattern;
 mod reader;
 mod scope;
 mod services;
 mod source;
-mod swap;
 mod values;
 
 use std::collections::BTreeMap;
@@ -30,41 +30,41 @@ use crate::exit::{self, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::{StopSignals, print, report};
 use crate::{config_file, shell};
+use atomic_file::{StagedFile, is_up_to_date};
 use berth_discovery::announce::services_directory;
-use berth_discovery::follow::{LONGEST_WATCH, Patience, Watches};
+use berth_discovery::follow::{RELIST_INTERVAL, StoreBackoff, Watches};
 use jobs::{Job, jobs};
-use reader::Reader;
-use source::Source;
-use swap::{Staged, is_same};
+use reader::StoreReader;
+use source::ParsedTemplate;
 
 /// Longest time of a command that checks or reloads.
-const LONGEST_COMMAND: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a text was not made.
-enum Unmade {
+enum RenderError {
     /// The template, or what it reads.
-    Wrong(String),
+    Invalid(String),
     /// The store did not answer.
-    Away(SdkError),
+    StoreUnavailable(SdkError),
 }
 
 /// One template and what became of it.
-struct Work {
+struct JobState {
     job: Job,
     /// The text that the check refused last.
-    refused: Option<String>,
+    rejected_output: Option<String>,
     /// What was said last, so that it is said once.
-    said: Option<String>,
+    last_error: Option<String>,
 }
 
-struct Templates {
+struct TemplateRunner {
     store: EtcdClient,
     directory: String,
     args: TemplateArgs,
-    works: Vec<Work>,
+    job_states: Vec<JobState>,
     /// Commands for files that have changed, until they work.
     reloads: Vec<String>,
-    patience: Patience,
+    retry: StoreBackoff,
 }
 
 pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
@@ -75,40 +75,40 @@ pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
         let text = "a template without :TARGET is printed once: it goes with --once only";
         return Err(Failure::usage(text.to_owned()));
     }
-    let works = jobs.into_iter().map(|job| Work {
+    let job_states = jobs.into_iter().map(|job| JobState {
         job,
-        refused: None,
-        said: None,
+        rejected_output: None,
+        last_error: None,
     });
-    let mut templates = Templates {
+    let mut templates = TemplateRunner {
         store: session.client().clone(),
         directory: services_directory(&args.prefix),
-        works: works.collect(),
+        job_states: job_states.collect(),
         reloads: Vec::new(),
-        patience: Patience::saying(report),
+        retry: StoreBackoff::with_logger(report),
         args,
     };
-    let mut end = StopSignals::new()?;
+    let mut stop_signals = StopSignals::new()?;
     tokio::select! {
-        outcome = async { if once { templates.once().await } else { templates.follow().await } } => outcome,
-        _ = end.next() => Ok(if once { exit::INTERRUPTED } else { 0 }),
+        outcome = async { if once { templates.run_once().await } else { templates.follow().await } } => outcome,
+        _ = stop_signals.next() => Ok(if once { exit::INTERRUPTED } else { 0 }),
     }
 }
 
-impl Templates {
+impl TemplateRunner {
     /// One round for all; the first failure is the command's.
-    async fn once(&mut self) -> Outcome {
-        for at in 0..self.works.len() {
-            let job = self.works[at].job.clone();
-            let (text, _) = self.make(&job).await;
+    async fn run_once(&mut self) -> Outcome {
+        for at in 0..self.job_states.len() {
+            let job = self.job_states[at].job.clone();
+            let (text, _) = self.render(&job).await;
             let text = match text {
                 Ok(text) => text,
-                Err(Unmade::Away(error)) => return Err(exit::keys(error)),
-                Err(Unmade::Wrong(why)) => return Err(Failure::usage(why)),
+                Err(RenderError::StoreUnavailable(error)) => return Err(exit::store_failure(error)),
+                Err(RenderError::Invalid(why)) => return Err(Failure::usage(why)),
             };
             match &job.target {
                 None => print(&text)?,
-                Some(target) => drop(self.put(at, target, &text).await.map_err(Failure::usage)?),
+                Some(target) => drop(self.install(at, target, &text).await.map_err(Failure::usage)?),
             }
         }
         self.reload().await.map_err(Failure::usage)?;
@@ -118,57 +118,57 @@ impl Templates {
     /// Keeps the files like the store, until a signal.
     async fn follow(&mut self) -> Outcome {
         self.read_templates()?;
-        let mut anew = signal(SignalKind::hangup())?;
+        let mut sighup = signal(SignalKind::hangup())?;
         let mut by_change = true;
         loop {
-            let read = match self.round(by_change).await {
+            let read = match self.render_all(by_change).await {
                 Ok(read) => read,
                 Err(error) => {
-                    self.patience.wait("the files stay as they are", &error).await;
+                    self.retry.wait("the files stay as they are", &error).await;
                     continue;
                 }
             };
-            self.patience.answered();
+            self.retry.reset();
             let watches = Watches::new(&self.store, read);
             by_change = tokio::select! {
                 () = watches.changed(self.args.wait) => true,
-                _ = anew.recv() => true,
-                () = sleep(LONGEST_WATCH) => false,
+                _ = sighup.recv() => true,
+                () = sleep(RELIST_INTERVAL) => false,
             };
         }
     }
 
     /// A template that cannot be read at the start is the user's mistake, not one to wait for.
     fn read_templates(&self) -> Result<(), Failure> {
-        for work in &self.works {
-            read(&work.job, &self.reader(), &self.directory).map_err(Failure::usage)?;
+        for state in &self.job_states {
+            read(&state.job, &self.reader(), &self.directory).map_err(Failure::usage)?;
         }
         Ok(())
     }
 
     /// Makes all files anew. Returns what they were made of; the error is that the store is away.
-    async fn round(&mut self, by_change: bool) -> Result<BTreeMap<String, u64>, SdkError> {
+    async fn render_all(&mut self, by_change: bool) -> Result<BTreeMap<String, u64>, SdkError> {
         let mut all = BTreeMap::new();
-        for at in 0..self.works.len() {
-            let job = self.works[at].job.clone();
-            let (text, read) = self.make(&job).await;
+        for at in 0..self.job_states.len() {
+            let job = self.job_states[at].job.clone();
+            let (text, read) = self.render(&job).await;
             for (key, index) in read {
                 let known = all.entry(key).or_insert(index);
                 *known = index.min(*known);
             }
             let put = match (text, job.target) {
                 (Ok(text), Some(target)) => {
-                    let is_old = self.works[at].refused.as_ref() == Some(&text);
-                    if is_old && !by_change {
+                    let was_rejected = self.job_states[at].rejected_output.as_ref() == Some(&text);
+                    if was_rejected && !by_change {
                         continue;
                     }
-                    self.put(at, &target, &text).await
+                    self.install(at, &target, &text).await
                 }
                 (Ok(_), None) => Ok(()),
-                (Err(Unmade::Wrong(why)), _) => Err(why),
-                (Err(Unmade::Away(error)), _) => return Err(error),
+                (Err(RenderError::Invalid(why)), _) => Err(why),
+                (Err(RenderError::StoreUnavailable(error)), _) => return Err(error),
             };
-            self.works[at].say(put.err());
+            self.job_states[at].report_if_new(put.err());
         }
         if let Err(why) = self.reload().await {
             report(&why);
@@ -176,47 +176,48 @@ impl Templates {
         Ok(all)
     }
 
-    fn reader(&self) -> Arc<Reader> {
-        Arc::new(Reader::new(self.store.clone(), Handle::current()))
+    fn reader(&self) -> Arc<StoreReader> {
+        Arc::new(StoreReader::new(self.store.clone(), Handle::current()))
     }
 
     /// The text of a template now, and what was read for it.
-    async fn make(&self, job: &Job) -> (Result<String, Unmade>, BTreeMap<String, u64>) {
+    async fn render(&self, job: &Job) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
         let reader = self.reader();
         let (job, directory, keys) = (job.clone(), self.directory.clone(), Arc::clone(&reader));
         let rendered = tokio::task::spawn_blocking(move || read(&job, &keys, &directory)?.render()).await;
-        let mut seen = reader.seen();
-        let text = match (seen.failure.take(), rendered) {
-            (Some(error), _) => Err(Unmade::Away(error)),
-            (None, Ok(rendered)) => rendered.map(with_end).map_err(Unmade::Wrong),
-            (None, Err(error)) => Err(Unmade::Wrong(error.to_string())),
+        let mut read_state = reader.cache();
+        let text = match (read_state.failure.take(), rendered) {
+            (Some(error), _) => Err(RenderError::StoreUnavailable(error)),
+            (None, Ok(rendered)) => rendered.map(with_final_newline).map_err(RenderError::Invalid),
+            (None, Err(error)) => Err(RenderError::Invalid(error.to_string())),
         };
-        (text, std::mem::take(&mut seen.asked))
+        (text, std::mem::take(&mut read_state.read_indexes))
     }
 
     /// Puts a new text in its place if it is another one and the check likes it.
-    async fn put(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
+    async fn install(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
         let Job {
-            wanted,
+            ownership,
             check,
             reload,
             ..
-        } = self.works[at].job.clone();
-        self.works[at].refused = None;
-        if is_same(target, text, wanted) {
+        } = self.job_states[at].job.clone();
+        self.job_states[at].rejected_output = None;
+        if is_up_to_date(target, text, ownership) {
             return Ok(());
         }
-        let place = target.display();
-        let staged = Staged::write(target, text, wanted).map_err(|error| format!("{place}: {error}"))?;
+        let path = target.display();
+        let staged =
+            StagedFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
         if let Some(check) = check {
             let line = commands::line(&check, staged.path(), target)?;
-            if let Err(why) = shell::ask(&line, Vec::new(), LONGEST_COMMAND).await {
-                self.works[at].refused = Some(text.to_owned());
-                return Err(format!("{place} stays as it is: {why}"));
+            if let Err(why) = shell::run_captured(&line, Vec::new(), COMMAND_TIMEOUT).await {
+                self.job_states[at].rejected_output = Some(text.to_owned());
+                return Err(format!("{path} stays as it is: {why}"));
             }
         }
-        staged.put().map_err(|error| format!("{place}: {error}"))?;
-        report(&format!("{place} is written"));
+        staged.commit().map_err(|error| format!("{path}: {error}"))?;
+        report(&format!("{path} is written"));
         if let Some(reload) = reload {
             let line = commands::line(&reload, target, target)?;
             // Once for all files that it says the same of.
@@ -232,7 +233,7 @@ impl Templates {
         let mut failed = Vec::new();
         let mut first = Ok(());
         for line in std::mem::take(&mut self.reloads) {
-            if let Err(why) = shell::act(&line, LONGEST_COMMAND).await {
+            if let Err(why) = shell::run_uncaptured(&line, COMMAND_TIMEOUT).await {
                 failed.push(line);
                 first = first.and(Err(why));
             }
@@ -242,17 +243,17 @@ impl Templates {
     }
 }
 
-impl Work {
-    fn say(&mut self, what: Option<String>) {
-        if let Some(what) = what.as_ref().filter(|_| self.said != what) {
-            report(what);
+impl JobState {
+    fn report_if_new(&mut self, error: Option<String>) {
+        if let Some(error) = error.as_ref().filter(|_| self.last_error != error) {
+            report(error);
         }
-        self.said = what;
+        self.last_error = error;
     }
 }
 
 /// Reads a template as people save it.
-fn read(job: &Job, reader: &Arc<Reader>, directory: &str) -> Result<Source, String> {
+fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
     let Job { file, scope, .. } = job;
     let text = config_file::read(file)?;
     // Somebody is saving it, or has lost it: what was made of it before is better than nothing.
@@ -265,11 +266,11 @@ fn read(job: &Job, reader: &Arc<Reader>, directory: &str) -> Result<Source, Stri
     values::add(&mut functions);
     keys::add(&mut functions, reader, scope);
     services::add(&mut functions, reader, directory);
-    Source::parse(file, &text, functions)
+    ParsedTemplate::parse(file, &text, functions)
 }
 
 /// Some programs refuse a file whose last line has no end. A value alone stays as it is.
-fn with_end(mut text: String) -> String {
+fn with_final_newline(mut text: String) -> String {
     if text.contains('\n') && !text.ends_with('\n') {
         text.push('\n');
     }
@@ -281,9 +282,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_has_an_end() {
-        for (text, wanted) in [("a\nb", "a\nb\n"), ("a\n", "a\n"), ("secret", "secret"), ("", "")] {
-            assert_eq!(with_end(text.to_owned()), wanted);
+    fn multiline_output_gets_final_newline() {
+        for (text, expected) in [("a\nb", "a\nb\n"), ("a\n", "a\n"), ("secret", "secret"), ("", "")] {
+            assert_eq!(with_final_newline(text.to_owned()), expected);
         }
     }
 }

@@ -12,28 +12,28 @@ use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::PlacementRow;
 use berth_wire::etcd::Node;
 
-use crate::args::{Global, WhyArgs};
+use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::{note, print, print_line};
 use berth_discovery::announce::{
-    CHANGES, Change, INSTANCES, InstanceDocument, services_directory, why_no_segment,
+    CHANGES, Change, INSTANCES, InstanceDocument, key_segment_error, services_directory,
 };
-use berth_discovery::reach::{Leads, on_bridges_of};
+use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{Evidence, explain};
 
 /// Longest wait for a quorum read.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Says why. Exit code 0 when something is found under the name, 1 when nothing is.
-pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Outcome {
-    let placed = placement::ask(global, &args.service).await;
+pub(crate) async fn why(global: &GlobalFlags, session: &Session, args: WhyArgs) -> Outcome {
+    let placed = placement::fetch(global, &args.service).await;
     if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
         print(&placement::text(placed))?;
     }
     let evidence = gather(global, session.client(), &args, placed.as_ref()).await?;
     let explanation = explain(&evidence);
-    if !has_majority(session.client(), &evidence.prefix).await {
+    if !has_quorum(session.client(), &evidence.prefix).await {
         note("the member that was asked reaches no majority of the store, so this may be out of date");
     }
     if session.is_json() {
@@ -48,7 +48,7 @@ pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Ou
     Ok(if explanation.found { 0 } else { FAILED })
 }
 
-async fn has_majority(store: &EtcdClient, prefix: &str) -> bool {
+async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
     let quorum = GetOptions {
         quorum: true,
         ..GetOptions::default()
@@ -61,31 +61,31 @@ async fn has_majority(store: &EtcdClient, prefix: &str) -> bool {
 
 /// Asks the store, and the engine if one answers.
 async fn gather(
-    global: &Global,
+    global: &GlobalFlags,
     store: &EtcdClient,
     args: &WhyArgs,
     placed: Option<&PlacementRow>,
 ) -> Result<Evidence, Failure> {
     let (container, silent_hosts) = tokio::join!(
-        engine::ask(global, &args.service, placed.is_some()),
-        engine::silent_hosts(global)
+        engine::find_container(global, &args.service, placed.is_some()),
+        engine::unresponsive_hosts(global)
     );
     // The cluster socket knows more names of a container, as NAME.HOST.
-    let is_found = |instance: &InstanceDocument| matches!(&container, engine::Search::Found(found) if found.id == instance.id);
+    let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
     let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
-    let told: Vec<InstanceDocument> = all.iter().filter_map(document).collect();
-    let instances: Vec<InstanceDocument> = told
+    let documents: Vec<InstanceDocument> = all.iter().filter_map(document).collect();
+    let instances: Vec<InstanceDocument> = documents
         .into_iter()
-        .filter(|instance| explain::concerns(instance, &args.service) || is_found(instance))
+        .filter(|instance| explain::matches_name(instance, &args.service) || is_found(instance))
         .collect();
-    let leads = leads(&instances);
+    let routes = reachability(&instances);
     let mut services: BTreeSet<&str> = instances
         .iter()
         .map(|instance| instance.service.as_str())
         .collect();
     services.insert(&args.service);
-    services.retain(|service| why_no_segment(service).is_none());
+    services.retain(|service| key_segment_error(service).is_none());
     let (mut keys, mut changes) = (Vec::new(), Vec::<Change>::new());
     for service in services {
         keys.extend(list(store, &format!("{prefix}/{service}")).await?);
@@ -101,7 +101,7 @@ async fn gather(
         name: args.service.clone(),
         prefix,
         instances,
-        leads,
+        reachability: routes,
         keys: keys
             .into_iter()
             .filter_map(|node| Some((node.key, node.value?)))
@@ -112,20 +112,22 @@ async fn gather(
 
 /// Where the addresses of instances lead from here that are on a bridge, by id and address. The kernel is asked once for each
 /// network.
-fn leads(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Leads> {
+fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
     let mut networks: BTreeMap<&str, Vec<(&str, &str, Ipv4Addr)>> = BTreeMap::new();
     for instance in instances {
-        let places = networks.entry(&instance.network).or_default();
+        let endpoints = networks.entry(&instance.network).or_default();
         for port in instance.ports.iter().filter(|port| port.bridge) {
             if let Ok(SocketAddr::V4(address)) = port.address.parse() {
-                places.push((&instance.id, &port.address, *address.ip()));
+                endpoints.push((&instance.id, &port.address, *address.ip()));
             }
         }
     }
-    let leads = networks.into_iter().flat_map(|(network, places)| {
-        let addresses: Vec<Ipv4Addr> = places.iter().map(|(.., address)| *address).collect();
-        let places = places.into_iter().zip(on_bridges_of(network, &addresses));
-        places.map(|((id, address, _), leads)| ((id.to_owned(), address.to_owned()), leads))
+    let leads = networks.into_iter().flat_map(|(network, endpoints)| {
+        let addresses: Vec<Ipv4Addr> = endpoints.iter().map(|(.., address)| *address).collect();
+        let endpoints = endpoints
+            .into_iter()
+            .zip(bridge_reachability(network, &addresses));
+        endpoints.map(|((id, address, _), leads)| ((id.to_owned(), address.to_owned()), leads))
     });
     leads.collect()
 }
@@ -149,12 +151,12 @@ async fn list(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
         ..GetOptions::default()
     };
     match store.get(key, options).await {
-        Ok(answer) => {
+        Ok(response) => {
             let mut files = Vec::new();
-            collect(answer.event.node, &mut files);
+            collect(response.event.node, &mut files);
             Ok(files)
         }
         Err(SdkError::Store { status: 404, .. }) => Ok(Vec::new()),
-        Err(error) => Err(exit::keys(error)),
+        Err(error) => Err(exit::store_failure(error)),
     }
 }

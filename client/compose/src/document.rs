@@ -2,7 +2,7 @@
 
 use serde_json::{Map as Object, Value as Json};
 
-use crate::fields::truth;
+use crate::fields::parse_bool;
 use crate::project::Project;
 use crate::tree::{Map, Node, Value};
 
@@ -63,7 +63,7 @@ fn is_plain(text: &str) -> bool {
     let is_safe = |letter: char| letter.is_alphanumeric() || "/._-+@=$%^*()[]{}, ".contains(letter);
     let begins = text.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '/');
     let is_null = ["null", "~"].contains(&text.to_ascii_lowercase().as_str());
-    begins && text.chars().all(is_safe) && !text.ends_with(' ') && truth(text).is_none() && !is_null
+    begins && text.chars().all(is_safe) && !text.ends_with(' ') && parse_bool(text).is_none() && !is_null
 }
 
 fn quoted(text: &str) -> String {
@@ -81,7 +81,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
         Json::Object(object) => {
             for (name, value) in object {
                 out.push_str(&format!("{indent}{}:", quoted(name)));
-                write_below(value, depth, out);
+                write_nested(value, depth, out);
             }
         }
         Json::Array(list) => {
@@ -89,7 +89,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
                 let mut item = String::new();
                 if value.as_object().is_none_or(Object::is_empty) {
                     out.push_str(&format!("{indent}-"));
-                    write_below(value, depth, out);
+                    write_nested(value, depth, out);
                     continue;
                 }
                 write(value, depth + 1, &mut item);
@@ -104,7 +104,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
 }
 
 /// What follows a colon or a dash.
-fn write_below(value: &Json, depth: usize, out: &mut String) {
+fn write_nested(value: &Json, depth: usize, out: &mut String) {
     match value {
         Json::Object(object) if object.is_empty() => out.push_str(" {}\n"),
         Json::Array(list) if list.is_empty() => out.push_str(" []\n"),

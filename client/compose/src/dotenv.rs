@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::error::{Place, Result};
-use crate::interpolate::{Notes, Unusable, Variables, substitute};
+use crate::error::{Result, SourceLocation};
+use crate::interpolate::{InterpolationError, Variables, Warnings, substitute};
 
 /// A variable; without a value it is taken from around.
 pub(crate) type Variable = (String, Option<String>);
 
 /// Letters of an octal number after `\0`.
-const OCTAL: usize = 3;
+const OCTAL_DIGITS: usize = 3;
 
-struct Lines<'a> {
+struct DotenvParser<'a> {
     file: &'a Arc<str>,
     rest: &'a str,
     line: usize,
     variables: Variables<'a>,
-    notes: &'a Notes,
-    found: &'a mut BTreeMap<String, String>,
+    warnings: &'a Warnings,
+    parsed: &'a mut BTreeMap<String, String>,
 }
 
 /// Reads a file into `found`. Values may have `variables`, and where those say nothing what was found before them; a name alone
@@ -27,16 +27,16 @@ pub(crate) fn parse(
     file: &Arc<str>,
     text: &str,
     variables: Variables<'_>,
-    found: &mut BTreeMap<String, String>,
-    notes: &Notes,
+    parsed: &mut BTreeMap<String, String>,
+    warnings: &Warnings,
 ) -> Result<()> {
-    let mut lines = Lines {
+    let mut lines = DotenvParser {
         file,
         rest: text.trim_start_matches('\u{feff}'),
         line: 1,
         variables,
-        notes,
-        found,
+        warnings,
+        parsed,
     };
     while lines.next()? {}
     Ok(())
@@ -53,9 +53,9 @@ pub(crate) fn parse_raw(text: &str) -> Vec<Variable> {
     lines.map(pair).collect()
 }
 
-impl Lines<'_> {
-    fn place(&self) -> Place {
-        Place {
+impl DotenvParser<'_> {
+    fn location(&self) -> SourceLocation {
+        SourceLocation {
             file: self.file.clone(),
             line: self.line,
         }
@@ -90,12 +90,14 @@ impl Lines<'_> {
         let end = text.find(['=', ':']).unwrap_or(text.len());
         let name = text[..end].trim_end().to_owned();
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(self.place().wrong(format!("{line:?}: NAME=VALUE belongs there")));
+            return Err(self
+                .location()
+                .error(format!("{line:?}: NAME=VALUE belongs there")));
         }
         if end == text.len() {
             self.skip_line();
             if let Some(value) = (self.variables)(&name) {
-                self.found.insert(name, value);
+                self.parsed.insert(name, value);
             }
             return Ok(true);
         }
@@ -105,7 +107,7 @@ impl Lines<'_> {
             Some(quote @ ('\'' | '"')) => self.quoted(&name, quote)?,
             Some(_) | None => self.bare(&name)?,
         };
-        self.found.insert(name, value);
+        self.parsed.insert(name, value);
         Ok(true)
     }
 
@@ -113,7 +115,7 @@ impl Lines<'_> {
     fn bare(&mut self, name: &str) -> Result<String> {
         let line = self.rest.lines().next().unwrap_or_default();
         let value = line.split(" #").next().unwrap_or_default().trim_end();
-        let value = self.put(name, value)?;
+        let value = self.interpolate(name, value)?;
         self.skip_line();
         Ok(value)
     }
@@ -138,10 +140,10 @@ impl Lines<'_> {
             text.push(letter);
         }
         let Some(end) = end else {
-            return Err(self.place().wrong(format!("{name}: a quote is not closed")));
+            return Err(self.location().error(format!("{name}: a quote is not closed")));
         };
         let value = if quote == '"' {
-            self.put(name, &unescape(&text))?
+            self.interpolate(name, &unescape(&text))?
         } else {
             text
         };
@@ -149,18 +151,18 @@ impl Lines<'_> {
         Ok(value)
     }
 
-    fn put(&self, name: &str, text: &str) -> Result<String> {
-        let place = self.place();
-        let known = |wanted: &str| (self.variables)(wanted).or_else(|| self.found.get(wanted).cloned());
+    fn interpolate(&self, name: &str, text: &str) -> Result<String> {
+        let location = self.location();
+        let lookup = |wanted: &str| (self.variables)(wanted).or_else(|| self.parsed.get(wanted).cloned());
         let missing = |missing: &str| {
-            let what = format!("the variable {missing} is not set: it is taken as empty");
-            self.notes.add(&place, &what);
+            let message = format!("the variable {missing} is not set: it is taken as empty");
+            self.warnings.add(&location, &message);
         };
         // A lone $ is no mistake here: passwords have them.
-        match substitute(text, &known, &missing) {
+        match substitute(text, &lookup, &missing) {
             Ok(value) => Ok(value),
-            Err(Unusable::Required(what)) => Err(place.wrong(format!("{name}: {what}"))),
-            Err(Unusable::Written(_)) => Ok(text.to_owned()),
+            Err(InterpolationError::Required(message)) => Err(location.error(format!("{name}: {message}"))),
+            Err(InterpolationError::Syntax(_)) => Ok(text.to_owned()),
         }
     }
 }
@@ -176,7 +178,7 @@ fn unescape(text: &str) -> String {
             out.push('\\');
             break;
         };
-        let meant = match letter {
+        let decoded = match letter {
             'a' => "\u{7}",
             'b' => "\u{8}",
             'f' => "\u{c}",
@@ -189,11 +191,11 @@ fn unescape(text: &str) -> String {
             '$' => "$$",
             '0' => {
                 let digits = rest
-                    .get(1..=OCTAL)
+                    .get(1..=OCTAL_DIGITS)
                     .and_then(|digits| u8::from_str_radix(digits, 8).ok());
                 if let Some(code) = digits {
                     out.push(char::from(code));
-                    rest = &rest[1 + OCTAL..];
+                    rest = &rest[1 + OCTAL_DIGITS..];
                 } else {
                     out.push('\\');
                     rest = &rest[1..];
@@ -205,7 +207,7 @@ fn unescape(text: &str) -> String {
                 continue;
             }
         };
-        out.push_str(meant);
+        out.push_str(decoded);
         rest = &rest[letter.len_utf8()..];
     }
     out.push_str(rest);
@@ -218,19 +220,25 @@ mod tests {
 
     fn read(text: &str) -> String {
         let variables = |name: &str| (name == "OUT").then(|| "o".to_owned());
-        let mut found = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
-        if let Err(error) = parse(&Arc::from("f"), text, &variables, &mut found, &Notes::default()) {
+        let mut parsed = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
+        if let Err(error) = parse(
+            &Arc::from("f"),
+            text,
+            &variables,
+            &mut parsed,
+            &Warnings::default(),
+        ) {
             return error.to_string();
         }
-        found.remove("BEFORE");
-        let pairs = found.iter().map(|(name, value)| format!("{name}={value}"));
+        parsed.remove("BEFORE");
+        let pairs = parsed.iter().map(|(name, value)| format!("{name}={value}"));
         pairs.collect::<Vec<_>>().join("|")
     }
 
     /// Docker's own reader makes the same of each.
     #[test]
-    fn lines_in_all_forms() {
-        for (text, wanted) in [
+    fn parses_all_line_syntaxes() {
+        for (text, expected) in [
             ("", ""),
             ("A=1\n# no\n\n B = 2 \n", "A=1|B=2"),
             ("\u{feff}A=1\r\nB=2\r\n", "A=1|B=2"),
@@ -259,7 +267,7 @@ mod tests {
                 "f line 1: A: the variable B is required: set it",
             ),
         ] {
-            assert_eq!(read(text), wanted, "{text}");
+            assert_eq!(read(text), expected, "{text}");
         }
         assert_eq!(
             parse_raw("A='1'\n# no\nB=$x #y\nC\n"),
@@ -269,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_makes_it_panic() {
+    fn truncated_input_does_not_panic() {
         let sample = "A=1\r\nexport B = \"x\\\n$A ü\" # y\nC='\n'\n: D\n";
         for (start, _) in sample.char_indices() {
             for (end, _) in sample.char_indices().filter(|(end, _)| *end >= start) {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 /// A line of a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourceLocation {
     /// The file as people call it.
     pub file: Arc<str>,
     /// Its line; the first one is 1, and 0 means the whole file.
     pub line: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SourceLocation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
             0 => write!(out, "{}", self.file),
@@ -25,28 +25,28 @@ impl fmt::Display for Place {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ComposeError {
     /// Something in a file.
-    #[error("{place}: {what}")]
+    #[error("{location}: {message}")]
     At {
         /// Where.
-        place: Place,
+        location: SourceLocation,
         /// What is wrong with it.
-        what: String,
+        message: String,
     },
     /// There is no compose file; the text says where one was looked for.
     #[error("{0}")]
     NoFile(String),
     /// Something that stands in no file.
     #[error("{0}")]
-    Asked(String),
+    Usage(String),
 }
 
 pub(crate) type Result<T> = std::result::Result<T, ComposeError>;
 
-impl Place {
-    pub(crate) fn wrong(&self, what: impl Into<String>) -> ComposeError {
+impl SourceLocation {
+    pub(crate) fn error(&self, message: impl Into<String>) -> ComposeError {
         ComposeError::At {
-            place: self.clone(),
-            what: what.into(),
+            location: self.clone(),
+            message: message.into(),
         }
     }
 }

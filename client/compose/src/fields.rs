@@ -5,21 +5,21 @@ use std::str::FromStr;
 
 use berth_wire::{duration, size};
 
-use crate::error::{ComposeError, Place, Result};
-use crate::interpolate::Notes;
+use crate::error::{ComposeError, Result, SourceLocation};
+use crate::interpolate::Warnings;
 use crate::tree::{Map, Node, Value};
 
 /// What is left to read of a mapping.
 pub(crate) struct Fields<'a> {
     /// Where it stands in its file, such as `services.web`.
     pub(crate) path: String,
-    pub(crate) place: Place,
+    pub(crate) location: SourceLocation,
     map: Map,
-    notes: &'a Notes,
+    warnings: &'a Warnings,
 }
 
 /// A text that is a truth, in the spellings of YAML 1.1.
-pub(crate) fn truth(text: &str) -> Option<bool> {
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" => Some(true),
         "false" | "no" | "off" | "n" => Some(false),
@@ -29,22 +29,22 @@ pub(crate) fn truth(text: &str) -> Option<bool> {
 
 impl<'a> Fields<'a> {
     /// Nothing at all is as good as an empty mapping.
-    pub(crate) fn of(node: Node, path: impl Into<String>, notes: &'a Notes) -> Result<Self> {
+    pub(crate) fn new(node: Node, path: impl Into<String>, warnings: &'a Warnings) -> Result<Self> {
         let path = path.into();
         let map = match node.value {
             Value::Map(map) => map,
             Value::Null => Map::new(),
             Value::Text { .. } | Value::List(_) => {
                 return Err(node
-                    .place
-                    .wrong(format!("{path}: lines of NAME: VALUE belong there")));
+                    .location
+                    .error(format!("{path}: lines of NAME: VALUE belong there")));
             }
         };
         Ok(Self {
             path,
-            place: node.place,
+            location: node.location,
             map,
-            notes,
+            warnings,
         })
     }
 
@@ -56,8 +56,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    pub(crate) fn wrong(&self, node: &Node, key: &str, what: &str) -> ComposeError {
-        node.wrong(format!("{}: {what}", self.key(key)))
+    pub(crate) fn error(&self, node: &Node, key: &str, message: &str) -> ComposeError {
+        node.error(format!("{}: {message}", self.key(key)))
     }
 
     /// A value as it stands; none for one that is empty.
@@ -66,39 +66,42 @@ impl<'a> Fields<'a> {
     }
 
     /// The mapping below a key.
-    pub(crate) fn below(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
+    pub(crate) fn mapping(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
         };
         let path = self.key(key);
-        Fields::of(node, path, self.notes).map(Some)
+        Fields::new(node, path, self.warnings).map(Some)
     }
 
     /// A mapping of a list below this one.
-    pub(crate) fn another(&self, node: Node, path: &str) -> Result<Fields<'a>> {
-        Fields::of(node, path, self.notes)
+    pub(crate) fn nested(&self, node: Node, path: &str) -> Result<Fields<'a>> {
+        Fields::new(node, path, self.warnings)
     }
 
     /// Where a key stands, or the mapping itself.
-    pub(crate) fn place_of(&self, key: &str) -> Place {
-        self.map.get(key).map_or(&self.place, |node| &node.place).clone()
+    pub(crate) fn location_of(&self, key: &str) -> SourceLocation {
+        self.map
+            .get(key)
+            .map_or(&self.location, |node| &node.location)
+            .clone()
     }
 
     /// Brings a value into another form before it is read.
-    pub(crate) fn changed(&mut self, key: &str, change: impl Fn(&mut Node)) {
+    pub(crate) fn transform(&mut self, key: &str, change: impl Fn(&mut Node)) {
         if let Some(node) = self.map.get_mut(key) {
             change(node);
         }
     }
 
     /// Mappings below the names of a mapping; a name alone has an empty one.
-    pub(crate) fn each(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
-        let Some(fields) = self.below(key)? else {
+    pub(crate) fn named_mappings(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
+        let Some(fields) = self.mapping(key)? else {
             return Ok(Vec::new());
         };
-        let (path, notes) = (fields.path, fields.notes);
+        let (path, warnings) = (fields.path, fields.warnings);
         let each = |(name, node): (String, Node)| {
-            let fields = Fields::of(node, format!("{path}.{name}"), notes)?;
+            let fields = Fields::new(node, format!("{path}.{name}"), warnings)?;
             Ok((name, fields))
         };
         fields.map.into_iter().map(each).collect()
@@ -112,7 +115,7 @@ impl<'a> Fields<'a> {
         match node.value {
             Value::Text { text, .. } => Ok(Some(text).filter(|text| !text.is_empty())),
             Value::Null | Value::List(_) | Value::Map(_) => {
-                Err(self.wrong(&node, key, "a text belongs there"))
+                Err(self.error(&node, key, "a text belongs there"))
             }
         }
     }
@@ -128,17 +131,17 @@ impl<'a> Fields<'a> {
         };
         let text = node
             .as_text()
-            .ok_or_else(|| self.wrong(&node, key, "a text belongs there"))?;
-        let meant = parse(text).map_err(|why| self.wrong(&node, key, &format!("{text:?}: {why}")))?;
-        Ok(Some(meant))
+            .ok_or_else(|| self.error(&node, key, "a text belongs there"))?;
+        let value = parse(text).map_err(|why| self.error(&node, key, &format!("{text:?}: {why}")))?;
+        Ok(Some(value))
     }
 
-    pub(crate) fn truth(&mut self, key: &str) -> Result<Option<bool>> {
-        self.parsed(key, |text| truth(text).ok_or("it must be true or false"))
+    pub(crate) fn boolean(&mut self, key: &str) -> Result<Option<bool>> {
+        self.parsed(key, |text| parse_bool(text).ok_or("it must be true or false"))
     }
 
     pub(crate) fn flag(&mut self, key: &str) -> Result<bool> {
-        self.truth(key).map(Option::unwrap_or_default)
+        self.boolean(key).map(Option::unwrap_or_default)
     }
 
     pub(crate) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>> {
@@ -188,27 +191,27 @@ impl<'a> Fields<'a> {
     }
 
     /// A list of texts; one alone is a list of one.
-    pub(crate) fn texts(&mut self, key: &str) -> Result<Vec<String>> {
+    pub(crate) fn strings(&mut self, key: &str) -> Result<Vec<String>> {
         self.items(key)?.into_iter().map(|(text, _)| Ok(text)).collect()
     }
 
     /// The same with the lines.
-    pub(crate) fn items(&mut self, key: &str) -> Result<Vec<(String, Place)>> {
+    pub(crate) fn items(&mut self, key: &str) -> Result<Vec<(String, SourceLocation)>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
         };
         match node.value {
-            Value::Text { text, .. } => Ok(vec![(text, node.place)]),
+            Value::Text { text, .. } => Ok(vec![(text, node.location)]),
             Value::List(list) => {
                 let text = |item: Node| match item.value {
-                    Value::Text { text, .. } => Ok((text, item.place)),
+                    Value::Text { text, .. } => Ok((text, item.location)),
                     Value::Null | Value::List(_) | Value::Map(_) => {
-                        Err(self.wrong(&item, key, "a list of texts belongs there"))
+                        Err(self.error(&item, key, "a list of texts belongs there"))
                     }
                 };
                 list.into_iter().map(text).collect()
             }
-            Value::Map(_) | Value::Null => Err(self.wrong(&node, key, "a list of texts belongs there")),
+            Value::Map(_) | Value::Null => Err(self.error(&node, key, "a list of texts belongs there")),
         }
     }
 
@@ -220,28 +223,28 @@ impl<'a> Fields<'a> {
         match node.value {
             Value::List(list) => Ok(list),
             Value::Text { .. } | Value::Map(_) | Value::Null => {
-                Err(self.wrong(&node, key, "a list belongs there"))
+                Err(self.error(&node, key, "a list belongs there"))
             }
         }
     }
 
     /// Names with texts; none where a value is missing.
     pub(crate) fn pairs(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>> {
-        let Some(fields) = self.below(key)? else {
+        let Some(fields) = self.mapping(key)? else {
             return Ok(BTreeMap::new());
         };
         let pair = |(name, node): (String, Node)| match node.value {
             Value::Null => Ok((name, None)),
             Value::Text { text, .. } => Ok((name, Some(text))),
             Value::List(_) | Value::Map(_) => Err(node
-                .place
-                .wrong(format!("{}.{name}: a text belongs there", fields.path))),
+                .location
+                .error(format!("{}.{name}: a text belongs there", fields.path))),
         };
         fields.map.into_iter().map(pair).collect()
     }
 
     /// Names with texts, empty ones where a value is missing.
-    pub(crate) fn named(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
+    pub(crate) fn string_map(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
         let pairs = self.pairs(key)?;
         Ok(pairs
             .into_iter()
@@ -250,31 +253,31 @@ impl<'a> Fields<'a> {
     }
 
     /// Keys that mean something and are not served: ignoring them would be wrong.
-    pub(crate) fn refuse(&mut self, keys: &[(&str, &str)]) -> Result<()> {
+    pub(crate) fn reject_unsupported(&mut self, keys: &[(&str, &str)]) -> Result<()> {
         for (key, why) in keys {
             if let Some(node) = self.take(key) {
-                return Err(self.wrong(&node, key, &format!("not supported: {why}")));
+                return Err(self.error(&node, key, &format!("not supported: {why}")));
             }
         }
         Ok(())
     }
 
     /// Keys that change nothing on a single host.
-    pub(crate) fn without_effect(&mut self, keys: &[&str]) {
+    pub(crate) fn warn_no_effect(&mut self, keys: &[&str]) {
         for key in keys {
             if let Some(node) = self.take(key) {
-                let what = format!("{}: it has no effect on a single host", self.key(key));
-                self.notes.add(&node.place, &what);
+                let message = format!("{}: it has no effect on a single host", self.key(key));
+                self.warnings.add(&node.location, &message);
             }
         }
     }
 
     /// Whoever reads the rest is told what nobody knows.
-    pub(crate) fn end(self) {
+    pub(crate) fn finish(self) {
         for (key, node) in &self.map {
             if !key.starts_with("x-") {
-                let what = format!("{}: there is no such key; it is left out", self.key(key));
-                self.notes.add(&node.place, &what);
+                let message = format!("{}: there is no such key; it is left out", self.key(key));
+                self.warnings.add(&node.location, &message);
             }
         }
     }

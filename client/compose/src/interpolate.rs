@@ -3,23 +3,23 @@
 use std::cell::RefCell;
 use std::fmt;
 
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLocation};
 use crate::tree::{Node, Value};
 
 /// Variables in the defaults of others; one more is refused.
-const DEEPEST: usize = 32;
+const MAX_NESTING_DEPTH: usize = 32;
 
 /// What was noticed and is no failure, in the order of the files.
 #[derive(Debug, Default)]
-pub(crate) struct Notes(RefCell<Vec<String>>);
+pub(crate) struct Warnings(RefCell<Vec<String>>);
 
-impl Notes {
+impl Warnings {
     /// Says something once.
-    pub(crate) fn add(&self, place: &Place, what: &str) {
-        let text = format!("{place}: {what}");
-        let mut notes = self.0.borrow_mut();
-        if !notes.contains(&text) {
-            notes.push(text);
+    pub(crate) fn add(&self, location: &SourceLocation, message: &str) {
+        let text = format!("{location}: {message}");
+        let mut warnings = self.0.borrow_mut();
+        if !warnings.contains(&text) {
+            warnings.push(text);
         }
     }
 
@@ -30,17 +30,17 @@ impl Notes {
 
 /// Why a text cannot have its values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unusable {
+pub(crate) enum InterpolationError {
     /// A variable without a value that must have one.
     Required(String),
     /// A `$` that makes no sense.
-    Written(String),
+    Syntax(String),
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for InterpolationError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Required(what) | Self::Written(what) => out.write_str(what),
+            Self::Required(message) | Self::Syntax(message) => out.write_str(message),
         }
     }
 }
@@ -49,9 +49,9 @@ impl fmt::Display for Unusable {
 pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Puts values into all texts of a tree; `path` is where it stands in its file.
-pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, notes: &Notes) -> Result<()> {
-    let place = &node.place;
-    let below = |name: &str| {
+pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnings: &Warnings) -> Result<()> {
+    let location = &node.location;
+    let child_path = |name: &str| {
         if path.is_empty() {
             name.to_owned()
         } else {
@@ -65,19 +65,19 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, notes:
                 // Whatever comes of it is a text, also where it looks like a number.
                 *plain = false;
                 *text = substitute(text, variables, &|name| {
-                    let what = format!("the variable {name} is not set: it is taken as empty");
-                    notes.add(place, &what);
+                    let message = format!("the variable {name} is not set: it is taken as empty");
+                    warnings.add(location, &message);
                 })
-                .map_err(|what| place.wrong(format!("{path}: {what}")))?;
+                .map_err(|message| location.error(format!("{path}: {message}")))?;
             }
             Ok(())
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| tree(node, path, variables, notes)),
+            .try_for_each(|node| tree(node, path, variables, warnings)),
         Value::Map(map) => {
             let mut entries = map.iter_mut();
-            entries.try_for_each(|(name, node)| tree(node, &below(name), variables, notes))
+            entries.try_for_each(|(name, node)| tree(node, &child_path(name), variables, warnings))
         }
     }
 }
@@ -87,11 +87,11 @@ pub(crate) fn substitute(
     text: &str,
     variables: Variables<'_>,
     missing: &dyn Fn(&str),
-) -> std::result::Result<String, Unusable> {
-    Reader { variables, missing }.text(text, 0)
+) -> std::result::Result<String, InterpolationError> {
+    Interpolator { variables, missing }.text(text, 0)
 }
 
-struct Reader<'a> {
+struct Interpolator<'a> {
     variables: Variables<'a>,
     missing: &'a dyn Fn(&str),
 }
@@ -107,7 +107,7 @@ fn name_length(text: &str) -> usize {
 }
 
 /// Where the brace is that closes one before the text. Braces in between have their own, unless there are too few.
-fn closing(text: &str) -> Option<usize> {
+fn find_closing_brace(text: &str) -> Option<usize> {
     let balanced = |opens: &dyn Fn(usize) -> bool| {
         let mut open = 0_usize;
         for (at, letter) in text.char_indices() {
@@ -123,11 +123,11 @@ fn closing(text: &str) -> Option<usize> {
     balanced(&|_| true).or_else(|| balanced(&|at| text[..at].ends_with('$')))
 }
 
-impl Reader<'_> {
-    fn text(&self, text: &str, depth: usize) -> std::result::Result<String, Unusable> {
-        if depth > DEEPEST {
-            return Err(Unusable::Written(format!(
-                "more than {DEEPEST} variables stand in each other"
+impl Interpolator<'_> {
+    fn text(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
+        if depth > MAX_NESTING_DEPTH {
+            return Err(InterpolationError::Syntax(format!(
+                "more than {MAX_NESTING_DEPTH} variables stand in each other"
             )));
         }
         let mut out = String::with_capacity(text.len());
@@ -139,8 +139,8 @@ impl Reader<'_> {
                 out.push('$');
                 rest = after;
             } else if let Some(after) = rest.strip_prefix('{') {
-                let unclosed = || Unusable::Written("a brace after $ is not closed".to_owned());
-                let end = closing(after).ok_or_else(unclosed)?;
+                let unclosed = || InterpolationError::Syntax("a brace after $ is not closed".to_owned());
+                let end = find_closing_brace(after).ok_or_else(unclosed)?;
                 out.push_str(&self.braced(&after[..end], depth)?);
                 rest = &after[end + 1..];
             } else {
@@ -150,7 +150,7 @@ impl Reader<'_> {
                     out.push('$');
                     continue;
                 }
-                out.push_str(&self.plain(&rest[..length]));
+                out.push_str(&self.lookup(&rest[..length]));
                 rest = &rest[length..];
             }
         }
@@ -158,7 +158,7 @@ impl Reader<'_> {
         Ok(out)
     }
 
-    fn plain(&self, name: &str) -> String {
+    fn lookup(&self, name: &str) -> String {
         (self.variables)(name).unwrap_or_else(|| {
             (self.missing)(name);
             String::new()
@@ -166,14 +166,14 @@ impl Reader<'_> {
     }
 
     /// What stands between the braces.
-    fn braced(&self, text: &str, depth: usize) -> std::result::Result<String, Unusable> {
+    fn braced(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         let (name, rest) = text.split_at(name_length(text));
         if name.is_empty() {
-            let what = format!("${{{text}}}: the name of a variable belongs there");
-            return Err(Unusable::Written(what));
+            let message = format!("${{{text}}}: the name of a variable belongs there");
+            return Err(InterpolationError::Syntax(message));
         }
         if rest.is_empty() {
-            return Ok(self.plain(name));
+            return Ok(self.lookup(name));
         }
         let value = (self.variables)(name);
         let (value, rest) = match rest.strip_prefix(':') {
@@ -181,20 +181,20 @@ impl Reader<'_> {
             None => (value, rest),
         };
         let mut letters = rest.chars();
-        let sign = letters.next();
-        let word = letters.as_str();
-        match (sign, value) {
+        let operator = letters.next();
+        let operand = letters.as_str();
+        match (operator, value) {
             (Some('-' | '?'), Some(value)) => Ok(value),
-            (Some('-'), None) | (Some('+'), Some(_)) => self.text(word, depth + 1),
+            (Some('-'), None) | (Some('+'), Some(_)) => self.text(operand, depth + 1),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
-                let word = self.text(word, depth + 1)?;
-                Err(Unusable::Required(match word.as_str() {
+                let operand = self.text(operand, depth + 1)?;
+                Err(InterpolationError::Required(match operand.as_str() {
                     "" => format!("the variable {name} is required"),
-                    word => format!("the variable {name} is required: {word}"),
+                    operand => format!("the variable {name} is required: {operand}"),
                 }))
             }
-            _ => Err(Unusable::Written(format!(
+            _ => Err(InterpolationError::Syntax(format!(
                 "${{{text}}}: after the name comes one of :- - :? ? :+ +"
             ))),
         }
@@ -205,7 +205,7 @@ impl Reader<'_> {
 mod tests {
     use super::*;
 
-    fn put(text: &str) -> String {
+    fn interpolate(text: &str) -> String {
         let variables = |name: &str| match name {
             "A" => Some("a".to_owned()),
             "_b1" => Some("b".to_owned()),
@@ -220,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn variables_in_all_forms() {
-        for (text, wanted) in [
+    fn interpolates_all_syntaxes() {
+        for (text, expected) in [
             ("x", "x"),
             ("$A", "a"),
             ("${A}", "a"),
@@ -260,9 +260,9 @@ mod tests {
                 "error: ${A/x/y}: after the name comes one of :- - :? ? :+ +",
             ),
         ] {
-            assert_eq!(put(text), wanted, "{text}");
+            assert_eq!(interpolate(text), expected, "{text}");
         }
         let deep = format!("{}x{}", "${NO:-".repeat(100_000), "}".repeat(100_000));
-        assert!(put(&deep).contains("more than 32 variables"));
+        assert!(interpolate(&deep).contains("more than 32 variables"));
     }
 }

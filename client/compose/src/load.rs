@@ -10,24 +10,24 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::error::{ComposeError, Place, Result};
-use crate::fields::truth;
-use crate::forms::{self, Formed};
-use crate::interpolate::{self, Notes};
+use crate::error::{ComposeError, Result, SourceLocation};
+use crate::fields::parse_bool;
+use crate::formats::{self, SpecFile};
+use crate::interpolate::{self, Warnings};
 use crate::merge;
 use crate::names;
-use crate::normal;
+use crate::normalize;
 use crate::numbers;
-use crate::paths::{Base, plain};
-use crate::tree::{Change, Map, Node, Value};
+use crate::paths::{PathResolver, clean_path};
+use crate::tree::{Map, MergeMode, Node, Value};
 use crate::yaml;
 pub(crate) use variables::FileVariables;
 
 /// What a project is made of, and how its files are found.
 #[derive(Debug, Clone, Default)]
-pub struct Asked {
+pub struct LoadOptions {
     /// Where the command was given.
-    pub current: PathBuf,
+    pub current_dir: PathBuf,
     /// The files, in their order; `-` is standard input. Without any the usual names are looked for, upwards from here.
     pub files: Vec<PathBuf>,
     /// Where relative paths begin; the folder of the first file unless given.
@@ -45,7 +45,7 @@ pub struct Asked {
 }
 
 /// The files and variables of the person who asks.
-pub trait Around {
+pub trait LoadEnvironment {
     /// The value of a variable of the environment.
     fn variable(&self, name: &str) -> Option<String>;
 
@@ -57,7 +57,7 @@ pub trait Around {
 }
 
 /// Names of files; the first that is there counts.
-const NAMES: [&str; 6] = [
+const DEFAULT_FILE_NAMES: [&str; 6] = [
     "compose.yaml",
     "compose.yml",
     "docker-compose.yml",
@@ -76,124 +76,139 @@ const OVERRIDES: [&str; 4] = [
 
 /// The files of a project as one tree.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedFiles {
     pub(crate) top: Map,
     pub(crate) name: String,
     pub(crate) directory: PathBuf,
     pub(crate) files: Vec<PathBuf>,
     pub(crate) profiles: Vec<String>,
-    pub(crate) known: FileVariables,
+    pub(crate) file_vars: FileVariables,
     pub(crate) separator: char,
 }
 
 /// Reads all files. The texts of files are kept: a file that many services extend is read once.
 pub(crate) struct Loader<'a> {
-    pub(crate) around: &'a dyn Around,
-    pub(crate) notes: &'a Notes,
+    pub(crate) environment: &'a dyn LoadEnvironment,
+    pub(crate) warnings: &'a Warnings,
     /// Names of files are shown from here.
-    current: PathBuf,
+    current_dir: PathBuf,
     /// Services of files that others extend, in their one form.
-    others: BTreeMap<PathBuf, Arc<Map>>,
+    extends_cache: BTreeMap<PathBuf, Arc<Map>>,
     /// Services of early forms.
-    early: BTreeSet<String>,
+    legacy_services: BTreeSet<String>,
 }
 
 impl<'a> Loader<'a> {
-    pub(crate) fn new(around: &'a dyn Around, notes: &'a Notes, current: &Path) -> Self {
+    pub(crate) fn new(
+        environment: &'a dyn LoadEnvironment,
+        warnings: &'a Warnings,
+        current_dir: &Path,
+    ) -> Self {
         Self {
-            around,
-            notes,
-            current: current.to_owned(),
-            others: BTreeMap::new(),
-            early: BTreeSet::new(),
+            environment,
+            warnings,
+            current_dir: current_dir.to_owned(),
+            extends_cache: BTreeMap::new(),
+            legacy_services: BTreeSet::new(),
         }
     }
 
     /// A file as people call it.
-    pub(crate) fn shown(&self, path: &Path) -> Arc<str> {
-        let path = path.strip_prefix(&self.current).unwrap_or(path);
+    pub(crate) fn display_path(&self, path: &Path) -> Arc<str> {
+        let path = path.strip_prefix(&self.current_dir).unwrap_or(path);
         Arc::from(path.to_string_lossy())
     }
 
-    pub(crate) fn load(mut self, asked: &Asked) -> Result<Loaded> {
-        let from = |path: &PathBuf| {
+    pub(crate) fn load(mut self, options: &LoadOptions) -> Result<LoadedFiles> {
+        let resolve = |path: &PathBuf| {
             if path.as_os_str() == "-" {
                 path.clone()
             } else {
-                plain(&asked.current.join(path))
+                clean_path(&options.current_dir.join(path))
             }
         };
-        let given: Vec<PathBuf> = asked.files.iter().map(from).collect();
+        let given: Vec<PathBuf> = options.files.iter().map(resolve).collect();
         let first = given.first().filter(|path| path.as_os_str() != "-");
-        let folder = first.and_then(|path| path.parent()).unwrap_or(&asked.current);
-        let folder = asked.directory.as_ref().map_or(folder.to_owned(), from);
-        let env_files: Vec<PathBuf> = match asked.env_files.as_slice() {
-            [] => self.env_files(&asked.current),
-            files => files.iter().map(from).collect(),
+        let dir = first
+            .and_then(|path| path.parent())
+            .unwrap_or(&options.current_dir);
+        let dir = options.directory.as_ref().map_or(dir.to_owned(), resolve);
+        let env_files: Vec<PathBuf> = match options.env_files.as_slice() {
+            [] => self.env_files(&options.current_dir),
+            files => files.iter().map(resolve).collect(),
         };
-        let mut known = self.variables(&folder, &env_files, &FileVariables::default())?;
+        let mut file_vars = self.variables(&dir, &env_files, &FileVariables::default())?;
         let files = match given {
             given if given.is_empty() => {
-                let start = asked.directory.as_ref().map_or(&asked.current, |_| &folder);
-                self.find(&asked.current, start, &known)?
+                let start = options.directory.as_ref().map_or(&options.current_dir, |_| &dir);
+                self.find(&options.current_dir, start, &file_vars)?
             }
             given => given,
         };
         let found = files
             .first()
             .and_then(|path| path.parent())
-            .filter(|_| asked.files.is_empty());
-        let directory = match (&asked.directory, found) {
-            (None, Some(found)) if found != folder => {
-                known = self.variables(found, &env_files, &known)?;
+            .filter(|_| options.files.is_empty());
+        let directory = match (&options.directory, found) {
+            (None, Some(found)) if found != dir => {
+                file_vars = self.variables(found, &env_files, &file_vars)?;
                 found.to_owned()
             }
-            _ => folder,
+            _ => dir,
         };
         let mut trees = Vec::new();
         for file in &files {
             trees.extend(self.parse(file)?);
         }
-        let name = self.name(asked, &trees, &directory, &known)?;
-        known.set("COMPOSE_PROJECT_NAME", &name);
-        let top = self.join(trees, &directory, &known, &mut Vec::new())?;
-        let usual = known.get(self.around, "COMPOSE_PROFILES").unwrap_or_default();
-        let usual = usual.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let profiles = match asked.profiles.as_slice() {
-            [] => usual.map(ToOwned::to_owned).collect(),
+        let name = self.name(options, &trees, &directory, &file_vars)?;
+        file_vars.set("COMPOSE_PROJECT_NAME", &name);
+        let top = self.merge_files(trees, &directory, &file_vars, &mut Vec::new())?;
+        let env_profiles = file_vars
+            .get(self.environment, "COMPOSE_PROFILES")
+            .unwrap_or_default();
+        let env_profiles = env_profiles
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty());
+        let profiles = match options.profiles.as_slice() {
+            [] => env_profiles.map(ToOwned::to_owned).collect(),
             profiles => profiles.to_vec(),
         };
-        let early = known.get(self.around, "COMPOSE_COMPATIBILITY");
-        let early = early.is_some_and(|text| text == "1" || truth(&text) == Some(true));
-        Ok(Loaded {
-            separator: if early || asked.compatibility {
-                names::EARLY_SEPARATOR
+        let compatibility = file_vars.get(self.environment, "COMPOSE_COMPATIBILITY");
+        let compatibility = compatibility.is_some_and(|text| text == "1" || parse_bool(&text) == Some(true));
+        Ok(LoadedFiles {
+            separator: if compatibility || options.compatibility {
+                names::LEGACY_SEPARATOR
             } else {
                 names::SEPARATOR
             },
-            top: self.with_bridges(top),
+            top: self.apply_legacy_defaults(top),
             name,
             directory,
             profiles,
             files,
-            known,
+            file_vars,
         })
     }
 
     /// The files that nobody named: those of `COMPOSE_FILE`, or the usual ones in the folder `start` or above.
-    fn find(&self, current: &Path, start: &Path, known: &FileVariables) -> Result<Vec<PathBuf>> {
-        let variable = |name: &str| known.get(self.around, name).filter(|text| !text.is_empty());
+    fn find(&self, current_dir: &Path, start: &Path, file_vars: &FileVariables) -> Result<Vec<PathBuf>> {
+        let variable = |name: &str| {
+            file_vars
+                .get(self.environment, name)
+                .filter(|text| !text.is_empty())
+        };
         if let Some(files) = variable("COMPOSE_FILE") {
             let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
             let files = files.split(separator.as_str()).filter(|file| !file.is_empty());
-            return Ok(files.map(|file| plain(&current.join(file))).collect());
+            return Ok(files.map(|file| clean_path(&current_dir.join(file))).collect());
         }
-        for folder in start.ancestors() {
+        for dir in start.ancestors() {
             let first = |names: &[&str]| {
-                let mut paths = names.iter().map(|name| folder.join(name));
-                paths.find(|path| self.is_there(path))
+                let mut paths = names.iter().map(|name| dir.join(name));
+                paths.find(|path| self.exists(path))
             };
-            if let Some(file) = first(&NAMES) {
+            if let Some(file) = first(&DEFAULT_FILE_NAMES) {
                 return Ok(std::iter::once(file).chain(first(&OVERRIDES)).collect());
             }
         }
@@ -204,32 +219,38 @@ impl<'a> Loader<'a> {
     }
 
     /// A file that cannot be read is there, too: its error is told, and no other taken for it.
-    fn is_there(&self, path: &Path) -> bool {
+    fn exists(&self, path: &Path) -> bool {
         let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
-        !matches!(self.around.read(path), Err(error) if absent.contains(&error.kind()))
+        !matches!(self.environment.read(path), Err(error) if absent.contains(&error.kind()))
     }
 
     /// The documents of a file, which are laid over each other as files are.
     fn parse(&self, file: &Path) -> Result<Vec<Node>> {
-        let name = self.shown(file);
-        let text = self.around.read(file).map_err(|error| {
-            let place = Place {
+        let name = self.display_path(file);
+        let text = self.environment.read(file).map_err(|error| {
+            let location = SourceLocation {
                 file: name.clone(),
                 line: 0,
             };
-            place.wrong(error.to_string())
+            location.error(error.to_string())
         })?;
         yaml::parse(&name, &text)
     }
 
     /// Who says it first: the command line, the environment, the last file, the folder.
-    fn name(&self, asked: &Asked, trees: &[Node], directory: &Path, known: &FileVariables) -> Result<String> {
-        let said = asked.name.clone();
-        let said = said.or_else(|| known.get(self.around, "COMPOSE_PROJECT_NAME"));
-        if let Some(name) = said.filter(|name| !name.is_empty()) {
+    fn name(
+        &self,
+        options: &LoadOptions,
+        trees: &[Node],
+        directory: &Path,
+        file_vars: &FileVariables,
+    ) -> Result<String> {
+        let explicit = options.name.clone();
+        let explicit = explicit.or_else(|| file_vars.get(self.environment, "COMPOSE_PROJECT_NAME"));
+        if let Some(name) = explicit.filter(|name| !name.is_empty()) {
             return match project_name(&name) {
                 usable if usable == name => Ok(name),
-                _ => Err(ComposeError::Asked(format!(
+                _ => Err(ComposeError::Usage(format!(
                     "the project name {name:?} must consist of small letters, digits, - and _, and begin with a letter or digit"
                 ))),
             };
@@ -238,17 +259,17 @@ impl<'a> Loader<'a> {
             let Some(mut node) = tree.get("name").filter(|node| node.as_text().is_some()).cloned() else {
                 continue;
             };
-            let lookup = |name: &str| known.get(self.around, name);
-            interpolate::tree(&mut node, "name", &lookup, self.notes)?;
+            let lookup = |name: &str| file_vars.get(self.environment, name);
+            interpolate::tree(&mut node, "name", &lookup, self.warnings)?;
             let name = project_name(node.as_text().unwrap_or_default());
             if name.is_empty() {
-                return Err(node.wrong("name: it has no letter and no digit"));
+                return Err(node.error("name: it has no letter and no digit"));
             }
             return Ok(name);
         }
-        let folder = directory.file_name().unwrap_or_default().to_string_lossy();
-        match project_name(&folder) {
-            name if name.is_empty() => Err(ComposeError::Asked(
+        let dir = directory.file_name().unwrap_or_default().to_string_lossy();
+        match project_name(&dir) {
+            name if name.is_empty() => Err(ComposeError::Usage(
                 "the folder's name makes no name for the project: give one with -p".to_owned(),
             )),
             name => Ok(name),
@@ -256,41 +277,44 @@ impl<'a> Loader<'a> {
     }
 
     /// Files over each other. `open` are those whose `include` is being followed.
-    fn join(
+    fn merge_files(
         &mut self,
         trees: Vec<Node>,
         base: &Path,
-        known: &FileVariables,
-        open: &mut Vec<PathBuf>,
+        file_vars: &FileVariables,
+        include_stack: &mut Vec<PathBuf>,
     ) -> Result<Map> {
         let mut all = Map::new();
         for tree in trees {
-            let mut top = self.formed(tree, base, known)?;
+            let mut top = self.normalize_file(tree, base, file_vars)?;
             if let Some(services) = top.get_mut("services").and_then(Node::as_map_mut) {
-                *services = self.extended(services, known)?;
+                *services = self.resolve_extends(services, file_vars)?;
             }
             if let Some(included) = top.remove("include") {
-                self.include(included, &mut top, base, known, open)?;
+                self.include(included, &mut top, base, file_vars, include_stack)?;
             }
             merge::maps(&mut all, top, "");
         }
         let services = all.get_mut("services").and_then(Node::as_map_mut);
         for service in services.into_iter().flat_map(Map::values_mut) {
-            normal::folder_of_build(service, base);
+            normalize::default_build_context(service, base);
         }
         Ok(all)
     }
 
     /// A file with its variables in its one form.
-    fn formed(&mut self, mut tree: Node, base: &Path, known: &FileVariables) -> Result<Map> {
-        let lookup = |name: &str| known.get(self.around, name);
-        interpolate::tree(&mut tree, "", &lookup, self.notes)?;
-        numbers::rewrite(&mut tree, "", self.notes);
-        let Formed { mut top, early } = forms::form(tree)?;
-        self.early.extend(early);
-        let base = Base {
+    fn normalize_file(&mut self, mut tree: Node, base: &Path, file_vars: &FileVariables) -> Result<Map> {
+        let lookup = |name: &str| file_vars.get(self.environment, name);
+        interpolate::tree(&mut tree, "", &lookup, self.warnings)?;
+        numbers::rewrite(&mut tree, "", self.warnings);
+        let SpecFile {
+            mut top,
+            legacy_services,
+        } = formats::to_spec_format(tree)?;
+        self.legacy_services.extend(legacy_services);
+        let base = PathResolver {
             directory: base.to_owned(),
-            home: self.around.variable("HOME"),
+            home: self.environment.variable("HOME"),
         };
         for (name, node) in top
             .get_mut("services")
@@ -299,9 +323,9 @@ impl<'a> Loader<'a> {
             .flatten()
         {
             if let Value::Map(service) = &mut node.value {
-                normal::service(service, &base);
-            } else if node.change != Change::Reset {
-                return Err(node.wrong(format!(
+                normalize::service(service, &base);
+            } else if node.merge_mode != MergeMode::Reset {
+                return Err(node.error(format!(
                     "services.{name}: a service is lines of NAME: VALUE, such as image: redis"
                 )));
             }
@@ -325,13 +349,13 @@ impl<'a> Loader<'a> {
             .into_iter()
             .flat_map(Map::values_mut)
         {
-            normal::volume(volume, &base);
+            normalize::volume(volume, &base);
         }
         Ok(top)
     }
 
     /// Services of early forms are on the bridge network, unless a later file says otherwise.
-    fn with_bridges(&self, mut top: Map) -> Map {
+    fn apply_legacy_defaults(&self, mut top: Map) -> Map {
         let mut names = Vec::new();
         for (name, node) in top
             .get_mut("services")
@@ -339,24 +363,24 @@ impl<'a> Loader<'a> {
             .into_iter()
             .flatten()
         {
-            let place = node.place.clone();
-            let Some(service) = node.as_map_mut().filter(|_| self.early.contains(name)) else {
+            let location = node.location.clone();
+            let Some(service) = node.as_map_mut().filter(|_| self.legacy_services.contains(name)) else {
                 continue;
             };
             if !service.contains_key("networks") {
-                let bridge = || Node::text(&place, "bridge");
+                let bridge = || Node::text(&location, "bridge");
                 service.entry("network_mode".to_owned()).or_insert_with(bridge);
             }
             names.extend(crate::mounts::volume_names(service));
         }
         // Their volumes need no declaration, and have no project's name.
-        if let Some((_, place)) = names.first().cloned() {
+        if let Some((_, location)) = names.first().cloned() {
             let volumes = top.entry("volumes".to_owned());
-            let volumes = volumes.or_insert_with(|| Node::map(&place, Map::new()));
-            for (name, place) in names {
-                let named = Map::from([("name".to_owned(), Node::text(&place, &name))]);
+            let volumes = volumes.or_insert_with(|| Node::map(&location, Map::new()));
+            for (name, location) in names {
+                let named = Map::from([("name".to_owned(), Node::text(&location, &name))]);
                 if let Some(volumes) = volumes.as_map_mut() {
-                    volumes.entry(name).or_insert_with(|| Node::map(&place, named));
+                    volumes.entry(name).or_insert_with(|| Node::map(&location, named));
                 }
             }
         }

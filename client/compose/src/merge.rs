@@ -1,55 +1,57 @@
 //! One tree over another: later files over earlier ones, a service over the one that it extends.
 
-use crate::tree::{Change, Map, Node, Value};
+use crate::tree::{Map, MergeMode, Node, Value};
 
 /// Keys whose lists are one thing: the later one counts.
-const WHOLE: [&str; 3] = ["command", "entrypoint", "test"];
+const REPLACED_LIST_KEYS: [&str; 3] = ["command", "entrypoint", "test"];
 
 /// Keys whose names may be without a value, which then means something.
-const OPEN: [&str; 3] = ["environment", "args", "labels"];
+const NULLABLE_ENTRY_KEYS: [&str; 3] = ["environment", "args", "labels"];
 
 /// Puts `over` on `base`, which stands below `key`.
-pub(crate) fn merge(base: &mut Node, over: Node, key: &str) {
-    match over.change {
-        Change::Replace => {
+pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
+    match overlay.merge_mode {
+        MergeMode::Replace => {
             *base = Node {
-                change: Change::Merge,
-                ..over
+                merge_mode: MergeMode::Merge,
+                ..overlay
             };
             return;
         }
-        Change::Reset => {
+        MergeMode::Reset => {
             base.value = Value::Null;
             return;
         }
-        Change::Merge => {}
+        MergeMode::Merge => {}
     }
-    match (&mut base.value, over.value) {
-        (Value::Map(base), Value::Map(over)) if key == "logging" && has_other_driver(base, &over) => {
-            *base = over;
+    match (&mut base.value, overlay.value) {
+        (Value::Map(base), Value::Map(overlay)) if key == "logging" && has_other_driver(base, &overlay) => {
+            *base = overlay;
         }
-        (Value::Map(base), Value::Map(over)) => maps(base, over, key),
-        (Value::List(base), Value::List(over)) if !WHOLE.contains(&key) => lists(base, over, key),
+        (Value::Map(base), Value::Map(overlay)) => maps(base, overlay, key),
+        (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => {
+            lists(base, overlay, key)
+        }
         // An empty `command:` takes the inherited one away.
-        (value, Value::Null) if WHOLE.contains(&key) => *value = Value::Null,
+        (value, Value::Null) if REPLACED_LIST_KEYS.contains(&key) => *value = Value::Null,
         (_, Value::Null) => {}
         (value, over_value) => {
             *value = over_value;
-            base.place = over.place;
+            base.location = overlay.location;
         }
     }
 }
 
 /// Entries of `over` beside or on those of `base`.
-pub(crate) fn maps(base: &mut Map, over: Map, key: &str) {
-    for (name, node) in over {
-        if node.change == Change::Reset {
+pub(crate) fn maps(base: &mut Map, overlay: Map, key: &str) {
+    for (name, node) in overlay {
+        if node.merge_mode == MergeMode::Reset {
             base.remove(&name);
             continue;
         }
         match base.get_mut(&name) {
-            Some(known) if OPEN.contains(&key) => *known = node,
-            Some(known) => merge(known, node, &name),
+            Some(existing) if NULLABLE_ENTRY_KEYS.contains(&key) => *existing = node,
+            Some(existing) => merge(existing, node, &name),
             None => {
                 base.insert(name, node);
             }
@@ -57,9 +59,9 @@ pub(crate) fn maps(base: &mut Map, over: Map, key: &str) {
     }
 }
 
-fn has_other_driver(base: &Map, over: &Map) -> bool {
+fn has_other_driver(base: &Map, overlay: &Map) -> bool {
     let driver = |map: &Map| map.get("driver").and_then(Node::as_text).map(ToOwned::to_owned);
-    driver(over).is_some_and(|over| driver(base) != Some(over))
+    driver(overlay).is_some_and(|overlay| driver(base) != Some(overlay))
 }
 
 /// What may stand in a list once only: the place in the container that is meant.
@@ -82,15 +84,16 @@ fn target(item: &Node, key: &str) -> Option<String> {
     Some(text.trim_end_matches('/').to_owned())
 }
 
-fn lists(base: &mut Vec<Node>, over: Vec<Node>, key: &str) {
-    for item in over {
-        let meant = target(&item, key);
+fn lists(base: &mut Vec<Node>, overlay: Vec<Node>, key: &str) {
+    for item in overlay {
+        let item_target = target(&item, key);
         let text = item.as_text();
-        let same = |known: &Node| {
-            (text.is_some() && known.as_text() == text) || (meant.is_some() && target(known, key) == meant)
+        let same = |existing: &Node| {
+            (text.is_some() && existing.as_text() == text)
+                || (item_target.is_some() && target(existing, key) == item_target)
         };
-        match base.iter_mut().find(|known| same(known)) {
-            Some(known) => *known = item,
+        match base.iter_mut().find(|existing| same(existing)) {
+            Some(existing) => *existing = item,
             None => base.push(item),
         }
     }

@@ -6,10 +6,10 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::interpolate::Notes;
-use crate::paths::{is_path, plain};
+use crate::interpolate::Warnings;
+use crate::paths::{clean_path, is_path};
 use crate::project::{Content, Volume};
 use crate::tree::{Map, Node, Value};
 
@@ -43,13 +43,13 @@ pub(crate) struct Mounts {
 }
 
 /// The names of volumes that a service in an early form has, and where they stand.
-pub(crate) fn volume_names(service: &Map) -> Vec<(String, Place)> {
+pub(crate) fn volume_names(service: &Map) -> Vec<(String, SourceLocation)> {
     let Some(Value::List(list)) = service.get("volumes").map(|node| &node.value) else {
         return Vec::new();
     };
     let name = |item: &Node| {
         let (source, _) = item.as_text()?.split_once(':')?;
-        (!is_path(source)).then(|| (source.to_owned(), item.place.clone()))
+        (!is_path(source)).then(|| (source.to_owned(), item.location.clone()))
     };
     list.iter().filter_map(name).collect()
 }
@@ -59,20 +59,22 @@ impl Mounts {
     pub(crate) fn volumes(
         &mut self,
         fields: &mut Fields<'_>,
-        known: &BTreeMap<String, Volume>,
-        notes: &Notes,
+        declared: &BTreeMap<String, Volume>,
+        warnings: &Warnings,
     ) -> Result<()> {
         let path = format!("{}.volumes", fields.path);
         for item in fields.list("volumes")? {
-            let place = item.place.clone();
+            let location = item.location.clone();
             match item.value {
                 Value::Text { text, .. } => {
-                    self.short(&text, known)
-                        .map_err(|why| place.wrong(format!("{path}: {text:?}: {why}")))?;
+                    self.parse_short_syntax(&text, declared)
+                        .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
                 }
-                Value::Map(_) => self.long(Fields::of(item, path.as_str(), notes)?, known)?,
+                Value::Map(_) => {
+                    self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?
+                }
                 Value::Null | Value::List(_) => {
-                    return Err(place.wrong(format!("{path}: SOURCE:TARGET belongs there")));
+                    return Err(location.error(format!("{path}: SOURCE:TARGET belongs there")));
                 }
             }
         }
@@ -80,8 +82,12 @@ impl Mounts {
     }
 
     /// The engine's name of a volume of the project.
-    fn named(&mut self, name: &str, known: &BTreeMap<String, Volume>) -> std::result::Result<String, String> {
-        let volume = known.get(name).ok_or_else(|| {
+    fn resolve_volume(
+        &mut self,
+        name: &str,
+        declared: &BTreeMap<String, Volume>,
+    ) -> std::result::Result<String, String> {
+        let volume = declared.get(name).ok_or_else(|| {
             format!("there is no {name:?} under volumes: at the top; the path of a folder begins with ./")
         })?;
         self.volumes.insert(name.to_owned());
@@ -89,7 +95,11 @@ impl Mounts {
     }
 
     /// `[SOURCE:]TARGET[:MODE]`.
-    fn short(&mut self, text: &str, known: &BTreeMap<String, Volume>) -> std::result::Result<(), String> {
+    fn parse_short_syntax(
+        &mut self,
+        text: &str,
+        declared: &BTreeMap<String, Volume>,
+    ) -> std::result::Result<(), String> {
         let (source, rest) = match text.split_once(':') {
             Some((source, rest)) => (Some(source), rest),
             None => (None, text),
@@ -99,47 +109,47 @@ impl Mounts {
             return Err("a path in the container begins with a slash".to_owned());
         }
         let source = match source {
-            Some(source) if !is_path(source) => Some(self.named(source, known)?),
+            Some(source) if !is_path(source) => Some(self.resolve_volume(source, declared)?),
             source => source.map(ToOwned::to_owned),
         };
-        let is_folder = source.as_deref().is_some_and(is_path);
-        let mut asked = Mount {
-            kind: if is_folder { "bind" } else { "volume" }.to_owned(),
+        let is_bind = source.as_deref().is_some_and(is_path);
+        let mut mount = Mount {
+            kind: if is_bind { "bind" } else { "volume" }.to_owned(),
             source: source.unwrap_or_default(),
             target: target.to_owned(),
             ..Mount::default()
         };
         let (mut label, mut no_copy, mut propagation) = (None, false, String::new());
-        for word in mode.split(',') {
-            match word {
-                "ro" => asked.read_only = true,
-                "rw" => asked.read_only = false,
-                "z" | "Z" => label = Some(word),
+        for option in mode.split(',') {
+            match option {
+                "ro" => mount.read_only = true,
+                "rw" => mount.read_only = false,
+                "z" | "Z" => label = Some(option),
                 "nocopy" => no_copy = true,
-                word if PROPAGATIONS.contains(&word) => word.clone_into(&mut propagation),
+                option if PROPAGATIONS.contains(&option) => option.clone_into(&mut propagation),
                 // Others mean something to virtual machines on desktops only.
                 _ => {}
             }
         }
-        if is_folder {
-            asked.bind_options = Some(BindOptions {
+        if is_bind {
+            mount.bind_options = Some(BindOptions {
                 propagation,
                 create_mountpoint: true,
                 ..BindOptions::default()
             });
         } else if no_copy {
-            asked.volume_options = Some(VolumeOptions {
+            mount.volume_options = Some(VolumeOptions {
                 no_copy,
                 ..VolumeOptions::default()
             });
         }
-        self.add(asked, label);
+        self.add(mount, label);
         Ok(())
     }
 
     /// Adds a mount, in the short spelling where that says all: old engines know no other.
     fn add(&mut self, mut mount: Mount, label: Option<&str>) {
-        let target = plain(Path::new(&mount.target));
+        let target = clean_path(Path::new(&mount.target));
         mount.target = target.to_string_lossy().into_owned();
         let bind = BindOptions {
             create_mountpoint: true,
@@ -165,13 +175,17 @@ impl Mounts {
         }
     }
 
-    fn long(&mut self, mut fields: Fields<'_>, known: &BTreeMap<String, Volume>) -> Result<()> {
-        let place = fields.place.clone();
+    fn parse_long_syntax(
+        &mut self,
+        mut fields: Fields<'_>,
+        declared: &BTreeMap<String, Volume>,
+    ) -> Result<()> {
+        let location = fields.location.clone();
         let path = fields.path.clone();
-        let wrong = |why: &str| place.wrong(format!("{path}: {why}"));
+        let error = |why: &str| location.error(format!("{path}: {why}"));
         let kind = fields.text("type")?.unwrap_or_else(|| "volume".to_owned());
         let source = fields.text("source")?;
-        let target = fields.text("target")?.ok_or_else(|| wrong("it needs a target"))?;
+        let target = fields.text("target")?.ok_or_else(|| error("it needs a target"))?;
         let mut mount = Mount {
             kind: kind.clone(),
             target,
@@ -182,8 +196,8 @@ impl Mounts {
         fields.take("consistency");
         match kind.as_str() {
             "bind" => {
-                mount.source = source.ok_or_else(|| wrong("a bind needs a source"))?;
-                let options = match fields.below("bind")? {
+                mount.source = source.ok_or_else(|| error("a bind needs a source"))?;
+                let options = match fields.mapping("bind")? {
                     Some(mut bind) => {
                         label = bind.text("selinux")?;
                         bind_options(bind)?
@@ -197,42 +211,44 @@ impl Mounts {
             }
             "volume" => {
                 if let Some(source) = source {
-                    mount.source = self.named(&source, known).map_err(|why| wrong(&why))?;
+                    mount.source = self
+                        .resolve_volume(&source, declared)
+                        .map_err(|why| error(&why))?;
                 }
-                if let Some(mut volume) = fields.below("volume")? {
+                if let Some(mut volume) = fields.mapping("volume")? {
                     mount.volume_options = Some(VolumeOptions {
                         no_copy: volume.flag("nocopy")?,
                         subpath: volume.text("subpath")?.unwrap_or_default(),
-                        labels: volume.named("labels")?,
+                        labels: volume.string_map("labels")?,
                         ..VolumeOptions::default()
                     });
-                    volume.end();
+                    volume.finish();
                 }
             }
             "tmpfs" => {
-                if let Some(mut tmpfs) = fields.below("tmpfs")? {
+                if let Some(mut tmpfs) = fields.mapping("tmpfs")? {
                     mount.tmpfs_options = Some(TmpfsOptions {
                         size_bytes: tmpfs.parsed("size", size::bytes)?.unwrap_or_default(),
                         mode: tmpfs.bits("mode")?.unwrap_or_default(),
                     });
-                    tmpfs.end();
+                    tmpfs.finish();
                 }
             }
-            other => return Err(wrong(&format!("not supported: a mount of the type {other:?}"))),
+            other => return Err(error(&format!("not supported: a mount of the type {other:?}"))),
         }
-        fields.end();
+        fields.finish();
         self.add(mount, label.as_deref());
         Ok(())
     }
 
     /// Reads `configs` or `secrets`; a target that is no whole path is below `folder`.
-    pub(crate) fn contents(
+    pub(crate) fn configs_or_secrets(
         &mut self,
         fields: &mut Fields<'_>,
         key: &str,
-        folder: &str,
-        known: &BTreeMap<String, Content>,
-        notes: &Notes,
+        base_dir: &str,
+        declared: &BTreeMap<String, Content>,
+        warnings: &Warnings,
     ) -> Result<()> {
         let path = format!("{}.{key}", fields.path);
         for mut item in fields.list(key)? {
@@ -240,28 +256,28 @@ impl Mounts {
                 let source = item.clone();
                 item.value = Value::Map(Map::from([("source".to_owned(), source)]));
             }
-            let place = item.place.clone();
-            let mut fields = Fields::of(item, path.as_str(), notes)?;
+            let location = item.location.clone();
+            let mut fields = Fields::new(item, path.as_str(), warnings)?;
             let source = fields.text("source")?.unwrap_or_default();
-            let content = known.get(&source).ok_or_else(|| {
-                place.wrong(format!("{path}: there is no {source:?} under {key}: at the top"))
+            let content = declared.get(&source).ok_or_else(|| {
+                location.error(format!("{path}: there is no {source:?} under {key}: at the top"))
             })?;
             let target = fields.text("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {
                 target
             } else {
-                format!("{folder}{target}")
+                format!("{base_dir}{target}")
             };
             let (uid, gid) = (fields.number("uid")?, fields.number("gid")?);
             let bits = fields.bits("mode")?;
-            fields.end();
+            fields.finish();
             match content {
-                Content::Missing(why) => return Err(place.wrong(format!("{path}.{source}: {why}"))),
+                Content::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 Content::File(file) => {
                     if uid.is_some() || gid.is_some() || bits.is_some() {
-                        let what =
+                        let message =
                             format!("{path}.{source}: the file itself is there, with its own owner and mode");
-                        notes.add(&place, &what);
+                        warnings.add(&location, &message);
                     }
                     self.binds.push(format!("{file}:{target}:ro"));
                 }
@@ -283,11 +299,11 @@ fn bind_options(mut fields: Fields<'_>) -> Result<BindOptions> {
     let is = |word: &str| recursive.as_deref() == Some(word);
     let options = BindOptions {
         propagation: fields.text("propagation")?.unwrap_or_default(),
-        create_mountpoint: fields.truth("create_host_path")?.unwrap_or(true),
+        create_mountpoint: fields.boolean("create_host_path")?.unwrap_or(true),
         non_recursive: is("disabled"),
         read_only_non_recursive: is("writable"),
         read_only_force_recursive: is("readonly"),
     };
-    fields.end();
+    fields.finish();
     Ok(options)
 }

@@ -17,7 +17,7 @@ pub const HASH: &str = "com.docker.compose.config-hash";
 /// The id of its image.
 pub const IMAGE: &str = "com.docker.compose.image";
 /// Services that it needs, as `NAME:CONDITION:RESTART,…`.
-pub const NEEDS: &str = "com.docker.compose.depends_on";
+pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
 /// Where relative paths began.
 pub const DIRECTORY: &str = "com.docker.compose.project.working_dir";
 /// Its files, separated by commas.
@@ -32,10 +32,10 @@ const VOLUME: &str = "com.docker.compose.volume";
 const VERSION: &str = "com.docker.compose.version";
 
 /// docker-compose reads the version of what it finds and refuses some early ones; this is the generation of these labels.
-const GENERATION: &str = "2.0.0";
+const COMPOSE_VERSION: &str = "2.0.0";
 
 fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-    let all = pairs.into_iter().chain([(VERSION, GENERATION)]);
+    let all = pairs.into_iter().chain([(VERSION, COMPOSE_VERSION)]);
     all.map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
 }
@@ -56,4 +56,4 @@ pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String,
 pub(crate) const SEPARATOR: char = '-';
 
 /// The same of docker-compose in Python, which `--compatibility` asks for.
-pub(crate) const EARLY_SEPARATOR: char = '_';
+pub(crate) const LEGACY_SEPARATOR: char = '_';

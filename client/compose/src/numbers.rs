@@ -1,12 +1,12 @@
 //! Numbers and truths without quotes where a text belongs, such as `VERSION: 1.10` in an environment: docker's programs read a
 //! number and write it anew, so 1.10 becomes 1.1. Files that people have were made to work that way.
 
-use crate::fields::truth;
-use crate::interpolate::Notes;
+use crate::fields::parse_bool;
+use crate::interpolate::Warnings;
 use crate::tree::{Node, Value};
 
 /// Keys with names and texts below them.
-const OF_TEXTS: [&str; 8] = [
+const STRING_MAP_KEYS: [&str; 8] = [
     "environment",
     "labels",
     "args",
@@ -18,31 +18,32 @@ const OF_TEXTS: [&str; 8] = [
 ];
 
 /// Powers of ten that they write without an exponent, where there is a point or one was.
-const PLAIN: std::ops::Range<i32> = -4..6;
+const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..6;
 
 /// Writes all such numbers of a tree anew; `path` is where it stands in its file.
-pub(crate) fn rewrite(node: &mut Node, path: &str, notes: &Notes) {
+pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
     let key = path.rsplit('.').next().unwrap_or_default();
-    let of_texts = OF_TEXTS.contains(&key);
+    let is_string_map = STRING_MAP_KEYS.contains(&key);
     match &mut node.value {
         Value::Null | Value::Text { .. } => {}
-        Value::List(list) => list.iter_mut().for_each(|node| rewrite(node, path, notes)),
+        Value::List(list) => list.iter_mut().for_each(|node| rewrite(node, path, warnings)),
         Value::Map(map) => {
             for (name, node) in map {
                 let path = format!("{path}.{name}");
-                if of_texts
+                if is_string_map
                     && let Value::Text { text, plain } = &mut node.value
                     && *plain
                 {
                     let Some(number) = rewritten(text) else { continue };
-                    if truth(text).is_none() {
+                    if parse_bool(text).is_none() {
                         let path = path.trim_start_matches('.');
-                        let what = format!("{path}: {text} without quotes is a number: it becomes {number}");
-                        notes.add(&node.place, &what);
+                        let message =
+                            format!("{path}: {text} without quotes is a number: it becomes {number}");
+                        warnings.add(&node.location, &message);
                     }
                     (*text, *plain) = (number, false);
                 } else {
-                    rewrite(node, &path, notes);
+                    rewrite(node, &path, warnings);
                 }
             }
         }
@@ -56,7 +57,7 @@ fn rewritten(text: &str) -> Option<String> {
         "False" | "FALSE" => "false".to_owned(),
         _ if text.starts_with(|letter: char| letter.is_ascii_digit() || "+-.".contains(letter)) => {
             let digits = text.replace('_', "");
-            whole(&digits).or_else(|| decimal(&digits))?
+            reformat_integer(&digits).or_else(|| reformat_float(&digits))?
         }
         _ => return None,
     };
@@ -64,7 +65,7 @@ fn rewritten(text: &str) -> Option<String> {
 }
 
 /// A whole number in base 10, 16 (`0x`), 8 (`0o` or a zero in front) or 2 (`0b`).
-fn whole(text: &str) -> Option<String> {
+fn reformat_integer(text: &str) -> Option<String> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => ("-", digits),
         None => ("", text.strip_prefix('+').unwrap_or(text)),
@@ -85,13 +86,13 @@ fn whole(text: &str) -> Option<String> {
 }
 
 /// A number with a point or an exponent.
-fn decimal(text: &str) -> Option<String> {
+fn reformat_float(text: &str) -> Option<String> {
     let is_number = |letter: char| letter.is_ascii_digit() || "+-.eE".contains(letter);
     let number: f64 = text.parse().ok().filter(|_| text.chars().all(is_number))?;
     let shortest = format!("{number:e}");
     let (digits, exponent) = shortest.split_once('e')?;
     let exponent: i32 = exponent.parse().ok()?;
-    if PLAIN.contains(&exponent) {
+    if FIXED_NOTATION_EXPONENTS.contains(&exponent) {
         return Some(number.to_string());
     }
     let sign = if exponent < 0 { '-' } else { '+' };
@@ -103,8 +104,8 @@ mod tests {
     use super::rewritten;
 
     #[test]
-    fn numbers_as_docker_writes_them() {
-        for (text, wanted) in [
+    fn numbers_are_reformatted_like_docker() {
+        for (text, expected) in [
             ("1.10", "1.1"),
             ("1.0", "1"),
             ("0755", "493"),
@@ -126,7 +127,7 @@ mod tests {
             ("True", "true"),
             ("FALSE", "false"),
         ] {
-            assert_eq!(rewritten(text).as_deref(), Some(wanted), "{text}");
+            assert_eq!(rewritten(text).as_deref(), Some(expected), "{text}");
         }
         for text in [
             "",

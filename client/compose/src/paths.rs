@@ -4,13 +4,13 @@ use std::path::{Component, Path, PathBuf};
 
 /// Where relative paths begin.
 #[derive(Debug, Clone)]
-pub(crate) struct Base {
+pub(crate) struct PathResolver {
     pub(crate) directory: PathBuf,
     pub(crate) home: Option<String>,
 }
 
 /// The same path without `.` and `..`.
-pub(crate) fn plain(path: &Path) -> PathBuf {
+pub(crate) fn clean_path(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {
         match part {
@@ -29,7 +29,7 @@ pub(crate) fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
 
-impl Base {
+impl PathResolver {
     /// The whole path.
     pub(crate) fn path(&self, text: &str) -> PathBuf {
         let home = self
@@ -37,8 +37,8 @@ impl Base {
             .as_deref()
             .filter(|_| text == "~" || text.starts_with("~/"));
         match home {
-            Some(home) => plain(Path::new(&format!("{home}{}", &text[1..]))),
-            None => plain(&self.directory.join(text)),
+            Some(home) => clean_path(Path::new(&format!("{home}{}", &text[1..]))),
+            None => clean_path(&self.directory.join(text)),
         }
     }
 
@@ -48,8 +48,8 @@ impl Base {
 
     /// The whole path of a folder to build, unless it is elsewhere.
     pub(crate) fn context(&self, text: &str) -> String {
-        let elsewhere = ["git@", "github.com/", "service:"];
-        if text.contains("://") || elsewhere.iter().any(|sign| text.starts_with(sign)) {
+        let remote_prefixes = ["git@", "github.com/", "service:"];
+        if text.contains("://") || remote_prefixes.iter().any(|prefix| text.starts_with(prefix)) {
             text.to_owned()
         } else {
             self.text(text)
@@ -70,12 +70,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_become_whole() {
-        let base = Base {
+    fn paths_become_absolute() {
+        let base = PathResolver {
             directory: "/srv/app".into(),
             home: Some("/home/me".to_owned()),
         };
-        for (text, wanted) in [
+        for (text, expected) in [
             (".:/code", "/srv/app:/code"),
             ("./a/../b:/x:ro", "/srv/app/b:/x:ro"),
             ("../c:/x", "/srv/c:/x"),
@@ -86,7 +86,7 @@ mod tests {
             ("data:/x", "data:/x"),
             ("/anonymous", "/anonymous"),
         ] {
-            assert_eq!(base.volume(text), wanted, "{text}");
+            assert_eq!(base.volume(text), expected, "{text}");
         }
         assert_eq!(base.context("web"), "/srv/app/web");
         assert_eq!(base.context("https://h/x.git#main"), "https://h/x.git#main");

@@ -1,8 +1,8 @@
 //! Plans: single calls of the Engine API, each with those that must have been done before it.
 
 mod container;
+mod engine_state;
 mod existing;
-mod found;
 mod one_off;
 mod up;
 
@@ -10,8 +10,8 @@ use std::fmt;
 
 use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
 
-pub use existing::{DownOptions, Images, OnExisting};
-pub use found::{Found, is_unknown, number_of, service_of};
+pub use engine_state::{ExistingResources, is_unknown, number_of, service_of};
+pub use existing::{ContainerAction, DownOptions, ImageRemoval};
 pub use one_off::OneOff;
 pub use up::{Recreate, UpOptions};
 
@@ -23,14 +23,14 @@ pub struct Plan {
     /// The calls.
     pub steps: Vec<Step>,
     /// What was noticed and is no failure.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// One call.
 #[derive(Debug, Clone)]
 pub struct Step {
     /// What it is about, such as `Container shop-web-1`.
-    pub about: String,
+    pub subject: String,
     /// The call.
     pub call: Call,
     /// Steps that must have been done, by their places in the plan.
@@ -99,7 +99,7 @@ pub enum Call {
 impl Call {
     /// Words for what goes on, and for what is done.
     #[must_use]
-    pub fn words(&self) -> (&'static str, &'static str) {
+    pub fn status_labels(&self) -> (&'static str, &'static str) {
         match self {
             Self::CreateNetwork(_) | Self::CreateVolume(_) | Self::CreateContainer { .. } => {
                 ("Creating", "Created")
@@ -121,9 +121,9 @@ impl Call {
 
 impl Plan {
     /// Adds a step, and gives its place.
-    pub(crate) fn add(&mut self, about: impl Into<String>, call: Call, after: Vec<usize>) -> usize {
+    pub(crate) fn add(&mut self, subject: impl Into<String>, call: Call, after: Vec<usize>) -> usize {
         self.steps.push(Step {
-            about: about.into(),
+            subject: subject.into(),
             call,
             after,
             optional: false,
@@ -139,8 +139,8 @@ impl fmt::Display for Plan {
             writeln!(
                 out,
                 "{at} {} {} {:?}",
-                step.call.words().0,
-                step.about,
+                step.call.status_labels().0,
+                step.subject,
                 step.after
             )?;
         }

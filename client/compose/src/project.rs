@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use berth_wire::docker::{NetworkCreate, VolumeCreate};
 
-use crate::error::{ComposeError, Place, Result};
+use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
-use crate::interpolate::Notes;
-use crate::load::{Around, Asked, FileVariables, Loaded, Loader};
+use crate::interpolate::Warnings;
+use crate::load::{FileVariables, LoadEnvironment, LoadOptions, LoadedFiles, Loader};
 use crate::service::Service;
-use crate::shared::{contents, networks, volumes};
+use crate::top_level::{configs_or_secrets, networks, volumes};
 use crate::tree::{Map, Node, Value};
 
 /// A project as its files have it.
@@ -25,13 +25,13 @@ pub struct Project {
     /// The services that are wanted: those without a profile, and those of the profiles that were asked for.
     pub services: BTreeMap<String, Service>,
     /// Services of other profiles.
-    pub others: BTreeSet<String>,
+    pub disabled_services: BTreeSet<String>,
     /// Networks by their names in the files.
     pub networks: BTreeMap<String, Network>,
     /// Volumes by their names in the files.
     pub volumes: BTreeMap<String, Volume>,
     /// What was noticed and is no failure, with file and line.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
     /// What stands between the parts of the names of containers and images.
     pub(crate) separator: char,
     /// The files as one.
@@ -67,9 +67,9 @@ pub(crate) enum Content {
 
 /// What services are read with.
 pub(crate) struct Context<'a> {
-    pub(crate) around: &'a dyn Around,
-    pub(crate) notes: &'a Notes,
-    pub(crate) known: &'a FileVariables,
+    pub(crate) environment: &'a dyn LoadEnvironment,
+    pub(crate) warnings: &'a Warnings,
+    pub(crate) file_vars: &'a FileVariables,
     pub(crate) project: &'a str,
     pub(crate) separator: char,
     pub(crate) directory: &'a Path,
@@ -88,7 +88,7 @@ pub(crate) const DEFAULT: &str = "default";
 fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     let Some(node) = services else {
         return match top.get("services") {
-            Some(node) => Err(node.wrong("services: nothing stands below it")),
+            Some(node) => Err(node.error("services: nothing stands below it")),
             // Networks and volumes may have a file of their own.
             None => Ok(Map::new()),
         };
@@ -96,7 +96,7 @@ fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     match node.value {
         Value::Map(nodes) => Ok(nodes),
         Value::Null | Value::Text { .. } | Value::List(_) => {
-            Err(node.place.wrong("services: lines of NAME: VALUE belong there"))
+            Err(node.location.error("services: lines of NAME: VALUE belong there"))
         }
     }
 }
@@ -106,42 +106,42 @@ impl Project {
     ///
     /// # Errors
     /// What is wrong, with file, line and key.
-    pub fn load(asked: &Asked, around: &dyn Around) -> Result<Self> {
-        let notes = Notes::default();
-        let loaded = Loader::new(around, &notes, &asked.current).load(asked)?;
-        let Loaded {
+    pub fn load(options: &LoadOptions, environment: &dyn LoadEnvironment) -> Result<Self> {
+        let warnings = Warnings::default();
+        let loaded = Loader::new(environment, &warnings, &options.current_dir).load(options)?;
+        let LoadedFiles {
             top,
             name,
             directory,
             files,
             profiles,
-            known,
+            file_vars,
             separator,
         } = loaded;
         let first = files.first().map_or(Path::new(""), PathBuf::as_path);
-        let first = first.strip_prefix(&asked.current).unwrap_or(first);
-        let place = Place {
+        let first = first.strip_prefix(&options.current_dir).unwrap_or(first);
+        let location = SourceLocation {
             file: first.to_string_lossy().into(),
             line: 0,
         };
-        let mut fields = Fields::of(Node::map(&place, top.clone()), "", &notes)?;
+        let mut fields = Fields::new(Node::map(&location, top.clone()), "", &warnings)?;
         let networks = networks(&mut fields, &name)?;
         let volumes = volumes(&mut fields, &name)?;
-        let configs = contents(&mut fields, "configs", around, &known)?;
-        let secrets = contents(&mut fields, "secrets", around, &known)?;
+        let configs = configs_or_secrets(&mut fields, "configs", environment, &file_vars)?;
+        let secrets = configs_or_secrets(&mut fields, "secrets", environment, &file_vars)?;
         let services = fields.take("services");
         for key in ["name", "version"] {
             fields.take(key);
         }
-        fields.refuse(&[("models", "language models (models)")])?;
-        fields.end();
+        fields.reject_unsupported(&[("models", "language models (models)")])?;
+        fields.finish();
         let nodes = service_nodes(services, &top)?;
-        let (wanted, others) = split_profiles(nodes, &profiles, &asked.services);
-        let names: BTreeSet<String> = wanted.keys().chain(&others).cloned().collect();
+        let (enabled, others) = split_profiles(nodes, &profiles, &options.services);
+        let names: BTreeSet<String> = enabled.keys().chain(&others).cloned().collect();
         let context = Context {
-            around,
-            notes: &notes,
-            known: &known,
+            environment,
+            warnings: &warnings,
+            file_vars: &file_vars,
             project: &name,
             separator,
             directory: &directory,
@@ -155,50 +155,56 @@ impl Project {
             let service = Service::read(&name, node, &context)?;
             Ok((name, service))
         };
-        let services = wanted.into_iter().map(read).collect::<Result<BTreeMap<_, _>>>()?;
+        let services = enabled
+            .into_iter()
+            .map(read)
+            .collect::<Result<BTreeMap<_, _>>>()?;
         let project = Self {
             name,
             directory,
             files,
             services,
-            others,
+            disabled_services: others,
             networks,
             volumes,
             separator,
-            notes: notes.into_inner(),
+            warnings: warnings.into_inner(),
             top,
         };
-        project.check_needs()?;
+        project.check_dependencies()?;
         Ok(project)
     }
 
     /// Services need services that are there, and not each other in a circle.
-    fn check_needs(&self) -> Result<()> {
+    fn check_dependencies(&self) -> Result<()> {
         for service in self.services.values() {
-            for (name, need) in &service.depends_on {
-                if need.required && !self.services.contains_key(name) {
-                    let why = if self.others.contains(name) {
+            for (name, dependency) in &service.depends_on {
+                if dependency.required && !self.services.contains_key(name) {
+                    let why = if self.disabled_services.contains(name) {
                         "which belongs to a profile that is not asked for"
                     } else {
                         "which is in no file"
                     };
                     return Err(service
-                        .place
-                        .wrong(format!("services.{}: it needs {name:?}, {why}", service.name)));
+                        .location
+                        .error(format!("services.{}: it needs {name:?}, {why}", service.name)));
                 }
             }
         }
-        self.in_order(&self.services.keys().cloned().collect()).map(drop)
+        self.dependency_order(&self.services.keys().cloned().collect())
+            .map(drop)
     }
 
     /// These services, each behind those that it needs.
-    pub(crate) fn in_order(&self, names: &BTreeSet<String>) -> Result<Vec<String>> {
+    pub(crate) fn dependency_order(&self, names: &BTreeSet<String>) -> Result<Vec<String>> {
         let mut left: BTreeSet<&String> = names.iter().collect();
         let mut ordered = Vec::new();
         while !left.is_empty() {
             let is_ready = |name: &&String| {
-                let needs = self.services.get(*name).map(|service| &service.depends_on);
-                needs.is_none_or(|needs| needs.keys().all(|need| !left.contains(need)))
+                let dependencies = self.services.get(*name).map(|service| &service.depends_on);
+                dependencies.is_none_or(|dependencies| {
+                    dependencies.keys().all(|dependency| !left.contains(dependency))
+                })
             };
             let ready: Vec<&String> = left.iter().copied().filter(is_ready).collect();
             if ready.is_empty() {
@@ -207,7 +213,7 @@ impl Project {
                     .map(|name| name.as_str())
                     .collect::<Vec<_>>()
                     .join(", ");
-                return Err(ComposeError::Asked(format!(
+                return Err(ComposeError::Usage(format!(
                     "these services need each other in a circle: {names}"
                 )));
             }
@@ -223,7 +229,7 @@ impl Project {
     ///
     /// # Errors
     /// A name that no service has.
-    pub fn with_needs(&self, named: &[String], alone: bool) -> Result<BTreeSet<String>> {
+    pub fn with_dependencies(&self, named: &[String], no_deps: bool) -> Result<BTreeSet<String>> {
         self.check_names(named)?;
         if named.is_empty() {
             return Ok(self.services.keys().cloned().collect());
@@ -234,7 +240,7 @@ impl Project {
             let Some(service) = self.services.get(&name).filter(|_| !found.contains(&name)) else {
                 continue;
             };
-            if !alone {
+            if !no_deps {
                 next.extend(service.depends_on.keys().cloned());
             }
             found.insert(name);
@@ -248,7 +254,7 @@ impl Project {
     /// The first of them.
     pub fn check_names(&self, named: &[String]) -> Result<()> {
         match named.iter().find(|name| !self.services.contains_key(*name)) {
-            Some(name) => Err(ComposeError::Asked(format!("no such service: {name}"))),
+            Some(name) => Err(ComposeError::Usage(format!("no such service: {name}"))),
             None => Ok(()),
         }
     }
@@ -270,14 +276,14 @@ fn split_profiles(nodes: Map, profiles: &[String], named: &[String]) -> (Map, BT
     for name in named {
         profiles.extend(nodes.get(name).map(of).unwrap_or_default());
     }
-    let (mut wanted, mut others) = (Map::new(), BTreeSet::new());
+    let (mut enabled, mut others) = (Map::new(), BTreeSet::new());
     for (name, node) in nodes {
         let own = of(&node);
         if own.is_empty() || profiles.contains("*") || own.iter().any(|name| profiles.contains(name)) {
-            wanted.insert(name, node);
+            enabled.insert(name, node);
         } else {
             others.insert(name);
         }
     }
-    (wanted, others)
+    (enabled, others)
 }

@@ -5,13 +5,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::names;
 use crate::project::Project;
-use crate::service::{Other, Service};
+use crate::service::{ContainerRef, Service};
 
 /// The network that containers without one of their own are in; there, links are all that they know of each other.
 const BRIDGE: &str = "bridge";
 
 /// The names of a service's containers as they are now, or will be.
-pub(crate) type NamesOf<'a> = &'a dyn Fn(&str) -> Vec<String>;
+pub(crate) type ContainerNameLookup<'a> = &'a dyn Fn(&str) -> Vec<String>;
 
 impl Project {
     /// The name of a container.
@@ -28,12 +28,12 @@ impl Project {
 
     /// Whether the files give the image of a service its name.
     #[must_use]
-    pub fn names_image(&self, service: &Service) -> bool {
-        service.build.is_none() || service.image != self.name_of_image(service)
+    pub fn has_explicit_image_name(&self, service: &Service) -> bool {
+        service.build.is_none() || service.image != self.default_image_name(service)
     }
 
     /// The name that the image of a service has where the files give none.
-    pub(crate) fn name_of_image(&self, service: &Service) -> String {
+    pub(crate) fn default_image_name(&self, service: &Service) -> String {
         format!("{}{}{}", self.name, self.separator, service.name)
     }
 
@@ -48,14 +48,14 @@ impl Project {
     }
 
     /// What every container of a service is made of. It has no number yet, nor the labels of compose.
-    pub(crate) fn plain_request(&self, service: &Service, names_of: NamesOf<'_>) -> CreateRequest {
-        let first = |other: &Other| match other {
-            Other::Container(name) => name.clone(),
-            Other::Service(name) => names_of(name).into_iter().next().unwrap_or_default(),
+    pub(crate) fn base_request(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> CreateRequest {
+        let first = |other: &ContainerRef| match other {
+            ContainerRef::Container(name) => name.clone(),
+            ContainerRef::Service(name) => names_of(name).into_iter().next().unwrap_or_default(),
         };
         let mut host = service.host.clone();
         let modes = [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode];
-        for (mode, other) in modes.into_iter().zip(&service.shares.spaces) {
+        for (mode, other) in modes.into_iter().zip(&service.shares.namespaces) {
             if let Some(other) = other {
                 *mode = format!("container:{}", first(other));
             }
@@ -69,7 +69,7 @@ impl Project {
         let mut networking = NetworkingConfig::default();
         if service.networks.is_empty() {
             if ["", BRIDGE, "default"].contains(&host.network_mode.as_str()) {
-                host.links = Some(self.early_links(service, names_of)).filter(|links| !links.is_empty());
+                host.links = Some(self.legacy_links(service, names_of)).filter(|links| !links.is_empty());
             }
         } else {
             for (key, settings) in &service.networks {
@@ -91,24 +91,29 @@ impl Project {
         service: &Service,
         key: &str,
         settings: &EndpointSettings,
-        names_of: NamesOf<'_>,
+        names_of: ContainerNameLookup<'_>,
     ) -> EndpointSettings {
         let mut settings = settings.clone();
         let mut aliases = vec![service.name.clone()];
         aliases.extend(settings.aliases.take().unwrap_or_default());
         settings.aliases = Some(aliases);
-        let is_there = |other: &Other| match other {
-            Other::Container(_) => true,
-            Other::Service(name) => {
+        let is_on_network = |other: &ContainerRef| match other {
+            ContainerRef::Container(_) => true,
+            ContainerRef::Service(name) => {
                 let other = self.services.get(name);
                 other.is_some_and(|other| other.networks.iter().any(|(other, _)| other == key))
             }
         };
         let mut links = Vec::new();
-        for (other, alias) in service.shares.links.iter().filter(|(other, _)| is_there(other)) {
+        for (other, alias) in service
+            .shares
+            .links
+            .iter()
+            .filter(|(other, _)| is_on_network(other))
+        {
             match other {
-                Other::Container(name) => links.push(format!("{name}:{alias}")),
-                Other::Service(name) => {
+                ContainerRef::Container(name) => links.push(format!("{name}:{alias}")),
+                ContainerRef::Service(name) => {
                     links.extend(names_of(name).iter().map(|name| format!("{name}:{alias}")))
                 }
             }
@@ -118,12 +123,12 @@ impl Project {
     }
 
     /// Links on the bridge network. Programs of that time read `DB_1_PORT` and `PROJECT_DB_1_PORT`, too.
-    fn early_links(&self, service: &Service, names_of: NamesOf<'_>) -> Vec<String> {
+    fn legacy_links(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> Vec<String> {
         let mut links = Vec::new();
         for (other, alias) in &service.shares.links {
             match other {
-                Other::Container(name) => links.push(format!("{name}:{alias}")),
-                Other::Service(target) => {
+                ContainerRef::Container(name) => links.push(format!("{name}:{alias}")),
+                ContainerRef::Service(target) => {
                     for (name, number) in names_of(target).iter().zip(1..) {
                         if number == 1 {
                             links.push(format!("{name}:{alias}"));
@@ -142,7 +147,7 @@ impl Project {
     pub(crate) fn hash(&self, service: &Service) -> String {
         // How many containers another service has is no change of this one.
         let first = |name: &str| self.names_of(name).into_iter().take(1).collect();
-        let request = self.plain_request(service, &first);
+        let request = self.base_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
         let digest = Sha256::digest(document.to_string());
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -154,21 +159,21 @@ impl Project {
         service: &Service,
         number: u32,
         image: Option<&str>,
-        names_of: NamesOf<'_>,
+        names_of: ContainerNameLookup<'_>,
     ) -> CreateRequest {
-        let mut request = self.plain_request(service, names_of);
+        let mut request = self.base_request(service, names_of);
         let labels = &mut request.config.labels;
         labels.extend(names::container_labels(&self.name, &service.name));
         let files = self.files.iter().map(|file| file.to_string_lossy().into_owned());
-        let needs = service.depends_on.iter().map(|(name, need)| {
-            let condition = need.condition.name();
-            format!("{name}:{condition}:{}", need.restart)
+        let dependencies = service.depends_on.iter().map(|(name, dependency)| {
+            let condition = dependency.condition.name();
+            format!("{name}:{condition}:{}", dependency.restart)
         });
         for (name, value) in [
             (names::NUMBER, number.to_string()),
             (names::HASH, self.hash(service)),
             (names::IMAGE, image.unwrap_or_default().to_owned()),
-            (names::NEEDS, needs.collect::<Vec<_>>().join(",")),
+            (names::DEPENDS_ON, dependencies.collect::<Vec<_>>().join(",")),
             (names::DIRECTORY, self.directory.to_string_lossy().into_owned()),
             (names::FILES, files.collect::<Vec<_>>().join(",")),
         ] {

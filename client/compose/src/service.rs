@@ -1,8 +1,8 @@
 //! One service: what its containers are made of, and what it needs of others.
 
 mod build;
+mod dependencies;
 mod host;
-mod needs;
 mod process;
 mod resources;
 
@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig};
 
-pub use build::{Build, BuildSecret, OF_SERVICE, SecretText};
-pub(crate) use needs::Other;
-pub use needs::{Condition, Need};
-pub use process::split_words;
+pub use build::{Build, BuildSecret, BuildSecretSource, SERVICE_CONTEXT_PREFIX};
+pub(crate) use dependencies::ContainerRef;
+pub use dependencies::{Condition, Dependency};
+pub use process::shell_split;
 
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::mounts::{Mounts, Upload};
 use crate::project::{Context, DEFAULT};
@@ -27,7 +27,7 @@ pub struct Service {
     /// Its name.
     pub name: String,
     /// Where it stands.
-    pub(crate) place: Place,
+    pub(crate) location: SourceLocation,
     /// The image of its containers; that of a service that is built has a name, too.
     pub image: String,
     /// How the image is built.
@@ -43,14 +43,14 @@ pub struct Service {
     /// Whether `up` shows its output.
     pub attach: bool,
     /// What must have happened to others before it starts.
-    pub depends_on: BTreeMap<String, Need>,
+    pub depends_on: BTreeMap<String, Dependency>,
     /// Files that are put into its containers.
     pub uploads: Vec<Upload>,
     /// Volumes of the project that it has.
     pub(crate) volumes: Vec<String>,
     /// The networks of the project that it is in, that of its mode first.
     pub(crate) networks: Vec<(String, EndpointSettings)>,
-    pub(crate) shares: needs::Shares,
+    pub(crate) shares: dependencies::SharedResources,
     pub(crate) config: ContainerConfig,
     pub(crate) host: HostConfig,
 }
@@ -72,10 +72,10 @@ pub enum PullPolicy {
 }
 
 /// Seconds of a day.
-const DAY: u64 = 24 * 3600;
+const SECONDS_PER_DAY: u64 = 24 * 3600;
 
 /// Keys that mean something and are not served.
-const REFUSED: [(&str, &str); 13] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
     ("gpus", "graphics processors (gpus)"),
     ("credential_spec", "accounts of Windows (credential_spec)"),
     ("provider", "services that a program provides (provider)"),
@@ -97,14 +97,16 @@ const REFUSED: [(&str, &str); 13] = [
 impl Service {
     /// Reads a service that is in its one form.
     pub(crate) fn read(name: &str, node: Node, context: &Context<'_>) -> Result<Self> {
-        let place = node.place.clone();
-        let mut fields = Fields::of(node, format!("services.{name}"), context.notes)?;
-        fields.refuse(&REFUSED)?;
+        let location = node.location.clone();
+        let mut fields = Fields::new(node, format!("services.{name}"), context.warnings)?;
+        fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
         let build = Build::read(&mut fields, context)?;
         let image = match (fields.text("image")?, &build) {
             (Some(image), _) => image,
             (None, Some(_)) => format!("{}{}{name}", context.project, context.separator),
-            (None, None) => return Err(place.wrong(format!("services.{name}: it needs an image or a build"))),
+            (None, None) => {
+                return Err(location.error(format!("services.{name}: it needs an image or a build")));
+            }
         };
         let mut config = process::read(&mut fields, context)?;
         config.image.clone_from(&image);
@@ -117,26 +119,26 @@ impl Service {
         host.binds = Some(mounts.binds).filter(|binds| !binds.is_empty());
         host.mounts = Some(mounts.mounts).filter(|mounts| !mounts.is_empty());
         config.volumes = mounts.anonymous;
-        let mut depends_on = needs::read(&mut fields)?;
-        let shares = needs::Shares::read(&mut fields, &mut host, &mut depends_on, context)?;
+        let mut depends_on = dependencies::read(&mut fields)?;
+        let shares = dependencies::SharedResources::read(&mut fields, &mut host, &mut depends_on, context)?;
         let networks = networks(&mut fields, &mut host, context)?;
         let container_name = fields.text("container_name")?;
         let scale = fields.number("scale")?.or(deployed.replicas).unwrap_or(1);
         if let Some(container) = container_name.as_ref().filter(|_| scale > 1) {
-            return Err(place.wrong(format!(
+            return Err(location.error(format!(
                 "services.{name}: {scale} containers cannot all be called {container:?} (container_name)"
             )));
         }
         let service = Self {
             name: name.to_owned(),
-            place,
+            location,
             image,
             build,
             pull: fields.parsed("pull_policy", pull_policy)?.unwrap_or_default(),
             platform: fields.text("platform")?,
             scale,
             container_name,
-            attach: fields.truth("attach")?.unwrap_or(true),
+            attach: fields.boolean("attach")?.unwrap_or(true),
             depends_on,
             uploads: mounts.uploads,
             volumes: mounts.volumes.into_iter().collect(),
@@ -148,7 +150,7 @@ impl Service {
         for known in ["profiles", "develop"] {
             fields.take(known);
         }
-        fields.end();
+        fields.finish();
         Ok(service)
     }
 }
@@ -160,8 +162,8 @@ fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
         "always" => Ok(PullPolicy::Always),
         "never" => Ok(PullPolicy::Never),
         "build" => Ok(PullPolicy::Build),
-        "daily" => Ok(PullPolicy::After(DAY)),
-        "weekly" => Ok(PullPolicy::After(7 * DAY)),
+        "daily" => Ok(PullPolicy::After(SECONDS_PER_DAY)),
+        "weekly" => Ok(PullPolicy::After(7 * SECONDS_PER_DAY)),
         _ => {
             let every = text.strip_prefix("every_").and_then(seconds);
             every.map(PullPolicy::After).ok_or(
@@ -177,8 +179,8 @@ fn seconds(text: &str) -> Option<u64> {
     while !rest.is_empty() {
         let end = rest.find(|letter: char| !letter.is_ascii_digit())?;
         let unit = match rest.as_bytes()[end] {
-            b'w' => 7 * DAY,
-            b'd' => DAY,
+            b'w' => 7 * SECONDS_PER_DAY,
+            b'd' => SECONDS_PER_DAY,
             b'h' => 3600,
             b'm' => 60,
             b's' => 1,
@@ -192,9 +194,15 @@ fn seconds(text: &str) -> Option<u64> {
 
 fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {
     let mut mounts = Mounts::default();
-    mounts.volumes(fields, context.volumes, context.notes)?;
-    mounts.contents(fields, "configs", "/", context.configs, context.notes)?;
-    mounts.contents(fields, "secrets", "/run/secrets/", context.secrets, context.notes)?;
+    mounts.volumes(fields, context.volumes, context.warnings)?;
+    mounts.configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
+    mounts.configs_or_secrets(
+        fields,
+        "secrets",
+        "/run/secrets/",
+        context.secrets,
+        context.warnings,
+    )?;
     Ok(mounts)
 }
 
@@ -204,43 +212,43 @@ fn networks(
     host: &mut HostConfig,
     context: &Context<'_>,
 ) -> Result<Vec<(String, EndpointSettings)>> {
-    let place = fields.place.clone();
-    let asked = fields.each("networks")?;
+    let location = fields.location.clone();
+    let requested = fields.named_mappings("networks")?;
     if !host.network_mode.is_empty() {
-        if asked.is_empty() {
+        if requested.is_empty() {
             return Ok(Vec::new());
         }
-        return Err(place.wrong(format!(
+        return Err(location.error(format!(
             "{}: it has networks and a network_mode: one of them counts",
             fields.path
         )));
     }
     let mut found = Vec::new();
-    for (name, mut fields) in asked {
+    for (name, mut fields) in requested {
         if !context.networks.contains_key(&name) {
             let why = format!("{}: there is no {name:?} under networks: at the top", fields.path);
-            return Err(fields.place.wrong(why));
+            return Err(fields.location.error(why));
         }
         let priority = fields.number::<i64>("priority")?.unwrap_or_default();
         let addresses = EndpointIpam {
             ipv4_address: fields.text("ipv4_address")?.unwrap_or_default(),
             ipv6_address: fields.text("ipv6_address")?.unwrap_or_default(),
-            link_local_ips: Some(fields.texts("link_local_ips")?).filter(|list| !list.is_empty()),
+            link_local_ips: Some(fields.strings("link_local_ips")?).filter(|list| !list.is_empty()),
         };
-        let options = fields.named("driver_opts")?;
+        let options = fields.string_map("driver_opts")?;
         let settings = EndpointSettings {
             ipam_config: (addresses != EndpointIpam::default()).then_some(addresses),
-            aliases: Some(fields.texts("aliases")?),
+            aliases: Some(fields.strings("aliases")?),
             mac_address: fields.text("mac_address")?.unwrap_or_default(),
             gw_priority: fields.number("gw_priority")?.unwrap_or_default(),
             driver_opts: (!options.is_empty()).then_some(options),
             ..EndpointSettings::default()
         };
-        fields.refuse(&[(
+        fields.reject_unsupported(&[(
             "interface_name",
             "names of a container's interfaces (interface_name)",
         )])?;
-        fields.end();
+        fields.finish();
         found.push((-priority, name, settings));
     }
     if found.is_empty() {

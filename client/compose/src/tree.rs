@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{ComposeError, Place};
+use crate::error::{ComposeError, SourceLocation};
 
 /// What later files do to what earlier ones say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Change {
+pub(crate) enum MergeMode {
     /// Both count, as the key has it.
     #[default]
     Merge,
@@ -19,9 +19,9 @@ pub(crate) enum Change {
 /// A value and where it stands; what has a key has the key's line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
-    pub(crate) place: Place,
+    pub(crate) location: SourceLocation,
     pub(crate) value: Value,
-    pub(crate) change: Change,
+    pub(crate) merge_mode: MergeMode,
 }
 
 /// What stands there.
@@ -40,21 +40,21 @@ pub(crate) enum Value {
 pub(crate) type Map = BTreeMap<String, Node>;
 
 impl Node {
-    pub(crate) fn new(place: &Place, value: Value) -> Self {
+    pub(crate) fn new(location: &SourceLocation, value: Value) -> Self {
         Self {
-            place: place.clone(),
+            location: location.clone(),
             value,
-            change: Change::Merge,
+            merge_mode: MergeMode::Merge,
         }
     }
 
-    pub(crate) fn text(place: &Place, text: impl Into<String>) -> Self {
+    pub(crate) fn text(location: &SourceLocation, text: impl Into<String>) -> Self {
         let text = text.into();
-        Self::new(place, Value::Text { text, plain: false })
+        Self::new(location, Value::Text { text, plain: false })
     }
 
-    pub(crate) fn map(place: &Place, map: Map) -> Self {
-        Self::new(place, Value::Map(map))
+    pub(crate) fn map(location: &SourceLocation, map: Map) -> Self {
+        Self::new(location, Value::Map(map))
     }
 
     pub(crate) fn as_text(&self) -> Option<&str> {
@@ -82,7 +82,7 @@ impl Node {
         self.as_map().and_then(|map| map.get(key))
     }
 
-    pub(crate) fn wrong(&self, what: impl Into<String>) -> ComposeError {
-        self.place.wrong(what)
+    pub(crate) fn error(&self, message: impl Into<String>) -> ComposeError {
+        self.location.error(message)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The parser is a port of the one that docker's own programs have a port of, so both take and refuse the same texts.
 
-mod tagged;
+mod tag_workaround;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -10,23 +10,23 @@ use std::sync::Arc;
 
 use libyaml_safer::{Event, EventData, Parser, ScalarStyle};
 
-use crate::error::{Place, Result};
-use crate::tree::{Change, Map, Node, Value};
+use crate::error::{Result, SourceLocation};
+use crate::tree::{Map, MergeMode, Node, Value};
 
 /// Bytes of a file; a longer one is refused.
-pub const LONGEST_FILE: usize = 4 << 20;
+pub const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// Values of a file when every alias is written out; one more is refused with its line. A few lines could mean gigabytes.
-const MOST_NODES: usize = 100_000;
+const MAX_NODES: usize = 100_000;
 
 /// Lists and mappings in each other; one more is refused with its line.
-const DEEPEST: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// The key of YAML 1.1 that takes the entries of other mappings over.
 const MERGE_KEY: &str = "<<";
 
 /// The tag that makes a text of everything.
-const TEXT: &str = "tag:yaml.org,2002:str";
+const STRING_TAG: &str = "tag:yaml.org,2002:str";
 
 /// What an alias stands for, with its size.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ struct Anchored {
 }
 
 /// A list or mapping that has begun.
-struct Open {
+struct OpenCollection {
     node: Node,
     anchor: Option<String>,
     /// Nodes before it.
@@ -52,7 +52,7 @@ struct Open {
 
 struct Builder<'a> {
     file: &'a Arc<str>,
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     anchors: BTreeMap<String, Anchored>,
     nodes: usize,
     documents: Vec<Node>,
@@ -60,13 +60,13 @@ struct Builder<'a> {
 
 /// Reads the documents of a file; one without content is `Null`, and so is the only one of a file without any.
 pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
-    let start = Place {
+    let start = SourceLocation {
         file: file.clone(),
         line: 0,
     };
-    if text.len() > LONGEST_FILE {
-        return Err(start.wrong(format!(
-            "{} bytes are more than the {LONGEST_FILE} that a compose file may have",
+    if text.len() > MAX_FILE_BYTES {
+        return Err(start.error(format!(
+            "{} bytes are more than the {MAX_FILE_BYTES} that a compose file may have",
             text.len()
         )));
     }
@@ -77,29 +77,34 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
         nodes: 0,
         documents: Vec::new(),
     };
-    let taken = tagged::spaced(text);
+    let input = tag_workaround::insert_tabs(text);
     // The parser wants an end of the last line.
-    let is_cut = !text.ends_with('\n');
+    let lacks_newline = !text.ends_with('\n');
     let mut parser = Parser::new();
-    parser.set_input(taken.as_bytes().chain(if is_cut { &b"\n"[..] } else { b"" }));
+    parser.set_input(
+        input
+            .as_bytes()
+            .chain(if lacks_newline { &b"\n"[..] } else { b"" }),
+    );
     loop {
         let mut event = parser.parse().map_err(|error| {
             let mark = error.problem_mark().or(error.context_mark());
             let line = mark.map_or(0, |mark| line_of(mark.line));
-            let (line, what) = explain(text, line, error.problem());
-            builder.place(line).wrong(what)
+            let (line, message) = explain(text, line, error.problem());
+            builder.location(line).error(message)
         })?;
         if event.data == EventData::StreamEnd {
             break;
         }
         if let EventData::Scalar { value, style, .. } = &mut event.data {
-            tagged::restore(value);
+            tag_workaround::restore(value);
             let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-            if is_cut && is_block && value.ends_with('\n') && event.end_mark.index > taken.len() as u64 {
+            if lacks_newline && is_block && value.ends_with('\n') && event.end_mark.index > input.len() as u64
+            {
                 value.pop();
             }
         }
-        builder.take(event)?;
+        builder.handle_event(event)?;
     }
     if builder.documents.is_empty() {
         builder.documents.push(Node::new(&start, Value::Null));
@@ -113,7 +118,7 @@ fn line_of(line: u64) -> usize {
 }
 
 /// What people do to a line that YAML does not take, in better words than a parser has.
-fn cause(line: &str) -> Option<&'static str> {
+fn common_mistake(line: &str) -> Option<&'static str> {
     let indent = &line[..line.len() - line.trim_start().len()];
     if indent.contains('\t') {
         Some("the line begins with a tab; YAML takes only blanks there")
@@ -129,15 +134,15 @@ fn cause(line: &str) -> Option<&'static str> {
 /// The parser's words and line, or better ones.
 fn explain(text: &str, line: usize, info: &str) -> (usize, String) {
     let mut near = text.lines().enumerate().skip(line.saturating_sub(2)).take(3);
-    let found = near.find_map(|(at, line)| Some((at + 1, cause(line)?.to_owned())));
+    let found = near.find_map(|(at, line)| Some((at + 1, common_mistake(line)?.to_owned())));
     found.unwrap_or_else(|| (line, info.to_owned()))
 }
 
-fn change_of(tag: Option<&str>) -> Change {
+fn merge_mode_for_tag(tag: Option<&str>) -> MergeMode {
     match tag {
-        Some("!override") => Change::Replace,
-        Some("!reset") => Change::Reset,
-        Some(_) | None => Change::Merge,
+        Some("!override") => MergeMode::Replace,
+        Some("!reset") => MergeMode::Reset,
+        Some(_) | None => MergeMode::Merge,
     }
 }
 
@@ -146,15 +151,15 @@ fn is_null(text: &str) -> bool {
 }
 
 impl Builder<'_> {
-    fn place(&self, line: usize) -> Place {
-        Place {
+    fn location(&self, line: usize) -> SourceLocation {
+        SourceLocation {
             file: self.file.clone(),
             line,
         }
     }
 
-    fn take(&mut self, event: Event) -> Result<()> {
-        let place = self.place(line_of(event.start_mark.line));
+    fn handle_event(&mut self, event: Event) -> Result<()> {
+        let location = self.location(line_of(event.start_mark.line));
         match event.data {
             EventData::Scalar {
                 anchor,
@@ -163,25 +168,25 @@ impl Builder<'_> {
                 style,
                 ..
             } => {
-                let plain = style == ScalarStyle::Plain && tag.as_deref() != Some(TEXT);
+                let plain = style == ScalarStyle::Plain && tag.as_deref() != Some(STRING_TAG);
                 let value = if plain && is_null(&text) {
                     Value::Null
                 } else {
                     Value::Text { text, plain }
                 };
-                let mut node = Node::new(&place, value);
-                node.change = change_of(tag.as_deref());
+                let mut node = Node::new(&location, value);
+                node.merge_mode = merge_mode_for_tag(tag.as_deref());
                 self.nodes += 1;
                 self.add(node, anchor, 1, 1)
             }
             EventData::SequenceStart { anchor, tag, .. } => {
-                self.begin(&place, Value::List(Vec::new()), anchor, tag.as_deref())
+                self.start_collection(&location, Value::List(Vec::new()), anchor, tag.as_deref())
             }
             EventData::MappingStart { anchor, tag, .. } => {
-                self.begin(&place, Value::Map(Map::new()), anchor, tag.as_deref())
+                self.start_collection(&location, Value::Map(Map::new()), anchor, tag.as_deref())
             }
-            EventData::SequenceEnd | EventData::MappingEnd => self.end(),
-            EventData::Alias { anchor } => self.alias(&anchor, place),
+            EventData::SequenceEnd | EventData::MappingEnd => self.end_collection(),
+            EventData::Alias { anchor } => self.alias(&anchor, location),
             EventData::StreamStart { .. }
             | EventData::StreamEnd
             | EventData::DocumentStart { .. }
@@ -190,45 +195,45 @@ impl Builder<'_> {
     }
 
     /// What an alias stands for, written out.
-    fn alias(&mut self, anchor: &str, place: Place) -> Result<()> {
+    fn alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
         if self
             .open
             .iter()
             .any(|open| open.anchor.as_deref() == Some(anchor))
         {
-            return Err(place.wrong("the alias stands within what it means"));
+            return Err(location.error("the alias stands within what it means"));
         }
         let Some(found) = self.anchors.get(anchor) else {
-            return Err(place.wrong(format!("*{anchor}: nothing above has the anchor &{anchor}")));
+            return Err(location.error(format!("*{anchor}: nothing above has the anchor &{anchor}")));
         };
         self.nodes += found.nodes;
-        if self.nodes > MOST_NODES {
-            return Err(too_many(&place));
+        if self.nodes > MAX_NODES {
+            return Err(too_many(&location));
         }
         let Anchored {
             mut node,
             nodes,
             depth,
         } = found.clone();
-        node.place = place;
+        node.location = location;
         self.add(node, None, nodes, depth)
     }
 
-    fn begin(
+    fn start_collection(
         &mut self,
-        place: &Place,
+        location: &SourceLocation,
         value: Value,
         anchor: Option<String>,
         tag: Option<&str>,
     ) -> Result<()> {
-        if self.open.len() >= DEEPEST {
-            return Err(place.wrong(format!(
-                "more than {DEEPEST} lists and mappings stand in each other"
+        if self.open.len() >= MAX_DEPTH {
+            return Err(location.error(format!(
+                "more than {MAX_DEPTH} lists and mappings stand in each other"
             )));
         }
-        let mut node = Node::new(place, value);
-        node.change = change_of(tag);
-        self.open.push(Open {
+        let mut node = Node::new(location, value);
+        node.merge_mode = merge_mode_for_tag(tag);
+        self.open.push(OpenCollection {
             node,
             anchor,
             before: self.nodes,
@@ -240,13 +245,13 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn end(&mut self) -> Result<()> {
+    fn end_collection(&mut self) -> Result<()> {
         let Some(mut open) = self.open.pop() else {
             return Ok(());
         };
         if let Value::Map(map) = &mut open.node.value {
             for merged in open.merged {
-                take_over(map, merged)?;
+                apply_merge_key(map, merged)?;
             }
         }
         let nodes = self.nodes - open.before;
@@ -255,12 +260,12 @@ impl Builder<'_> {
 
     /// A whole value, where it belongs.
     fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
-        if self.nodes > MOST_NODES {
-            return Err(too_many(&node.place));
+        if self.nodes > MAX_NODES {
+            return Err(too_many(&node.location));
         }
-        if self.open.len() + depth > DEEPEST {
-            return Err(node.wrong(format!(
-                "more than {DEEPEST} lists and mappings stand in each other"
+        if self.open.len() + depth > MAX_DEPTH {
+            return Err(node.error(format!(
+                "more than {MAX_DEPTH} lists and mappings stand in each other"
             )));
         }
         if let Some(anchor) = anchor {
@@ -280,14 +285,14 @@ impl Builder<'_> {
                     return Ok(());
                 };
                 let Some(name) = key.as_text().map(ToOwned::to_owned) else {
-                    return Err(key.wrong("a name belongs there, and a colon after it"));
+                    return Err(key.error("a name belongs there, and a colon after it"));
                 };
-                node.place = key.place;
+                node.location = key.location;
                 if name == MERGE_KEY {
                     open.merged.push(node);
                 } else if let Some(first) = map.get(&name) {
-                    let line = first.place.line;
-                    return Err(node.wrong(format!("{name}: it stands in line {line} already")));
+                    let line = first.location.line;
+                    return Err(node.error(format!("{name}: it stands in line {line} already")));
                 } else {
                     map.insert(name, node);
                 }
@@ -298,14 +303,14 @@ impl Builder<'_> {
     }
 }
 
-fn too_many(place: &Place) -> crate::error::ComposeError {
-    place.wrong(format!(
-        "the file has more than {MOST_NODES} values, those of aliases counted"
+fn too_many(location: &SourceLocation) -> crate::error::ComposeError {
+    location.error(format!(
+        "the file has more than {MAX_NODES} values, those of aliases counted"
     ))
 }
 
 /// Entries of a merge key: what the mapping says itself counts, then the first that says it.
-fn take_over(map: &mut Map, merged: Node) -> Result<()> {
+fn apply_merge_key(map: &mut Map, merged: Node) -> Result<()> {
     match merged.value {
         Value::Map(entries) => {
             for (name, node) in entries {
@@ -313,11 +318,11 @@ fn take_over(map: &mut Map, merged: Node) -> Result<()> {
             }
             Ok(())
         }
-        Value::List(list) => list.into_iter().try_for_each(|node| take_over(map, node)),
+        Value::List(list) => list.into_iter().try_for_each(|node| apply_merge_key(map, node)),
         Value::Null => Ok(()),
         Value::Text { .. } => Err(merged
-            .place
-            .wrong("<<: a mapping belongs there, or a list of them")),
+            .location
+            .error("<<: a mapping belongs there, or a list of them")),
     }
 }
 
@@ -326,15 +331,16 @@ mod tests {
     use super::*;
 
     /// A tree on one line, with the lines of its texts.
-    fn shown(node: &Node) -> String {
+    fn format_tree(node: &Node) -> String {
         match &node.value {
             Value::Null => "null".to_owned(),
             Value::Text { text, plain: true } => text.clone(),
             Value::Text { text, plain: false } => format!("{text:?}"),
-            Value::List(list) => format!("[{}]", list.iter().map(shown).collect::<Vec<_>>().join(" ")),
+            Value::List(list) => format!("[{}]", list.iter().map(format_tree).collect::<Vec<_>>().join(" ")),
             Value::Map(map) => {
-                let entry =
-                    |(key, node): (&String, &Node)| format!("{key}@{}:{}", node.place.line, shown(node));
+                let entry = |(key, node): (&String, &Node)| {
+                    format!("{key}@{}:{}", node.location.line, format_tree(node))
+                };
                 format!("{{{}}}", map.iter().map(entry).collect::<Vec<_>>().join(" "))
             }
         }
@@ -342,14 +348,18 @@ mod tests {
 
     fn read(text: &str) -> String {
         match parse(&Arc::from("f"), text) {
-            Ok(documents) => documents.iter().map(shown).collect::<Vec<_>>().join(" --- "),
+            Ok(documents) => documents
+                .iter()
+                .map(format_tree)
+                .collect::<Vec<_>>()
+                .join(" --- "),
             Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn trees_know_their_lines() {
-        for (text, wanted) in [
+    fn nodes_record_line_numbers() {
+        for (text, expected) in [
             ("", "null"),
             ("# nothing\n", "null"),
             ("a:\n  b: 22:22\n  c: '1'\n", "{a@1:{b@2:22:22 c@3:\"1\"}}"),
@@ -380,13 +390,13 @@ mod tests {
                 "{a@1:{k@1:1} b@2:{k@2:2 m@2:3} c@3:{k@1:1 m@2:3}}",
             ),
         ] {
-            assert_eq!(read(text), wanted, "{text}");
+            assert_eq!(read(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (text, wanted) in [
+    fn errors_include_line_number() {
+        for (text, expected) in [
             ("a: 1\nb: 2\na: 3", "f line 3: a: it stands in line 1 already"),
             ("a: *x", "f line 1: *x: nothing above has the anchor &x"),
             ("a: &x [*x]", "f line 1: the alias stands within what it means"),
@@ -408,7 +418,7 @@ mod tests {
                 "f line 2: the line begins with a tab; YAML takes only blanks there",
             ),
         ] {
-            assert_eq!(read(text), wanted, "{text}");
+            assert_eq!(read(text), expected, "{text}");
         }
         for text in ["a: \"b", "a: b: c", "a:\n  - b\n c: d"] {
             assert!(read(text).starts_with("f line "), "{text}: {}", read(text));
@@ -416,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn few_lines_never_mean_gigabytes() {
+    fn alias_expansion_depth_and_size_are_limited() {
         let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
         for level in 1..12 {
             let below = format!("*a{}", level - 1);
@@ -433,12 +443,12 @@ mod tests {
             .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
             .collect();
         assert!(read(&format!("a0: &a0 x\n{chain}")).contains("stand in each other"));
-        let long = " ".repeat(LONGEST_FILE + 1);
+        let long = " ".repeat(MAX_FILE_BYTES + 1);
         assert!(read(&long).starts_with("f: 4194305 bytes are more"));
     }
 
     #[test]
-    fn nothing_makes_it_panic() {
+    fn truncated_input_does_not_panic() {
         let sample = "a: &x 'b'\nc: [*x, \"y\", {z: 1}]\n<<: {d: e}\n? f\n: |\n  g\n\th: i\n";
         for start in 0..sample.len() {
             for end in start..=sample.len() {

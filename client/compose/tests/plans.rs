@@ -6,14 +6,14 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::{
-    Around, Asked, Call, DownOptions, Found, OnExisting, Plan, Project, Recreate, UpOptions, number_of,
-    service_of,
+    Call, ContainerAction, DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
+    Recreate, UpOptions, number_of, service_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 
 struct File(&'static str);
 
-impl Around for File {
+impl LoadEnvironment for File {
     fn variable(&self, _name: &str) -> Option<String> {
         None
     }
@@ -28,33 +28,33 @@ impl Around for File {
 }
 
 fn project(text: &'static str) -> Project {
-    let asked = Asked {
-        current: "/srv/shop".into(),
-        ..Asked::default()
+    let options = LoadOptions {
+        current_dir: "/srv/shop".into(),
+        ..LoadOptions::default()
     };
-    Project::load(&asked, &File(text)).expect("a project")
+    Project::load(&options, &File(text)).expect("a project")
 }
 
 /// An engine that does what it is told, one call after the other.
 #[derive(Default)]
-struct Engine {
-    found: Found,
-    made: usize,
+struct FakeEngine {
+    resources: ExistingResources,
+    call_count: usize,
 }
 
-impl Engine {
+impl FakeEngine {
     fn with_images(project: &Project) -> Self {
         let ids = project
             .services
             .values()
             .map(|service| (service.image.clone(), format!("sha256:{}", service.image)));
         let mut engine = Self::default();
-        engine.found.images = ids.collect::<BTreeMap<_, _>>();
+        engine.resources.images = ids.collect::<BTreeMap<_, _>>();
         engine
     }
 
     fn container(&mut self, reference: &str) -> &mut ContainerSummary {
-        let mut all = self.found.containers.iter_mut();
+        let mut all = self.resources.containers.iter_mut();
         let found = all.find(|row| row.id == reference || row.names == [format!("/{reference}")]);
         found.unwrap_or_else(|| panic!("no such container: {reference}"))
     }
@@ -63,33 +63,33 @@ impl Engine {
     fn has_running_twin(&mut self, reference: &str) -> bool {
         let one = self.container(reference).clone();
         let mut running = self
-            .found
+            .resources
             .containers
             .iter()
             .filter(|row| row.id != one.id && row.state == "running");
         running.any(|row| service_of(row) == service_of(&one) && number_of(row) == number_of(&one))
     }
 
-    fn carry_out(&mut self, plan: &Plan) {
+    fn execute(&mut self, plan: &Plan) {
         for (at, step) in plan.steps.iter().enumerate() {
             assert!(step.after.iter().all(|earlier| *earlier < at), "{plan}");
-            self.made += 1;
-            let id = format!("{0:012x}{0:052x}", self.made);
+            self.call_count += 1;
+            let id = format!("{0:012x}{0:052x}", self.call_count);
             match &step.call {
-                Call::CreateNetwork(network) => self.found.networks.push(NetworkResource {
+                Call::CreateNetwork(network) => self.resources.networks.push(NetworkResource {
                     name: network.name.clone(),
                     id,
                     labels: network.labels.clone(),
                     ..NetworkResource::default()
                 }),
-                Call::CreateVolume(volume) => self.found.volumes.push(VolumeResource {
+                Call::CreateVolume(volume) => self.resources.volumes.push(VolumeResource {
                     name: volume.name.clone(),
                     labels: Some(volume.labels.clone()),
                     ..VolumeResource::default()
                 }),
                 Call::CreateContainer { name, request } => {
                     let is_taken = self
-                        .found
+                        .resources
                         .containers
                         .iter()
                         .any(|row| row.names == [format!("/{name}")]);
@@ -100,13 +100,13 @@ impl Engine {
                         destination: path.clone(),
                         ..MountPoint::default()
                     });
-                    self.found.containers.push(ContainerSummary {
+                    self.resources.containers.push(ContainerSummary {
                         names: vec![format!("/{name}")],
                         labels: request.config.labels.clone(),
-                        image_id: self.found.images[&request.config.image].clone(),
+                        image_id: self.resources.images[&request.config.image].clone(),
                         state: "created".to_owned(),
                         mounts: volumes.collect(),
-                        created: self.made.try_into().expect("a time"),
+                        created: self.call_count.try_into().expect("a time"),
                         id,
                         ..ContainerSummary::default()
                     });
@@ -121,10 +121,10 @@ impl Engine {
                 Call::Rename { from, to } => self.container(from).names = vec![format!("/{to}")],
                 Call::Remove { container, .. } => {
                     let id = self.container(container).id.clone();
-                    self.found.containers.retain(|row| row.id != id);
+                    self.resources.containers.retain(|row| row.id != id);
                 }
-                Call::RemoveNetwork(id) => self.found.networks.retain(|row| row.id != *id),
-                Call::RemoveVolume(name) => self.found.volumes.retain(|row| row.name != *name),
+                Call::RemoveNetwork(id) => self.resources.networks.retain(|row| row.id != *id),
+                Call::RemoveVolume(name) => self.resources.volumes.retain(|row| row.name != *name),
                 Call::Upload { container, .. }
                 | Call::AwaitHealthy(container)
                 | Call::AwaitRunning(container)
@@ -141,8 +141,8 @@ const SHOP: &str = "services:\n  web:\n    image: web\n    depends_on: {db: {con
 
 fn steps(plan: &Plan) -> String {
     let line = |step: &berth_compose::Step| {
-        let about = step.about.trim_start_matches("Container shop-");
-        format!("{} {about}", step.call.words().0)
+        let about = step.subject.trim_start_matches("Container shop-");
+        format!("{} {about}", step.call.status_labels().0)
     };
     plan.steps.iter().map(line).collect::<Vec<_>>().join(", ")
 }
@@ -150,19 +150,19 @@ fn steps(plan: &Plan) -> String {
 /// What `up` does with these files and options to a shop that runs.
 fn change(text: &'static str, options: &UpOptions) -> String {
     let shop = project(SHOP);
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
-    let plan = project(text).up(&engine.found, options).expect("a plan");
-    engine.carry_out(&plan);
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    let plan = project(text).up(&engine.resources, options).expect("a plan");
+    engine.execute(&plan);
     steps(&plan)
 }
 
-fn renewed(name: &str) -> String {
+fn recreate_steps(name: &str) -> String {
     format!("Creating {name}, Stopping {name}, Removing {name}, Recreating {name}, Starting {name}")
 }
 
 #[test]
-fn changes_touch_what_they_must() {
+fn changes_recreate_only_affected_containers() {
     let changed = SHOP.replace("image: web\n", "image: web\n    user: me\n").leak();
     let without =
         "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
@@ -173,7 +173,7 @@ fn changes_touch_what_they_must() {
     // Whoever shares the network of a new container is made anew with it.
     assert_eq!(
         change(changed, &plain),
-        format!("{}, {}", renewed("web-1"), renewed("side-1"))
+        format!("{}, {}", recreate_steps("web-1"), recreate_steps("side-1"))
     );
     let never = UpOptions {
         recreate: Recreate::Never,
@@ -191,8 +191,8 @@ fn changes_touch_what_they_must() {
 }
 
 #[test]
-fn services_have_as_many_containers_as_asked() {
-    for (service, number, wanted) in [
+fn scale_sets_replica_count() {
+    for (service, number, expected) in [
         ("db", 2, "Creating db-2, Starting db-2"),
         ("web", 0, "Stopping web-1, Removing web-1"),
         ("db", 1, ""),
@@ -201,25 +201,25 @@ fn services_have_as_many_containers_as_asked() {
             scale: BTreeMap::from([(service.to_owned(), number)]),
             ..UpOptions::default()
         };
-        assert_eq!(change(SHOP, &options), wanted, "{service}={number}");
+        assert_eq!(change(SHOP, &options), expected, "{service}={number}");
     }
 }
 
 #[test]
-fn a_new_container_takes_over_volumes_without_a_name() {
+fn recreated_container_inherits_anonymous_volumes() {
     let shop = project(SHOP);
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
     let cache = engine.container("shop-db-1").mounts[0].name.clone();
     let mut options = UpOptions {
         recreate: Recreate::Always,
         services: vec!["db".to_owned()],
         ..UpOptions::default()
     };
-    for (new_volumes, wanted) in [(false, true), (true, false)] {
+    for (new_volumes, expected) in [(false, true), (true, false)] {
         options.new_volumes = new_volumes;
-        let plan = shop.up(&engine.found, &options).expect("a plan");
-        assert_eq!(steps(&plan), renewed("db-1"));
+        let plan = shop.up(&engine.resources, &options).expect("a plan");
+        assert_eq!(steps(&plan), recreate_steps("db-1"));
         let requests = plan.steps.iter().filter_map(|step| {
             if let Call::CreateContainer { request, .. } = &step.call {
                 request.host_config.binds.clone()
@@ -228,47 +228,56 @@ fn a_new_container_takes_over_volumes_without_a_name() {
             }
         });
         let binds: Vec<String> = requests.flatten().collect();
-        assert_eq!(binds.contains(&format!("{cache}:/cache")), wanted, "{binds:?}");
+        assert_eq!(binds.contains(&format!("{cache}:/cache")), expected, "{binds:?}");
     }
 }
 
 #[test]
-fn down_leaves_nothing_that_is_meant() {
+fn down_removes_all_selected_resources() {
     let shop = project(SHOP);
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
     // The files are not needed: labels say in which order.
-    let stop = Plan::on_existing(&engine.found, None, &[], OnExisting::Stop);
+    let stop = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Stop);
     assert_eq!(steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
-    let start = Plan::on_existing(&engine.found, None, &[], OnExisting::Start);
+    let start = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Start);
     assert_eq!(steps(&start), "");
-    let down = Plan::down(&engine.found, "shop", None, &DownOptions::default());
-    engine.carry_out(&down);
-    assert!(engine.found.containers.is_empty() && engine.found.networks.is_empty());
-    assert_eq!(engine.found.volumes.len(), 1);
+    let down = Plan::down(&engine.resources, "shop", None, &DownOptions::default());
+    engine.execute(&down);
+    assert!(engine.resources.containers.is_empty() && engine.resources.networks.is_empty());
+    assert_eq!(engine.resources.volumes.len(), 1);
     let options = DownOptions {
         volumes: true,
         ..DownOptions::default()
     };
-    engine.carry_out(&Plan::down(&engine.found, "shop", Some(&shop), &options));
-    assert!(engine.found.volumes.is_empty());
+    engine.execute(&Plan::down(&engine.resources, "shop", Some(&shop), &options));
+    assert!(engine.resources.volumes.is_empty());
 }
 
 #[test]
-fn a_container_on_a_silent_host_may_run() {
+fn container_on_unresponsive_host_is_treated_as_possibly_running() {
     let shop = project(SHOP);
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
-    for container in &mut engine.found.containers {
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    for container in &mut engine.resources.containers {
         "unknown".clone_into(&mut container.state);
     }
-    let count = |what| Plan::on_existing(&engine.found, None, &[], what).steps.len();
+    let count = |action| {
+        Plan::on_existing(&engine.resources, None, &[], action)
+            .steps
+            .len()
+    };
     assert_eq!(
-        [OnExisting::Start, OnExisting::Stop, OnExisting::Kill].map(count),
+        [
+            ContainerAction::Start,
+            ContainerAction::Stop,
+            ContainerAction::Kill
+        ]
+        .map(count),
         [3; 3]
     );
     assert_eq!(
-        count(OnExisting::Remove {
+        count(ContainerAction::Remove {
             volumes: false,
             stop: false
         }),
@@ -277,18 +286,18 @@ fn a_container_on_a_silent_host_may_run() {
 }
 
 #[test]
-fn up_refuses_projects_of_one_name_on_two_hosts() {
+fn up_rejects_same_project_name_on_two_hosts() {
     let shop = project(SHOP);
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
     let db = engine.container("shop-db-1");
     let mut twin = db.clone();
     db.labels.insert("berth.host".to_owned(), "a".to_owned());
     twin.labels.insert("berth.host".to_owned(), "b".to_owned());
     twin.names = vec!["/shop-db-1.b".to_owned()];
-    engine.found.containers.push(twin);
+    engine.resources.containers.push(twin);
     let error = shop
-        .up(&engine.found, &UpOptions::default())
+        .up(&engine.resources, &UpOptions::default())
         .expect_err("no plan");
     assert!(
         error.to_string().starts_with("a and b each have a project shop"),
@@ -297,26 +306,31 @@ fn up_refuses_projects_of_one_name_on_two_hosts() {
 }
 
 #[test]
-fn up_finishes_one_that_was_interrupted_at_any_step() {
-    let (shop, usual) = (project(SHOP), UpOptions::default());
+fn up_recovers_from_interruption_at_any_step() {
+    let (shop, defaults) = (project(SHOP), UpOptions::default());
     let forced = UpOptions {
         recreate: Recreate::Always,
         ..UpOptions::default()
     };
     for (done, starts) in (0..=15).flat_map(|done| [(done, false), (done, true)]) {
-        let mut engine = Engine::with_images(&shop);
-        engine.carry_out(&shop.up(&engine.found, &usual).expect("a plan"));
-        let mut plan = shop.up(&engine.found, &forced).expect("a plan");
+        let mut engine = FakeEngine::with_images(&shop);
+        engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
+        let mut plan = shop.up(&engine.resources, &forced).expect("a plan");
         assert_eq!(plan.steps.len(), 15);
         plan.steps.truncate(done);
-        engine.carry_out(&plan);
+        engine.execute(&plan);
         // An engine lists the newest first.
-        engine.found.containers.reverse();
+        engine.resources.containers.reverse();
         if starts {
-            engine.carry_out(&Plan::on_existing(&engine.found, None, &[], OnExisting::Start));
+            engine.execute(&Plan::on_existing(
+                &engine.resources,
+                None,
+                &[],
+                ContainerAction::Start,
+            ));
         }
-        engine.carry_out(&shop.up(&engine.found, &usual).expect("a plan"));
-        assert_eq!(engine.found.containers.len(), 3, "after {done} steps");
+        engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
+        assert_eq!(engine.resources.containers.len(), 3, "after {done} steps");
         let [web, side] = ["shop-web-1", "shop-side-1"].map(|name| engine.container(name).created);
         assert!(web < side, "after {done} steps");
         for name in ["shop-db-1", "shop-web-1", "shop-side-1"] {
@@ -326,14 +340,14 @@ fn up_finishes_one_that_was_interrupted_at_any_step() {
 }
 
 #[test]
-fn a_successor_that_may_lack_its_files_is_created_again() {
+fn replacement_with_possibly_missing_uploads_is_recreated() {
     let shop = project("services: {web: {image: web, configs: [site]}}\nconfigs: {site: {content: x}}\n");
-    let mut engine = Engine::with_images(&shop);
-    let mut plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
+    let mut engine = FakeEngine::with_images(&shop);
+    let mut plan = shop.up(&engine.resources, &UpOptions::default()).expect("a plan");
     plan.steps.truncate(plan.steps.len() - 2);
-    engine.carry_out(&plan);
+    engine.execute(&plan);
     engine.container("shop-web-1").names = vec!["/0123456789ab_shop-web-1".to_owned()];
-    let plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
+    let plan = shop.up(&engine.resources, &UpOptions::default()).expect("a plan");
     assert!(
         steps(&plan).starts_with("Creating web-1, Copying web-1, Removing"),
         "{plan}"
@@ -341,7 +355,7 @@ fn a_successor_that_may_lack_its_files_is_created_again() {
 }
 
 #[test]
-fn a_recreation_keeps_an_anonymous_volume_with_options_or_is_refused() {
+fn recreate_keeps_anonymous_volume_with_options_or_fails() {
     let shop = project(
         "services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n",
     );
@@ -349,15 +363,15 @@ fn a_recreation_keeps_an_anonymous_volume_with_options_or_is_refused() {
         recreate: Recreate::Always,
         ..UpOptions::default()
     };
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &forced).expect("a plan"));
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &forced).expect("a plan"));
     engine.container("shop-db-1").mounts.push(MountPoint {
         kind: "volume".to_owned(),
         name: "a".repeat(64),
         destination: "/data".to_owned(),
         ..MountPoint::default()
     });
-    let plan = shop.up(&engine.found, &forced).expect("a plan");
+    let plan = shop.up(&engine.resources, &forced).expect("a plan");
     let Call::CreateContainer { request, .. } = &plan.steps[0].call else {
         panic!("{plan}")
     };
@@ -365,12 +379,12 @@ fn a_recreation_keeps_an_anonymous_volume_with_options_or_is_refused() {
     assert_eq!(mounts[0].source, "a".repeat(64));
 
     "unknown".clone_into(&mut engine.container("shop-db-1").state);
-    let error = shop.up(&engine.found, &forced).expect_err("an error");
+    let error = shop.up(&engine.resources, &forced).expect_err("an error");
     assert!(error.to_string().contains("does not respond"), "{error}");
 }
 
 #[test]
-fn a_recreation_takes_no_inherited_volume_and_removes_none_of_others() {
+fn recreate_leaves_other_containers_volumes_alone() {
     let shop = project(
         "services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n",
     );
@@ -378,11 +392,11 @@ fn a_recreation_takes_no_inherited_volume_and_removes_none_of_others() {
         recreate: Recreate::Always,
         ..UpOptions::default()
     };
-    let mut engine = Engine::with_images(&shop);
-    engine.carry_out(&shop.up(&engine.found, &options).expect("a plan"));
+    let mut engine = FakeEngine::with_images(&shop);
+    engine.execute(&shop.up(&engine.resources, &options).expect("a plan"));
     let mounts = engine.container("shop-db-1").mounts.clone();
     engine.container("shop-backup-1").mounts = mounts;
-    for step in shop.up(&engine.found, &options).expect("a plan").steps {
+    for step in shop.up(&engine.resources, &options).expect("a plan").steps {
         if let Call::CreateContainer { name, request } = step.call {
             assert_eq!(
                 request.host_config.binds.is_some(),
@@ -395,7 +409,7 @@ fn a_recreation_takes_no_inherited_volume_and_removes_none_of_others() {
     (options.new_volumes, options.remove_orphans) = (true, true);
     options.scale.insert("db".to_owned(), 0);
     let plan = project("services: {db: {image: db}}\n")
-        .up(&engine.found, &options)
+        .up(&engine.resources, &options)
         .expect("a plan");
     let removals = plan
         .steps

@@ -13,7 +13,11 @@ use case::Case;
 
 fn outcome(case: &Case) -> Result<String, String> {
     let project = case.project()?;
-    let mut lines: Vec<String> = project.notes.iter().map(|note| format!("note: {note}")).collect();
+    let mut lines: Vec<String> = project
+        .warnings
+        .iter()
+        .map(|note| format!("note: {note}"))
+        .collect();
     if project.name != "app" {
         lines.push(format!("project: {}", project.name));
     }
@@ -30,16 +34,16 @@ fn outcome(case: &Case) -> Result<String, String> {
     clippy::disallowed_methods,
     reason = "the crate writes no files, its test may"
 )]
-fn keep(name: &str, text: &str) -> PathBuf {
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    fs::write(&place, text).expect("the target directory");
-    place
+fn save_actual_output(name: &str, text: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    fs::write(&path, text).expect("the target directory");
+    path
 }
 
 #[test]
-fn projects() {
+fn projects_match_golden_files() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/projects");
-    let (mut count, mut wrong) = (0, Vec::new());
+    let (mut count, mut mismatches) = (0, Vec::new());
     for entry in fs::read_dir(directory).expect("the cases") {
         let path = entry.expect("an entry").path();
         if path.extension().is_none_or(|end| end != "txt") {
@@ -58,10 +62,10 @@ fn projects() {
         let rendered = format!("{}\n", rendered.trim_end());
         if rendered != text {
             let name = path.file_name().expect("a name").to_string_lossy().into_owned();
-            let place = keep(&name, &rendered);
-            wrong.push(format!("{name}: now {}", place.display()));
+            let actual_path = save_actual_output(&name, &rendered);
+            mismatches.push(format!("{name}: now {}", actual_path.display()));
         }
     }
     assert!(count >= 150, "only {count} cases were found");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

@@ -1,11 +1,11 @@
 //! Ambassadors: ports that lead to services wherever they run, after a copy of the store's services.
 
-mod balance;
+mod balancer;
+mod connector;
 mod datagrams;
-mod figures;
 mod metrics;
 mod route;
-mod search;
+mod stats;
 mod streams;
 
 use std::io;
@@ -21,11 +21,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::services::{SharedServices, follow};
-pub use balance::{PortRule, Target};
-pub use route::{Bounds, Route};
+pub use balancer::{PortRule, Target};
+pub use route::{Route, RouteTimeouts};
 
 /// How long open connections may go on when the process is to end; then they are cut.
-const END: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// All that runs for `berth ambassador`.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Ambassador {
     stop: watch::Sender<bool>,
     clients: JoinSet<()>,
     /// What goes on for ever beside them.
-    _beside: JoinSet<()>,
+    _background: JoinSet<()>,
 }
 
 impl Ambassador {
@@ -53,62 +53,62 @@ impl Ambassador {
         let ports = ports.into_iter().map(|(port, route)| (port, Arc::new(route)));
         let ports: Vec<(Port, Arc<Route>)> = ports.collect();
         let routes: Vec<Arc<Route>> = ports.iter().map(|(_, route)| Arc::clone(route)).collect();
-        let mut beside = JoinSet::new();
+        let mut background = JoinSet::new();
         for listener in metrics {
-            beside.spawn(metrics::serve(listener, routes.clone()));
+            background.spawn(metrics::serve(listener, routes.clone()));
         }
-        beside.spawn(log_when_asked(
+        background.spawn(log_stats_on_signal(
             signal(SignalKind::user_defined1())?,
             routes.clone(),
         ));
-        beside.spawn(follow(store, services));
+        background.spawn(follow(store, services));
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for (port, route) in ports {
-            let late = Arc::clone(&route);
-            beside.spawn(async move { late.cut_late().await });
-            clients.spawn(lead(port, route, stopped.clone()));
+            let drained_route = Arc::clone(&route);
+            background.spawn(async move { drained_route.run_drain_loop().await });
+            clients.spawn(proxy_port(port, route, stopped.clone()));
         }
         Ok(Self {
             routes,
             stop,
             clients,
-            _beside: beside,
+            _background: background,
         })
     }
 
     /// Takes nothing more, and gives what is open a moment to end.
-    pub async fn end(mut self) {
+    pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         let ended = async { while self.clients.join_next().await.is_some() {} };
-        if timeout(END, ended).await.is_err() {
+        if timeout(SHUTDOWN_GRACE_PERIOD, ended).await.is_err() {
             tracing::info!("connections that are still open are cut");
         }
-        figures::log(self.routes.iter().map(Arc::as_ref));
+        stats::log(self.routes.iter().map(Arc::as_ref));
     }
 }
 
 /// Leads the clients of one port to a service until the future is dropped. The caller keeps the route's copy of the services up
 /// to date.
-pub async fn lead_link(port: Port, route: Route) {
+pub async fn proxy_link(port: Port, route: Route) {
     let route = Arc::new(route);
-    let (_go_on, stopped) = watch::channel(false);
+    let (_stop_sender, stopped) = watch::channel(false);
     tokio::select! {
-        () = lead(port, Arc::clone(&route), stopped) => {}
-        () = route.cut_late() => {}
+        () = proxy_port(port, Arc::clone(&route), stopped) => {}
+        () = route.run_drain_loop() => {}
     }
 }
 
 /// Leads the clients of a port to a service until `stopped` says so, and returns when the last connection has ended.
-async fn lead(port: Port, route: Arc<Route>, stopped: watch::Receiver<bool>) {
+async fn proxy_port(port: Port, route: Arc<Route>, stopped: watch::Receiver<bool>) {
     match port {
-        Port::Streams(listener) => streams::serve(listener, route, stopped).await,
-        Port::Datagrams(socket) => datagrams::serve(socket, route, stopped).await,
+        Port::Tcp(listener) => streams::serve(listener, route, stopped).await,
+        Port::Udp(socket) => datagrams::serve(socket, route, stopped).await,
     }
 }
 
-async fn log_when_asked(mut asked: tokio::signal::unix::Signal, routes: Vec<Arc<Route>>) {
-    while asked.recv().await.is_some() {
-        figures::log(routes.iter().map(Arc::as_ref));
+async fn log_stats_on_signal(mut sigusr1: tokio::signal::unix::Signal, routes: Vec<Arc<Route>>) {
+    while sigusr1.recv().await.is_some() {
+        stats::log(routes.iter().map(Arc::as_ref));
     }
 }

@@ -19,25 +19,25 @@
 //! Where the store knows transactions, all writes about a container are one, and all keys of the engine share one lease. With other
 //! stores each key is written and renewed by itself. Some layouts also go into the keyspace of v3 (`v3.rs`).
 
-mod decide;
+mod diff;
 mod directories;
 mod documents;
 mod fencing;
 mod host;
 mod instances;
-mod known;
+mod key_cache;
+mod known_keys;
 mod layouts;
-mod looks;
-mod made;
+mod metadata;
 mod registered_keys;
-mod remarks;
-mod rhythm;
+mod renewal_schedule;
+mod resync;
 mod service_settings;
 mod single_writes;
-mod texts;
 mod traefik;
 mod transactions;
 mod v3;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,68 +48,68 @@ use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::follow::{Events, LONGEST_WATCH};
+use crate::follow::{RELIST_INTERVAL, ResumableWatch};
 use crate::layout::RegistryLayout;
-use decide::{Wanted, decide, given_up};
+use diff::{DesiredKeys, plan_writes, released_primary_keys};
 use documents::instance_documents;
 pub use documents::{CHANGES, Change, HEALTHY, INSTANCES, InstanceDocument, PortDocument};
 pub use fencing::{Fences, Fencing};
 pub use host::{engine_url, hostname};
-use instances::wanted;
-pub use instances::{SHORT_ID, parse_place, why_unreachable};
-use known::{KnownKeys, Write, directory_of};
+use instances::desired_instances;
+pub use instances::{SHORT_ID, parse_endpoint_key, why_unreachable};
+use key_cache::{ContainerKeys, DesiredKeyCache};
+use known_keys::{KnownKeys, Write, directory_of};
 use layouts::{HostSettings, own_keys};
-use made::{ContainerKeys, Made};
 pub use registered_keys::RegisteredKeys;
-use remarks::Remarks;
-pub use rhythm::BEAT;
-use rhythm::until_together;
-pub use service_settings::{is_of_service, why_no_segment};
-use transactions::Lists;
+pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
+use renewal_schedule::aligned_delay;
+pub use service_settings::{belongs_to_service, key_segment_error};
+use transactions::ChangeLogCache;
 use v3::V3Writer;
+use warnings::SettingsWarnings;
 
 /// Refreshes in one life of a key: two may fail before it goes.
-const REFRESHES_PER_LIFE: u32 = 3;
+const REFRESHES_PER_TTL: u32 = 3;
 
-/// First pause after a failure; it doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// First pause after a failure; it doubles up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Longest pause while the store is away, also bounded by the time between two refreshes.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Longest wait for one answer: a member that hangs must not cost the lives of all keys.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The least of it. In between it is the time between two refreshes: after one without an answer the next comes in time.
-const SHORTEST_ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest time that the last look at the keys may hold up the end of the engine; what is left goes by its TTL.
-const WITHDRAW_LIMIT: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Decisions of one round. Each that meets something unknown learns it; where others are always faster, a pause comes first.
-const TRIES: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 /// What becomes of the keys when the engine ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeysAtShutdown {
     /// The containers end too.
-    TakeKeys,
+    Delete,
     /// They run on: each key has its whole time once more, in which the next engine comes.
-    LeaveKeys,
+    Keep,
 }
 
 /// Hears what has become of the lists of containers that the announcer was given.
-pub trait Confirm: std::fmt::Debug + Send + Sync {
+pub trait SyncObserver: std::fmt::Debug + Send + Sync {
     /// The store has what this list has, and no more.
-    fn carried_out(&self, containers: Registrations);
+    fn on_synced(&self, containers: Registrations);
 
     /// The store is away: nothing more can be done about this list now.
-    fn given_up(&self, containers: Registrations);
+    fn on_sync_failed(&self, containers: Registrations);
 }
 
 /// How the store is written to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum WriteMode {
     /// It has to be asked.
     Unknown,
     Transactions,
@@ -133,25 +133,25 @@ pub struct Announcer {
     layouts: Vec<RegistryLayout>,
     registered: RegisteredKeys,
     known: KnownKeys,
-    made: Made,
-    way: Way,
+    key_cache: DesiredKeyCache,
+    write_mode: WriteMode,
     /// When all keys got their whole time last; none if they are to have it now.
     renewed: Option<Instant>,
     /// What others do to the keys below the directory of services.
-    events: Option<Events>,
-    lists: Lists,
+    events: Option<ResumableWatch>,
+    lists: ChangeLogCache,
     /// The last directory that was looked at in turn, and whether it is time for the next ones.
-    looked_at: String,
-    looks_around: bool,
+    resync_cursor: String,
+    is_resync_due: bool,
     /// The file has writes as doubtful that were answered since.
     is_unsaved: bool,
     /// Directories that may be empty by now.
     emptied: BTreeSet<String>,
     /// Keys that the store has refused, so that each is told once.
     refused: BTreeSet<String>,
-    remarks: Remarks,
+    warnings: SettingsWarnings,
     /// Whoever stops a container waits for this.
-    confirmation: Option<Box<dyn Confirm>>,
+    confirmation: Option<Box<dyn SyncObserver>>,
     /// None without a cluster.
     fencing: Option<Fencing>,
 }
@@ -180,9 +180,9 @@ impl Announcer {
             ours: registered.take(),
             ..KnownKeys::default()
         };
-        let limit = Duration::from_secs(ttl) / REFRESHES_PER_LIFE;
+        let limit = Duration::from_secs(ttl) / REFRESHES_PER_TTL;
         Self {
-            store: store.with_limit(limit.clamp(SHORTEST_ANSWER_LIMIT, ANSWER_LIMIT)),
+            store: store.with_limit(limit.clamp(MIN_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT)),
             prefix: services_directory(prefix),
             ttl,
             advertised,
@@ -192,17 +192,17 @@ impl Announcer {
             layouts: vec![RegistryLayout::Plain],
             registered,
             known,
-            made: Made::default(),
-            way: Way::Unknown,
+            key_cache: DesiredKeyCache::default(),
+            write_mode: WriteMode::Unknown,
             renewed: None,
             events: None,
-            lists: Lists::new(),
-            looked_at: String::new(),
-            looks_around: false,
+            lists: ChangeLogCache::new(),
+            resync_cursor: String::new(),
+            is_resync_due: false,
             is_unsaved: false,
             emptied: BTreeSet::new(),
             refused: BTreeSet::new(),
-            remarks: Remarks::default(),
+            warnings: SettingsWarnings::default(),
             confirmation: None,
             fencing: None,
         }
@@ -222,13 +222,13 @@ impl Announcer {
     }
 
     /// The same, and it says what it has carried out.
-    pub fn confirming(mut self, confirmation: impl Confirm + 'static) -> Self {
+    pub fn with_observer(mut self, confirmation: impl SyncObserver + 'static) -> Self {
         self.confirmation = Some(Box::new(confirmation));
         self
     }
 
     /// The same for a host of a cluster. The client of the store has to have the hosts' key.
-    pub fn fenced(mut self, fencing: Option<Fencing>) -> Self {
+    pub fn with_fencing(mut self, fencing: Option<Fencing>) -> Self {
         self.fencing = fencing;
         self
     }
@@ -239,8 +239,8 @@ impl Announcer {
         mut running: watch::Receiver<Registrations>,
         mut stop: oneshot::Receiver<KeysAtShutdown>,
     ) {
-        let mut pause = FIRST_PAUSE;
-        let mut away = false;
+        let mut backoff = INITIAL_BACKOFF;
+        let mut is_unreachable = false;
         let mut fencing = self.fencing.clone();
         let admitted = |fencing: &mut Option<Fencing>, all: &Registrations| {
             fencing
@@ -248,111 +248,114 @@ impl Announcer {
                 .map_or_else(|| Arc::clone(all), |fencing| fencing.admitted(all))
         };
         let v3 = V3Writer::start(&self);
-        let parting = loop {
+        let shutdown_action = loop {
             let containers = Arc::clone(&running.borrow_and_update());
-            self.remarks.tell(&containers, &self.layouts);
+            self.warnings.check_new_containers(&containers, &self.layouts);
             let own = admitted(&mut fencing, &containers);
-            let round = self.round(&own).await;
+            let round = self.reconcile(&own).await;
             self.confirm(containers, round.is_ok());
             if round.is_ok() {
-                v3.follow(&self, own);
+                v3.update(&self, own);
             }
-            let rest = match round {
+            let delay = match round {
                 Ok(settled) => {
-                    if std::mem::take(&mut away) {
+                    if std::mem::take(&mut is_unreachable) {
                         tracing::info!("the store is back, all keys are up to date");
                     }
-                    pause = FIRST_PAUSE;
+                    backoff = INITIAL_BACKOFF;
                     if settled {
                         self.until_renewal()
                     } else {
-                        FIRST_PAUSE
+                        INITIAL_BACKOFF
                     }
                 }
                 Err(StoreUnavailable(error)) => {
-                    if !std::mem::replace(&mut away, true) {
+                    if !std::mem::replace(&mut is_unreachable, true) {
                         tracing::warn!(
                             error = error.chain(),
                             "the store is away, trying again until it is back"
                         );
                     }
-                    let rest = pause;
-                    pause = (pause * 2).min(LONGEST_PAUSE).min(self.period());
-                    rest
+                    let delay = backoff;
+                    backoff = (backoff * 2).min(MAX_BACKOFF).min(self.refresh_interval());
+                    delay
                 }
             };
             tokio::select! {
-                parting = &mut stop => break parting,
+                shutdown_action = &mut stop => break shutdown_action,
                 changed = running.changed() => {
                     if changed.is_err() {
                         // The engine is gone; its end will be followed by the stop.
                         break (&mut stop).await;
                     }
                 }
-                () = self.disturbed() => {}
+                () = self.wait_for_external_change() => {}
                 () = fencing::changed(fencing.as_mut()) => {}
-                () = sleep(rest) => {}
+                () = sleep(delay) => {}
             }
         };
-        let last = match parting {
-            Ok(KeysAtShutdown::LeaveKeys) => {
+        let last = match shutdown_action {
+            Ok(KeysAtShutdown::Keep) => {
                 self.renewed = None;
                 admitted(&mut fencing, &running.borrow())
             }
-            Ok(KeysAtShutdown::TakeKeys) | Err(_) => Arc::default(),
+            Ok(KeysAtShutdown::Delete) | Err(_) => Arc::default(),
         };
         self.withdraw(last, v3).await;
     }
 
     /// Leaves the keys of these containers in both keyspaces, and no others.
     async fn withdraw(&mut self, last: Registrations, v3: V3Writer) {
-        v3.follow(self, Arc::clone(&last));
-        let (parted, _) = tokio::join!(
-            timeout(WITHDRAW_LIMIT, self.part(&last)),
-            timeout(WITHDRAW_LIMIT, v3.end())
+        v3.update(self, Arc::clone(&last));
+        let (result, _) = tokio::join!(
+            timeout(SHUTDOWN_TIMEOUT, self.final_reconcile(&last)),
+            timeout(SHUTDOWN_TIMEOUT, v3.shutdown())
         );
-        if !matches!(parted, Ok(Ok(()))) {
+        if !matches!(result, Ok(Ok(()))) {
             tracing::warn!("the store does not answer, the keys are left to their TTL");
         }
     }
 
-    fn confirm(&self, containers: Registrations, is_carried_out: bool) {
+    fn confirm(&self, containers: Registrations, is_synced: bool) {
         if let Some(fencing) = &self.fencing {
             let registered = self.known.ours.values().map(|key| key.container.clone());
             fencing.registered.send_replace(Some(registered.collect()));
         }
         match &self.confirmation {
-            Some(confirmation) if is_carried_out => confirmation.carried_out(containers),
-            Some(confirmation) => confirmation.given_up(containers),
+            Some(confirmation) if is_synced => confirmation.on_synced(containers),
+            Some(confirmation) => confirmation.on_sync_failed(containers),
             None => {}
         }
     }
 
     /// The last round.
-    async fn part(&mut self, containers: &[Arc<Registration>]) -> Result<(), StoreUnavailable> {
-        self.round(containers).await?;
-        self.save_answers();
-        if self.known.ours.is_empty() && self.way == Way::Transactions {
-            self.end_lease().await?;
+    async fn final_reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<(), StoreUnavailable> {
+        self.reconcile(containers).await?;
+        self.save_confirmed_writes();
+        if self.known.ours.is_empty() && self.write_mode == WriteMode::Transactions {
+            self.revoke_lease().await?;
         }
         self.remove_empty_directories().await;
         Ok(())
     }
 
-    fn period(&self) -> Duration {
-        Duration::from_secs(self.ttl) / REFRESHES_PER_LIFE
+    fn refresh_interval(&self) -> Duration {
+        Duration::from_secs(self.ttl) / REFRESHES_PER_TTL
     }
 
     fn until_renewal(&self) -> Duration {
         let since = self.renewed.map(|renewed| renewed.elapsed());
         since.map_or(Duration::ZERO, |since| {
-            until_together(self.period().saturating_sub(since), self.period())
+            aligned_delay(
+                self.refresh_interval().saturating_sub(since),
+                self.refresh_interval(),
+            )
         })
     }
 
     /// What is to be there. Keys of containers that have not changed are those of the last time.
-    fn wanted(&mut self, running: &[Arc<Registration>]) -> Wanted {
-        let surroundings = HostSettings {
+    fn desired_keys(&mut self, running: &[Arc<Registration>]) -> DesiredKeys {
+        let host_settings = HostSettings {
             prefix: &self.prefix,
             advertised: self.advertised.as_deref(),
             hostname: &self.hostname,
@@ -360,42 +363,46 @@ impl Announcer {
             network: &self.network,
         };
         let leases = self.known.leases;
-        let make = |container: &Registration| {
+        let build_keys = |container: &Registration| {
             let container = std::slice::from_ref(container);
             let plain = self.layouts.contains(&RegistryLayout::Plain);
-            let plain = plain.then(|| wanted(container, surroundings.prefix, surroundings.advertised));
-            let mut own = own_keys(container, &self.layouts, surroundings);
+            let plain =
+                plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
+            let mut own = own_keys(container, &self.layouts, host_settings);
             if leases {
-                own.extend(instance_documents(container, surroundings));
+                own.extend(instance_documents(container, host_settings));
             }
             let instances = plain.unwrap_or_default();
             ContainerKeys { instances, own }
         };
-        self.made.update(running, leases, make);
-        self.made.wanted()
+        self.key_cache.update(running, leases, build_keys);
+        self.key_cache.desired()
     }
 
     /// One round: what should not be there goes, what should be is written, and all is renewed when it is time. False when others
     /// were faster each time.
-    async fn round(&mut self, containers: &[Arc<Registration>]) -> Result<bool, StoreUnavailable> {
-        if containers.is_empty() && self.known.ours.is_empty() && self.way == Way::Unknown {
+    async fn reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<bool, StoreUnavailable> {
+        if containers.is_empty() && self.known.ours.is_empty() && self.write_mode == WriteMode::Unknown {
             // An engine without containers has nothing to say to the store.
             self.renewed = Some(Instant::now());
             return Ok(true);
         }
-        for _ in 0..TRIES {
-            if self.way == Way::Unknown {
-                self.choose_way().await?;
+        for _ in 0..MAX_ATTEMPTS {
+            if self.write_mode == WriteMode::Unknown {
+                self.detect_write_mode().await?;
             }
-            let wanted = self.wanted(containers);
-            let is_settled = self.settle(&wanted).await.inspect_err(|_| self.made.unsettle())?;
+            let desired = self.desired_keys(containers);
+            let is_settled = self
+                .apply_diff(&desired)
+                .await
+                .inspect_err(|_| self.key_cache.mark_all_dirty())?;
             if self.until_renewal().is_zero() {
                 self.renew().await?;
             } else if is_settled {
-                if wanted.scope.is_none() {
-                    self.known.tidy(&wanted.keys());
+                if desired.scope.is_none() {
+                    self.known.prune(&desired.keys());
                 }
-                self.made.settle();
+                self.key_cache.mark_clean();
                 return Ok(true);
             }
         }
@@ -403,47 +410,48 @@ impl Announcer {
     }
 
     /// Has what is known follow what is wanted by one decision. True when there was nothing to decide.
-    async fn settle(&mut self, wanted: &Wanted) -> Result<bool, StoreUnavailable> {
+    async fn apply_diff(&mut self, desired: &DesiredKeys) -> Result<bool, StoreUnavailable> {
         // Only a failure leaves a key in doubt, and the decision after it is about all keys.
-        let mut unsure = match wanted.scope {
-            None => self.known.doubtful(),
+        let mut unsure = match desired.scope {
+            None => self.known.unconfirmed_directories(),
             Some(_) => BTreeSet::new(),
         };
         // Whoever stands beside a key takes its place.
         unsure.extend(
-            given_up(wanted, &self.known)
+            released_primary_keys(desired, &self.known)
                 .into_iter()
                 .map(|key| directory_of(key).to_owned()),
         );
         for directory in unsure {
-            self.look(&directory).await?;
+            self.resync_directory(&directory).await?;
         }
-        let batches = decide(wanted, &self.known);
+        let batches = plan_writes(desired, &self.known);
         if batches.is_empty() {
             return Ok(true);
         }
-        match self.way {
-            Way::Unknown => {}
-            Way::Transactions => self.transact(batches).await?,
-            Way::SingleWrites => self.write_singly(batches).await?,
+        match self.write_mode {
+            WriteMode::Unknown => {}
+            WriteMode::Transactions => self.transact(batches).await?,
+            WriteMode::SingleWrites => self.write_singly(batches).await?,
         }
         Ok(false)
     }
 
     /// Finds out what the store knows, and what is in it.
-    async fn choose_way(&mut self) -> Result<(), StoreUnavailable> {
+    async fn detect_write_mode(&mut self) -> Result<(), StoreUnavailable> {
         self.known.refused.clear();
-        self.known.leases = self.take_lease().await?;
+        self.known.leases = self.acquire_lease().await?;
         self.lists.clear();
-        let index = self.look(&self.prefix.clone()).await?;
+        let index = self.resync_directory(&self.prefix.clone()).await?;
         // A directory that may not be read has no index.
         let next = (index > 0).then_some(index + 1);
-        self.events = Some(Events::new(&self.store, &self.prefix, true, next).streaming(LONGEST_WATCH));
+        self.events =
+            Some(ResumableWatch::new(&self.store, &self.prefix, true, next).streaming(RELIST_INTERVAL));
         if self.known.leases {
-            self.way = Way::Transactions;
+            self.write_mode = WriteMode::Transactions;
             self.renewed = Some(Instant::now());
         } else {
-            self.way = Way::SingleWrites;
+            self.write_mode = WriteMode::SingleWrites;
             self.renewed = None;
         }
         Ok(())
@@ -451,19 +459,19 @@ impl Announcer {
 
     /// Gives all keys their whole time once more.
     async fn renew(&mut self) -> Result<(), StoreUnavailable> {
-        self.made.unsettle();
+        self.key_cache.mark_all_dirty();
         self.known.refused.clear();
-        match self.way {
-            Way::Unknown => {}
-            Way::Transactions => {
+        match self.write_mode {
+            WriteMode::Unknown => {}
+            WriteMode::Transactions => {
                 if !self.renew_lease().await? {
-                    self.way = Way::Unknown;
+                    self.write_mode = WriteMode::Unknown;
                 }
-                self.looks_around = true;
+                self.is_resync_due = true;
             }
-            Way::SingleWrites => {
-                if self.may_transact().await {
-                    self.way = Way::Unknown;
+            WriteMode::SingleWrites => {
+                if self.supports_transactions().await {
+                    self.write_mode = WriteMode::Unknown;
                     return Ok(());
                 }
                 self.renew_singly().await?;
@@ -473,25 +481,25 @@ impl Announcer {
         Ok(())
     }
 
-    fn save_answers(&mut self) {
+    fn save_confirmed_writes(&mut self) {
         if std::mem::take(&mut self.is_unsaved) {
             self.registered.save(&self.known);
         }
     }
 
     /// Says what was written.
-    fn tell(&mut self, write: &Write) {
+    fn record_write(&mut self, write: &Write) {
         let Write {
             key, to, container, ..
         } = write;
         // Documents say the same at more length, and a renewal nothing new.
-        let is_news = write.from != write.to && !key.contains("/_");
+        let should_log = write.from != write.to && !key.contains("/_");
         match (to, container) {
-            (Some(_), _) if !is_news => {}
+            (Some(_), _) if !should_log => {}
             (Some(value), Some(_)) => tracing::info!(key, value, ttl = self.ttl, "registered"),
             (Some(value), None) => tracing::info!(key, value, "left to the next one"),
             (None, _) => {
-                if is_news {
+                if should_log {
                     tracing::info!(key, "no longer registered");
                 }
                 self.emptied.insert(directory_of(key).to_owned());
@@ -503,8 +511,8 @@ impl Announcer {
 
     /// A refusal of the key itself is told and left; everything else means that the store is away, and whether the key was
     /// written is unknown: the next round finds out.
-    fn refuse(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
-        self.made.unsettle();
+    fn handle_write_error(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
+        self.key_cache.mark_all_dirty();
         if !error.is_store_refusal() {
             return Err(StoreUnavailable(error));
         }

@@ -3,20 +3,20 @@
 
 mod answer;
 mod cache;
-mod datagrams;
+mod forwarder;
 mod hosts;
-mod others;
 mod records;
 mod server;
-mod streams;
-mod texts;
+mod tcp;
+mod txt;
+mod udp;
 mod zone;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use berth_dns::{Reach, ServiceAnswer, ServiceNames};
+use berth_dns::{AddressTranslator, ServiceAnswer, ServiceNames};
 use berth_sdk::EtcdClient;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -24,12 +24,12 @@ use tokio::task::JoinSet;
 
 use crate::announce::services_directory;
 use crate::services::{SharedServices, follow};
-use answer::{QuestionContext, Reply, answer};
-use datagrams::Datagrams;
-use hosts::Hosts;
-use others::Others;
-pub use server::{ContainerNetworks, InNetworks};
-use server::{Following, Server};
+use answer::{QueryContext, QueryOutcome, answer_query};
+use forwarder::Forwarder;
+use hosts::HostnameCache;
+pub use server::{ContainerNetworks, NetworkMatcher};
+use server::{LazyCacheSync, Server};
+use udp::UdpServer;
 pub use zone::Zone;
 
 /// The ports of `--listen-dns`: taken, and not answered yet.
@@ -42,39 +42,41 @@ pub struct DnsListeners {
 /// Answers until it is dropped.
 #[derive(Debug)]
 pub struct DnsServer {
-    names: Option<ContainerNames>,
+    names: Option<ContainerResolver>,
     containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
-    answering: Option<Arc<Server>>,
-    datagrams: Vec<Datagrams>,
+    server: Option<Arc<Server>>,
+    datagrams: Vec<UdpServer>,
     tasks: JoinSet<()>,
 }
 
 /// What containers are answered.
 #[derive(Debug, Clone)]
-struct ContainerNames {
+struct ContainerResolver {
     zone: Arc<Zone>,
     services: SharedServices,
-    hosts: Arc<Hosts>,
+    hosts: Arc<HostnameCache>,
 }
 
-impl ServiceNames for ContainerNames {
-    fn answer(&self, question: &[u8], stream: bool, reach: &Reach<'_>) -> ServiceAnswer {
-        let context = QuestionContext {
+impl ServiceNames for ContainerResolver {
+    fn resolve(&self, question: &[u8], stream: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer {
+        let context = QueryContext {
             zone: &self.zone,
-            stream,
-            turn: None,
+            is_tcp: stream,
+            rotation: None,
             reach: Some(reach),
-            is_here: true,
-            home: self.services.home(),
+            is_local: true,
+            local_containers: self.services.local_containers(),
             hosts: Some(&self.hosts),
         };
         let reply = self
             .services
-            .look(|services| answer(services, question, &context));
+            .inspect(|services| answer_query(services, question, &context));
         match reply {
-            Reply::Answer(answer) => ServiceAnswer::Message(answer),
-            Reply::Hosts(names) => ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names))),
-            Reply::Elsewhere | Reply::Ignore => ServiceAnswer::Unknown,
+            QueryOutcome::Answer(answer) => ServiceAnswer::Message(answer),
+            QueryOutcome::ResolveHosts(names) => {
+                ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names)))
+            }
+            QueryOutcome::Forward | QueryOutcome::Ignore => ServiceAnswer::Unknown,
         }
     }
 }
@@ -113,7 +115,7 @@ impl DnsListeners {
         let mut server = DnsServer {
             names: None,
             containers: Arc::default(),
-            answering: None,
+            server: None,
             datagrams: Vec::new(),
             tasks: JoinSet::new(),
         };
@@ -122,22 +124,22 @@ impl DnsListeners {
             return Ok(server);
         };
         let following = match (store, for_containers) {
-            (Some(store), false) => Following::when_asked(store),
+            (Some(store), false) => LazyCacheSync::on_first_query(store),
             (Some(store), true) => {
                 server.tasks.spawn(follow(store, services.clone()));
-                Following::elsewhere()
+                LazyCacheSync::external()
             }
             (None, _) => {
                 services.replace(None);
-                Following::elsewhere()
+                LazyCacheSync::external()
             }
         };
-        let hosts = Arc::<Hosts>::default();
-        let answering = Arc::new(Server {
-            following,
+        let hosts = Arc::<HostnameCache>::default();
+        let shared_server = Arc::new(Server {
+            cache_sync: following,
             services: services.clone(),
             zone: Arc::clone(&zone),
-            others: Others::new(&own),
+            forwarder: Forwarder::new(&own),
             hosts: Arc::clone(&hosts),
             runtime: Handle::current(),
             containers: Arc::clone(&server.containers),
@@ -146,14 +148,14 @@ impl DnsListeners {
             if let Ok(address) = datagrams.local_addr() {
                 tracing::info!(dns = %address, "services are answered by DNS");
             }
-            let datagrams = Datagrams::serve(datagrams, Arc::clone(&answering));
+            let datagrams = UdpServer::serve(datagrams, Arc::clone(&shared_server));
             server.datagrams.push(datagrams.context("--listen-dns")?);
             server
                 .tasks
-                .spawn(streams::streams(connections, Arc::clone(&answering)));
+                .spawn(tcp::serve(connections, Arc::clone(&shared_server)));
         }
-        server.answering = Some(answering);
-        server.names = Some(ContainerNames {
+        server.server = Some(shared_server);
+        server.names = Some(ContainerResolver {
             zone,
             services,
             hosts,
@@ -164,8 +166,8 @@ impl DnsListeners {
 
 impl Drop for DnsServer {
     fn drop(&mut self) {
-        if let Some(answering) = &self.answering {
-            answering.end();
+        if let Some(server) = &self.server {
+            server.stop();
         }
     }
 }
@@ -183,7 +185,7 @@ impl DnsServer {
     }
 
     /// Has the containers in these networks answered like programs of this host, if they ask at its ports.
-    pub fn admit(&self, networks: impl ContainerNetworks + 'static) {
+    pub fn allow_networks(&self, networks: impl ContainerNetworks + 'static) {
         // There is one engine in a process.
         let _ = self.containers.set(Box::new(networks));
     }

@@ -9,4 +9,4 @@ pub const KEY_EXISTS: u16 = 105;
 /// The history of the store no longer reaches back to where a watch went on.
 pub const HISTORY_CLEARED: u16 = 401;
 /// From this number on the store says that it could not carry a request out, not that it refuses it.
-pub const LEAST_OF_RAFT: u16 = 300;
+pub const FIRST_RAFT_ERROR: u16 = 300;

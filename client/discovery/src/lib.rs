@@ -5,9 +5,9 @@
 pub mod ambassador;
 pub mod announce;
 pub mod dns;
+pub mod endpoints;
 pub mod error_codes;
 pub mod follow;
 pub mod layout;
-pub mod places;
-pub mod reach;
+pub mod reachability;
 pub mod services;

@@ -1,11 +1,11 @@
 //! A copy of the services in the store that follows it: DNS answers from it, and so can whatever else has to know at once.
 
+mod cache;
 mod claims;
-mod copy;
 mod follow;
 mod instances;
 
-pub use claims::{Home, ResidentAt};
-pub use copy::{Endpoint, Host, Service, Services, SharedServices, Turns};
-pub use follow::{ask_majority, follow, read_once};
+pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServices};
+pub use claims::{ContainerByAddress, LocalContainers};
+pub use follow::{check_quorum, follow, read_once};
 pub use instances::Instance;

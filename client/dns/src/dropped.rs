@@ -8,24 +8,24 @@ static DROPPED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// Why a question was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DroppedQuestion {
+pub enum QueryDropReason {
     /// The kernel had no room for it.
-    NoRoom,
+    BufferFull,
     /// Too many waited for other servers already.
-    TooMany,
+    TooManyForwarded,
 }
 
-impl DroppedQuestion {
+impl QueryDropReason {
     /// So many more were dropped.
-    pub fn count(self, questions: u64) {
-        if questions > 0 {
-            DROPPED[self as usize].fetch_add(questions, Ordering::Relaxed);
+    pub fn count(self, queries: u64) {
+        if queries > 0 {
+            DROPPED[self as usize].fetch_add(queries, Ordering::Relaxed);
         }
     }
 }
 
 /// Tells of all of them.
-pub fn dropped_questions(page: &mut Page) {
+pub fn write_dropped_query_metrics(page: &mut Page) {
     let name = "berth_dns_dropped_questions_total";
     let help =
         "Questions by DNS that were dropped: the kernel had no room, or too many waited for other servers.";

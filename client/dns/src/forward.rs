@@ -8,39 +8,39 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::framing::{read_message, write_message};
-use crate::message::{belongs, has_more, room_of};
+use crate::message::{matches_query, max_response_size_raw, should_retry_over_tcp};
 
 /// How long one server is waited for; then the next is asked.
-const PATIENCE: Duration = Duration::from_secs(4);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Servers that are asked, the first of the list; Docker's number.
-const SERVERS: usize = 3;
+const MAX_SERVERS: usize = 3;
 
 /// The port of name servers.
-const PORT: u16 = 53;
+const DNS_PORT: u16 = 53;
 
 /// The longest datagram that is read.
-const DATAGRAM: usize = 65_535;
+const MAX_RESPONSE_BYTES: usize = 65_535;
 
 /// Asks one server after the other; none when none of them answers in time. An answer that was cut is asked for again by a
 /// stream if the client takes more.
-pub async fn ask(servers: &[IpAddr], question: &[u8], stream: bool) -> Option<Vec<u8>> {
-    let room = room_of(question, stream);
-    for server in servers.iter().take(SERVERS) {
-        let server = SocketAddr::new(*server, PORT);
-        let asked = async {
-            if stream {
-                return by_stream(server, question).await;
+pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+    let max_size = max_response_size_raw(question, is_tcp);
+    for server in servers.iter().take(MAX_SERVERS) {
+        let server = SocketAddr::new(*server, DNS_PORT);
+        let attempt = async {
+            if is_tcp {
+                return query_tcp(server, question).await;
             }
-            let answer = by_datagram(server, question).await?;
-            if has_more(&answer, room) {
+            let response = query_udp(server, question).await?;
+            if should_retry_over_tcp(&response, max_size) {
                 // The short one is better than none.
-                return Ok(by_stream(server, question).await.unwrap_or(answer));
+                return Ok(query_tcp(server, question).await.unwrap_or(response));
             }
-            Ok(answer)
+            Ok(response)
         };
-        match timeout(PATIENCE, asked).await {
-            Ok(Ok(answer)) => return Some(answer),
+        match timeout(UPSTREAM_TIMEOUT, attempt).await {
+            Ok(Ok(response)) => return Some(response),
             Ok(Err(error)) => tracing::debug!(%server, %error, "a name server was not asked"),
             Err(_) => tracing::debug!(%server, "a name server did not answer in time"),
         }
@@ -48,7 +48,7 @@ pub async fn ask(servers: &[IpAddr], question: &[u8], stream: bool) -> Option<Ve
     None
 }
 
-async fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     // A socket of its own for each question: its port is part of what an answer has to hit.
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -57,22 +57,22 @@ async fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>>
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(question).await?;
-    let mut buffer = vec![0; DATAGRAM];
+    let mut buffer = vec![0; MAX_RESPONSE_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if belongs(question, &buffer[..length]) {
+        if matches_query(question, &buffer[..length]) {
             buffer.truncate(length);
             return Ok(buffer);
         }
     }
 }
 
-async fn by_stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     write_message(&mut stream, question).await?;
-    let answer = read_message(&mut stream, DATAGRAM).await?;
-    if belongs(question, &answer) {
-        Ok(answer)
+    let response = read_message(&mut stream, MAX_RESPONSE_BYTES).await?;
+    if matches_query(question, &response) {
+        Ok(response)
     } else {
         Err(io::ErrorKind::InvalidData.into())
     }

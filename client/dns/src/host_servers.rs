@@ -6,24 +6,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::forward;
-use crate::message::fit_foreign;
+use crate::message::truncate_forwarded;
 
 /// The host's file, and where systemd-resolved keeps the servers that it asks itself.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-const OF_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The address of systemd-resolved, which only the host reaches.
-const STUB: &str = "127.0.0.53";
+const STUB_RESOLVER_IP: &str = "127.0.0.53";
 
 /// The host's `resolv.conf`. A container with a network of its own cannot ask systemd-resolved: where that is the only
 /// server, it is the file with the real ones.
 #[must_use]
-pub fn resolv_conf(of_host_network: bool) -> String {
+pub fn resolv_conf(uses_host_network: bool) -> String {
     let text = fs::read_to_string(RESOLV_CONF).unwrap_or_default();
-    if of_host_network || !is_stub(&text) {
+    if uses_host_network || !is_stub(&text) {
         return text;
     }
-    fs::read_to_string(OF_RESOLVED).unwrap_or(text)
+    fs::read_to_string(SYSTEMD_RESOLV_CONF).unwrap_or(text)
 }
 
 /// The same for a container whose only name server is this one.
@@ -35,9 +35,9 @@ pub fn resolv_conf_with(server: IpAddr) -> String {
 /// A container's file with the name servers of `after` in place of those of `before`; none if it has others. The rest of it
 /// stays.
 #[must_use]
-pub fn with_other_servers(text: &str, before: &str, after: &str) -> Option<String> {
-    let has_them = lines(text, true) == lines(before, true);
-    has_them.then(|| lines(after, true) + &lines(text, false))
+pub fn replace_name_servers(text: &str, before: &str, after: &str) -> Option<String> {
+    let is_match = lines(text, true) == lines(before, true);
+    is_match.then(|| lines(after, true) + &lines(text, false))
 }
 
 /// The lines that name servers, or the others.
@@ -51,76 +51,80 @@ fn is_server(line: &str) -> bool {
 }
 
 /// How long the host's servers are taken for the same; then its file is read again.
-const FRESH: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// The host's name servers, as its file has them now.
 #[derive(Debug)]
 pub struct HostServers {
     /// Those that systemd-resolved asks in place of itself.
-    past_stub: bool,
-    known: Mutex<Option<(Instant, Arc<[IpAddr]>)>>,
+    bypass_stub: bool,
+    cached: Mutex<Option<(Instant, Arc<[IpAddr]>)>>,
 }
 
 impl HostServers {
     /// Those that programs of the host ask.
     #[must_use]
-    pub fn of_programs() -> Self {
+    pub fn system() -> Self {
         Self {
-            past_stub: false,
-            known: Mutex::default(),
+            bypass_stub: false,
+            cached: Mutex::default(),
         }
     }
 
     /// The same for a server that systemd-resolved may ask itself: then it must not be asked in turn.
     #[must_use]
-    pub fn past_stub() -> Self {
+    pub fn bypass_stub() -> Self {
         Self {
-            past_stub: true,
-            known: Mutex::default(),
+            bypass_stub: true,
+            cached: Mutex::default(),
         }
     }
 
     /// The list of now, or of some seconds ago.
     pub fn list(&self) -> Arc<[IpAddr]> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((read, servers)) = &*known
-            && read.elapsed() < FRESH
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((read, servers)) = &*cached
+            && read.elapsed() < CACHE_TTL
         {
             return Arc::clone(servers);
         }
-        let text = resolv_conf(!self.past_stub);
+        let text = resolv_conf(!self.bypass_stub);
         let servers = text.lines().filter(|line| is_server(line));
         let servers: Arc<[IpAddr]> = servers
             .filter_map(|line| line.split_whitespace().nth(1)?.parse().ok())
             .collect();
-        *known = Some((Instant::now(), Arc::clone(&servers)));
+        *cached = Some((Instant::now(), Arc::clone(&servers)));
         servers
     }
 
     /// Asks those that are not in `without`, one after the other. The answer fits whoever has sent the question; none when
     /// nobody answers in time.
-    pub async fn ask(&self, question: &[u8], stream: bool, without: &[IpAddr]) -> Option<Vec<u8>> {
+    pub async fn forward(&self, question: &[u8], is_tcp: bool, excluded: &[IpAddr]) -> Option<Vec<u8>> {
         let servers = self.list();
-        let servers = servers.iter().filter(|server| !without.contains(server));
+        let servers = servers.iter().filter(|server| !excluded.contains(server));
         let servers: Vec<IpAddr> = servers.copied().collect();
-        fit_foreign(forward::ask(&servers, question, stream).await?, question, stream)
+        truncate_forwarded(
+            forward::forward_query(&servers, question, is_tcp).await?,
+            question,
+            is_tcp,
+        )
     }
 }
 
 fn is_stub(text: &str) -> bool {
     let mut servers = text.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        (words.next() == Some("nameserver")).then(|| words.next())?
+        let mut fields = line.split_whitespace();
+        (fields.next() == Some("nameserver")).then(|| fields.next())?
     });
-    servers.next() == Some(STUB) && servers.next().is_none()
+    servers.next() == Some(STUB_RESOLVER_IP) && servers.next().is_none()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{is_stub, with_other_servers};
+    use super::{is_stub, replace_name_servers};
 
     #[test]
-    fn only_the_stub_alone_is_passed_by() {
+    fn stub_is_bypassed_only_if_sole_server() {
         assert!(is_stub(
             "# made by systemd-resolved\nnameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n"
         ));
@@ -130,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn only_known_servers_are_changed() {
+    fn servers_are_replaced_only_if_they_match() {
         let (engine, host) = (
             "nameserver 10.0.0.254\nsearch lan\n",
             "nameserver 10.0.0.1\nsearch lan\n",
         );
-        let change = |text: &str| with_other_servers(text, engine, host);
+        let change = |text: &str| replace_name_servers(text, engine, host);
         assert_eq!(change(engine).as_deref(), Some(host));
         // The host was in another domain when the container began.
         assert_eq!(

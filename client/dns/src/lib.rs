@@ -2,22 +2,25 @@
 //! that answer from the address that was asked.
 #![forbid(unsafe_code)]
 
-mod datagrams;
 mod dropped;
-mod fit;
 mod forward;
 mod framing;
 mod host_servers;
 mod message;
 mod service_names;
+mod truncate;
+mod udp;
 
-pub use datagrams::{
-    Asker, DatagramPort, Drops, Source, answer_space, send_from, socket_address, source_space, widen,
-};
-pub use dropped::{DroppedQuestion, dropped_questions};
-pub use fit::fit_answer;
-pub use forward::ask;
+pub use dropped::{QueryDropReason, write_dropped_query_metrics};
+pub use forward::forward_query;
 pub use framing::{read_message, write_message};
-pub use host_servers::{HostServers, resolv_conf, resolv_conf_with, with_other_servers};
-pub use message::{address_of, fit_foreign, refuse, response, room, without_name};
-pub use service_names::{Reach, ServiceAnswer, ServiceNames};
+pub use host_servers::{HostServers, replace_name_servers, resolv_conf, resolv_conf_with};
+pub use message::{
+    address_of, error_response, local_ptr_nxdomain, max_response_size, response, truncate_forwarded,
+};
+pub use service_names::{AddressTranslator, ServiceAnswer, ServiceNames};
+pub use truncate::encode_within_limit;
+pub use udp::{
+    DropCounter, PacketInfo, UdpPeer, UdpResponder, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer,
+    send_from, socket_address,
+};

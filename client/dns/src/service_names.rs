@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 
 /// What an address comes to for the container that asks; none when it leads nowhere from there.
-pub type Reach<'a> = dyn Fn(SocketAddr) -> Option<SocketAddr> + 'a;
+pub type AddressTranslator<'a> = dyn Fn(SocketAddr) -> Option<SocketAddr> + 'a;
 
 /// What becomes of a container's question.
 pub enum ServiceAnswer {
@@ -30,5 +30,5 @@ impl Debug for ServiceAnswer {
 /// Answers what containers ask by DNS and the engine itself does not know, before the host's name servers are asked.
 pub trait ServiceNames: Debug + Send + Sync {
     /// Answers a message of DNS. It must not wait for anything. `stream` when the answer may be of any length.
-    fn answer(&self, question: &[u8], stream: bool, reach: &Reach<'_>) -> ServiceAnswer;
+    fn resolve(&self, question: &[u8], is_tcp: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer;
 }

@@ -43,10 +43,10 @@ pub(crate) fn object(value: &Value) -> Result<&Map<String, Value>, String> {
 /// A field by its name, or by that name in camel case.
 pub(crate) fn field<T: Json>(object: &Map<String, Value>, name: &str, names: &[&str]) -> Result<T, String> {
     let camel = || {
-        let mut words = name.split('_');
-        let mut camel = words.next()?.to_owned();
-        for word in words {
-            let (first, rest) = word.split_at_checked(1)?;
+        let mut parts = name.split('_');
+        let mut camel = parts.next()?.to_owned();
+        for part in parts {
+            let (first, rest) = part.split_at_checked(1)?;
             camel += &first.to_ascii_uppercase();
             camel += rest;
         }
@@ -219,7 +219,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn both_names_of_a_field_and_both_forms_of_a_number_are_read() {
+    fn accepts_camel_case_fields_and_quoted_numbers() {
         let document = json!({"key": "YQ", "rangeEnd": "Yg==\n", "limit": 2, "revision": "3", "sort_order": "DESCEND",
             "sortTarget": 1, "keys_only": null, "other": []});
         let range: RangeRequest = from_value(&document).unwrap();
@@ -228,15 +228,15 @@ mod tests {
     }
 
     #[test]
-    fn a_zero_that_was_chosen_among_alternatives_stays() {
+    fn zero_value_in_oneof_is_preserved() {
         let text = r#"{"compare":[{"key":"YQ==","version":"0"}],"success":[{"request_txn":{}}]}"#;
         let txn: TxnRequest = from_value(&serde_json::from_str(text).unwrap()).unwrap();
         assert_eq!(to_string(&txn), text);
     }
 
     #[test]
-    fn a_wrong_field_is_named() {
-        for (document, words) in [
+    fn parse_error_names_the_field() {
+        for (document, expected) in [
             (json!({"key": "no base64!"}), "key: illegal base64 data"),
             (json!({"limit": 1.5}), "limit: expected a number that fits i64"),
             (
@@ -245,7 +245,7 @@ mod tests {
             ),
             (json!([]), "expected an object"),
         ] {
-            assert_eq!(from_value::<RangeRequest>(&document), Err(words.to_owned()));
+            assert_eq!(from_value::<RangeRequest>(&document), Err(expected.to_owned()));
         }
     }
 }

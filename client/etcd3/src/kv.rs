@@ -119,11 +119,11 @@ impl TxnRequest {
     }
 
     /// Whether something is true of an operation in either list, at any depth.
-    pub fn any(&self, is: &mut impl FnMut(Operation<'_>) -> bool) -> bool {
-        let lists = self.success.iter().chain(&self.failure);
-        lists
-            .filter_map(RequestOp::operation)
-            .any(|operation| is(operation) || matches!(operation, Operation::Txn(nested) if nested.any(is)))
+    pub fn any(&self, predicate: &mut impl FnMut(Operation<'_>) -> bool) -> bool {
+        let branches = self.success.iter().chain(&self.failure);
+        branches.filter_map(RequestOp::operation).any(|operation| {
+            predicate(operation) || matches!(operation, Operation::Txn(nested) if nested.any(predicate))
+        })
     }
 
     /// Whether it may change something.

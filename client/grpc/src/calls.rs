@@ -18,10 +18,10 @@ use tokio::sync::mpsc;
 use crate::errors::{Any, RpcStatus};
 
 /// The longest message that is taken, in bytes: a Dockerfile may have 4 MiB, pieces of files are much shorter.
-const MAX_MESSAGE: usize = 16 << 20;
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Whether it is compressed, and the length.
-const PREFIX: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// What may not stand in a header.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -73,7 +73,7 @@ impl Status {
 
     /// With something that clients know how to show.
     #[must_use]
-    pub fn with(mut self, detail: Any) -> Self {
+    pub fn with_detail(mut self, detail: Any) -> Self {
         self.0.details.push(detail);
         self
     }
@@ -97,7 +97,7 @@ impl Status {
     }
 
     /// That of an answer's end; none when all went well.
-    fn of(headers: &HeaderMap) -> Result<(), Self> {
+    fn from_headers(headers: &HeaderMap) -> Result<(), Self> {
         let code = headers
             .get(STATUS)
             .and_then(|code| code.to_str().ok()?.parse().ok());
@@ -147,7 +147,7 @@ impl From<RpcStatus> for Status {
 
 /// What stands in front of a message of this length.
 #[must_use]
-pub fn prefix(length: usize) -> [u8; PREFIX] {
+pub fn prefix(length: usize) -> [u8; PREFIX_LEN] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, a, b, c, d]
 }
@@ -155,7 +155,7 @@ pub fn prefix(length: usize) -> [u8; PREFIX] {
 /// Adds a message with its length in front.
 pub fn append(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
-    out.reserve(PREFIX + length);
+    out.reserve(PREFIX_LEN + length);
     out.extend_from_slice(&prefix(length));
     // The buffer grows as it has to.
     let _ = message.encode(out);
@@ -166,8 +166,8 @@ pub fn append_with(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(
     let start = out.len();
     append(message, out);
     more(out);
-    let length = out.len() - start - PREFIX;
-    out[start..start + PREFIX].copy_from_slice(&prefix(length));
+    let length = out.len() - start - PREFIX_LEN;
+    out[start..start + PREFIX_LEN].copy_from_slice(&prefix(length));
 }
 
 /// A message with its length in front.
@@ -178,8 +178,8 @@ pub fn framed(message: &impl Message) -> Bytes {
 }
 
 /// Says in the trailers of an answer how it ended, or in the head of one without messages.
-pub fn write_end(end: Result<(), Status>, headers: &mut HeaderMap) {
-    match end {
+pub fn write_status(result: Result<(), Status>, headers: &mut HeaderMap) {
+    match result {
         Ok(()) => drop(headers.insert(STATUS, HeaderValue::from_static("0"))),
         Err(status) => status.write(headers),
     }
@@ -187,13 +187,13 @@ pub fn write_end(end: Result<(), Status>, headers: &mut HeaderMap) {
 
 /// Reads messages from a body.
 #[derive(Debug)]
-pub struct Messages<B> {
+pub struct MessageReader<B> {
     body: B,
-    rest: BytesMut,
+    buffer: BytesMut,
     trailers: Option<HeaderMap>,
 }
 
-impl<B> Messages<B>
+impl<B> MessageReader<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: fmt::Display,
@@ -202,7 +202,7 @@ where
     pub fn new(body: B) -> Self {
         Self {
             body,
-            rest: BytesMut::new(),
+            buffer: BytesMut::new(),
             trailers: None,
         }
     }
@@ -233,18 +233,18 @@ where
     /// # Errors
     /// When the connection fails.
     pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
-        while self.head().is_none() && self.read().await? {}
-        Ok(self.head().map(|(_, length)| length))
+        while self.peek_prefix().is_none() && self.read().await? {}
+        Ok(self.peek_prefix().map(|(_, length)| length))
     }
 
     /// The bytes of the next message that have been read so far, and maybe more behind them.
     pub fn buffered(&self) -> &[u8] {
-        self.rest.get(PREFIX..).unwrap_or_default()
+        self.buffer.get(PREFIX_LEN..).unwrap_or_default()
     }
 
     /// Whether it holds no buffer.
     pub fn is_drained(&self) -> bool {
-        self.rest.is_empty()
+        self.buffer.is_empty()
     }
 
     /// Reads more of the body; false at its end.
@@ -258,16 +258,16 @@ where
         let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         match frame.into_data() {
             // Without a copy, if nobody else holds the bytes.
-            Ok(data) if self.rest.is_empty() => self.rest = data.into(),
-            Ok(data) => self.rest.extend_from_slice(&data),
+            Ok(data) if self.buffer.is_empty() => self.buffer = data.into(),
+            Ok(data) => self.buffer.extend_from_slice(&data),
             Err(frame) => self.trailers = frame.into_trailers().ok(),
         }
         Ok(true)
     }
 
     /// Whether the next one is compressed, and its length.
-    fn head(&self) -> Option<(bool, usize)> {
-        let [compressed, length @ ..] = *self.rest.first_chunk::<PREFIX>()?;
+    fn peek_prefix(&self) -> Option<(bool, usize)> {
+        let [compressed, length @ ..] = *self.buffer.first_chunk::<PREFIX_LEN>()?;
         Some((compressed != 0, u32::from_be_bytes(length) as usize))
     }
 
@@ -275,12 +275,12 @@ where
     ///
     /// # Errors
     /// When that was a failure.
-    pub fn end(&self) -> Result<(), Status> {
-        Status::of(self.trailers.as_ref().unwrap_or(&HeaderMap::new()))
+    pub fn final_status(&self) -> Result<(), Status> {
+        Status::from_headers(self.trailers.as_ref().unwrap_or(&HeaderMap::new()))
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((is_compressed, length)) = self.head() else {
+        let Some((is_compressed, length)) = self.peek_prefix() else {
             return Ok(None);
         };
         if is_compressed {
@@ -289,21 +289,21 @@ where
                 "compressed messages are not supported",
             ));
         }
-        if length > MAX_MESSAGE {
+        if length > MAX_MESSAGE_BYTES {
             return Err(Status::new(
                 Code::ResourceExhausted,
-                format!("a message of {length} bytes: the limit is {MAX_MESSAGE}"),
+                format!("a message of {length} bytes: the limit is {MAX_MESSAGE_BYTES}"),
             ));
         }
-        if self.rest.len() < PREFIX + length {
+        if self.buffer.len() < PREFIX_LEN + length {
             return Ok(None);
         }
-        self.rest.advance(PREFIX);
-        if self.rest.len() == length {
+        self.buffer.advance(PREFIX_LEN);
+        if self.buffer.len() == length {
             // An empty rest would keep the whole buffer for as long as the stream is open.
-            return Ok(Some(std::mem::take(&mut self.rest).freeze()));
+            return Ok(Some(std::mem::take(&mut self.buffer).freeze()));
         }
-        Ok(Some(self.rest.split_to(length).freeze()))
+        Ok(Some(self.buffer.split_to(length).freeze()))
     }
 }
 
@@ -311,23 +311,23 @@ where
 ///
 /// # Errors
 /// When that was a failure.
-pub fn ended(headers: &HeaderMap) -> Result<(), Status> {
+pub fn check_header_status(headers: &HeaderMap) -> Result<(), Status> {
     if headers.contains_key(STATUS) {
-        Status::of(headers)
+        Status::from_headers(headers)
     } else {
         Ok(())
     }
 }
 
 /// An answer of pieces that come one after the other, and how it ends.
-fn answer(pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutBody> {
-    let frames = stream::unfold(Some(Box::pin(pieces)), |pieces| async move {
-        let mut pieces = pieces?;
+fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutBody> {
+    let frames = stream::unfold(Some(Box::pin(chunks)), |chunks| async move {
+        let mut chunks = chunks?;
         let mut trailers = HeaderMap::new();
-        match pieces.next().await {
-            Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(pieces))),
-            Some(Err(status)) => write_end(Err(status), &mut trailers),
-            None => write_end(Ok(()), &mut trailers),
+        match chunks.next().await {
+            Some(Ok(chunk)) => return Some((Ok(Frame::data(chunk)), Some(chunks))),
+            Some(Err(status)) => write_status(Err(status), &mut trailers),
+            None => write_status(Ok(()), &mut trailers),
         }
         Some((Ok(Frame::trailers(trailers)), None))
     });
@@ -338,13 +338,13 @@ fn answer(pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) ->
 }
 
 /// An answer of one message, or a failure.
-pub fn one<M: Message>(result: Result<M, Status>) -> Response<OutBody> {
-    answer(stream::iter([result.map(|message| framed(&message))]))
+pub fn unary_response<M: Message>(result: Result<M, Status>) -> Response<OutBody> {
+    build_response(stream::iter([result.map(|message| framed(&message))]))
 }
 
 /// An answer of many messages.
-pub fn many<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutBody> {
-    answer(stream::unfold(messages, |mut messages| async move {
+pub fn streaming_response<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutBody> {
+    build_response(stream::unfold(messages, |mut messages| async move {
         let message = messages.recv().await?;
         Some((Ok(framed(&message)), messages))
     }))
@@ -366,7 +366,7 @@ mod tests {
     async fn read(bytes: &[u8]) -> Vec<Result<String, Status>> {
         let frames = bytes.iter().map(|byte| Ok(Frame::data(Bytes::from(vec![*byte]))));
         let frames: Vec<Result<_, Infallible>> = frames.collect();
-        let mut messages = Messages::new(StreamBody::new(stream::iter(frames)));
+        let mut messages = MessageReader::new(StreamBody::new(stream::iter(frames)));
         let mut found = Vec::new();
         while let Some(message) = messages.next::<StatusRequest>().await.transpose() {
             let is_end = message.is_err();
@@ -379,33 +379,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_in_pieces() {
+    async fn decodes_messages_split_across_frames() {
         let message = |reference: &str| StatusRequest {
             reference: reference.to_owned(),
         };
         let bytes = [framed(&message("first")), framed(&message(""))].concat();
         let found = read(&bytes).await;
         assert_eq!(found, [Ok("first".to_owned()), Ok(String::new())]);
-        for (bytes, words) in [
+        for (bytes, expected) in [
             (&[0, 0x7f, 0, 0, 0][..], "the limit is"),
             (&[1, 0, 0, 0, 0], "compressed"),
             (&[0, 0, 0, 0, 1, 0xff], "cannot be read"),
         ] {
             let error = read(bytes).await.pop().unwrap().unwrap_err();
-            assert!(error.message().contains(words), "{error}");
+            assert!(error.message().contains(expected), "{error}");
         }
     }
 
     #[tokio::test]
-    async fn a_failure_is_at_the_end_of_an_answer() {
+    async fn error_status_is_sent_in_trailers() {
         let failure = Status::new(Code::NotFound, "no 100 % of it\nhere");
-        let answer = one::<StatusRequest>(Err(failure.clone()));
-        let mut messages = Messages::new(answer.into_body());
+        let response = unary_response::<StatusRequest>(Err(failure.clone()));
+        let mut messages = MessageReader::new(response.into_body());
         assert_eq!(messages.next::<StatusRequest>().await, Ok(None));
-        assert_eq!(messages.end(), Err(failure));
-        assert!(ended(&HeaderMap::new()).is_ok());
-        let mut cut = Messages::new(Full::new(Bytes::new()));
-        assert_eq!(cut.next::<StatusRequest>().await, Ok(None));
-        assert!(cut.end().unwrap_err().is(Code::Unavailable));
+        assert_eq!(messages.final_status(), Err(failure));
+        assert!(check_header_status(&HeaderMap::new()).is_ok());
+        let mut truncated = MessageReader::new(Full::new(Bytes::new()));
+        assert_eq!(truncated.next::<StatusRequest>().await, Ok(None));
+        assert!(truncated.final_status().unwrap_err().is(Code::Unavailable));
     }
 }

@@ -3,5 +3,5 @@
 #![forbid(unsafe_code)]
 
 pub mod message;
+pub mod route_lookup;
 pub mod socket;
-pub mod ways;

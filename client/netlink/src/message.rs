@@ -1,10 +1,10 @@
 //! The netlink wire format: messages, attributes, and reading them back without trusting any length.
 
 /// Bytes of the header of a message.
-pub(crate) const HEADER: usize = 16;
+pub(crate) const HEADER_LEN: usize = 16;
 
 /// Bytes of the header of an attribute.
-const ATTRIBUTE_HEADER: usize = 4;
+const ATTRIBUTE_HEADER_LEN: usize = 4;
 
 /// Everything in netlink starts at a multiple of this.
 const ALIGNMENT: usize = 4;
@@ -43,7 +43,7 @@ impl Message {
     pub fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
         let start = self.open(kind);
         // The kernel checks the exact length: the padding that `put` adds is not part of it.
-        self.close(start, start + ATTRIBUTE_HEADER + payload.len());
+        self.close(start, start + ATTRIBUTE_HEADER_LEN + payload.len());
         self.put(payload);
         self
     }
@@ -95,7 +95,7 @@ impl Message {
 
 /// A message as it came from the kernel.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Received<'a> {
+pub(crate) struct ReceivedMessage<'a> {
     pub(crate) kind: u16,
     pub(crate) flags: u16,
     pub(crate) sequence: u32,
@@ -103,14 +103,14 @@ pub(crate) struct Received<'a> {
 }
 
 /// The messages of one datagram; ends at the first that does not fit.
-pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
+pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage<'_>> {
     std::iter::from_fn(move || {
-        let length = usize::try_from(word(bytes, 0)?).ok()?;
-        let message = Received {
-            kind: half(bytes, 4)?,
-            flags: half(bytes, 6)?,
-            sequence: word(bytes, 8)?,
-            payload: bytes.get(HEADER..length)?,
+        let length = usize::try_from(read_u32(bytes, 0)?).ok()?;
+        let message = ReceivedMessage {
+            kind: read_u16(bytes, 4)?,
+            flags: read_u16(bytes, 6)?,
+            sequence: read_u32(bytes, 8)?,
+            payload: bytes.get(HEADER_LEN..length)?,
         };
         bytes = bytes
             .get(length.next_multiple_of(ALIGNMENT)..)
@@ -122,9 +122,9 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
 /// The attributes of a payload: type without flags, and content; ends at the first that does not fit.
 pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
-        let length = usize::from(half(bytes, 0)?);
-        let kind = half(bytes, 2)? & TYPE_MASK;
-        let payload = bytes.get(ATTRIBUTE_HEADER..length)?;
+        let length = usize::from(read_u16(bytes, 0)?);
+        let kind = read_u16(bytes, 2)? & TYPE_MASK;
+        let payload = bytes.get(ATTRIBUTE_HEADER_LEN..length)?;
         bytes = bytes
             .get(length.next_multiple_of(ALIGNMENT)..)
             .unwrap_or_default();
@@ -149,13 +149,13 @@ pub fn text(payload: &[u8]) -> String {
 }
 
 /// A word in the machine's order.
-pub fn word(bytes: &[u8], at: usize) -> Option<u32> {
-    let bytes = bytes.get(at..at.checked_add(4)?)?;
+pub fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
+    let bytes = bytes.get(offset..offset.checked_add(4)?)?;
     Some(u32::from_ne_bytes(bytes.try_into().ok()?))
 }
 
-fn half(bytes: &[u8], at: usize) -> Option<u16> {
-    let bytes = bytes.get(at..at.checked_add(2)?)?;
+fn read_u16(bytes: &[u8], offset: usize) -> Option<u16> {
+    let bytes = bytes.get(offset..offset.checked_add(2)?)?;
     Some(u16::from_ne_bytes(bytes.try_into().ok()?))
 }
 
@@ -163,10 +163,10 @@ const REQUEST: u16 = 1;
 
 #[cfg(test)]
 mod tests {
-    use super::{HEADER, Message, attribute, attributes, messages, text};
+    use super::{HEADER_LEN, Message, attribute, attributes, messages, text};
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn message_round_trips() {
         let message = Message::new(16, 4)
             .fixed(&[1, 2, 3])
             .text(3, "eth0")
@@ -185,18 +185,18 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_end_the_reading() {
+    fn invalid_lengths_stop_parsing() {
         let message = Message::new(16, 0).text(3, "eth0").finish(1, 0);
         for length in [0_u32, 1, 15, 17, 4096, u32::MAX] {
             let mut bad = message.clone();
             bad[0..4].copy_from_slice(&length.to_ne_bytes());
             for received in messages(&bad) {
-                assert!(received.payload.len() <= bad.len() - HEADER);
+                assert!(received.payload.len() <= bad.len() - HEADER_LEN);
                 attributes(received.payload).for_each(drop);
             }
         }
         for length in [0_u16, 3, 40, u16::MAX] {
-            let mut bad = message[HEADER..].to_vec();
+            let mut bad = message[HEADER_LEN..].to_vec();
             bad[0..2].copy_from_slice(&length.to_ne_bytes());
             assert_eq!(attributes(&bad).count(), 0);
         }

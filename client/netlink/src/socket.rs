@@ -14,26 +14,26 @@ use rustix::net::{
     sockopt,
 };
 
-use crate::message::{HEADER, Message, messages, word};
+use crate::message::{HEADER_LEN, Message, messages, read_u32};
 
 /// The kernel answers within the call that asks; this only keeps a bug from hanging a thread for ever.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kernel builds dumps in pieces of at most 32 KiB.
 const RECEIVE_BUFFER: usize = 64 * 1024;
 
 /// A table that changes while it is dumped is read again, this long at most: where many containers come and go, most
 /// readings of a long one are disturbed.
-const DUMP_TIME: Duration = Duration::from_secs(10);
+const DUMP_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a disturbed reading.
-const DUMP_PAUSE: Duration = Duration::from_millis(1);
+const DUMP_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Room for answers, about 1 KiB each in the kernel's account.
 const SOCKET_BUFFER: usize = 1024 * 1024;
 
 /// What the kernel takes at once from a socket that has asked for no more room, less what it counts for itself.
-const USUAL_MESSAGE: usize = 64 * 1024;
+const DEFAULT_MAX_SEND_BYTES: usize = 64 * 1024;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -80,7 +80,7 @@ impl Socket {
             SocketFlags::CLOEXEC,
             protocol,
         )?;
-        sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(ANSWER_TIMEOUT))?;
+        sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
         // The kernel caps this silently; what it grants is enough for batches as small as ours.
         sockopt::set_socket_recv_buffer_size(&fd, SOCKET_BUFFER)?;
         Ok(Self {
@@ -92,12 +92,12 @@ impl Socket {
 
     /// Sends a request and waits for its acknowledgement.
     pub fn request(&mut self, message: Message) -> io::Result<()> {
-        self.ask(message, NLM_F_ACK).map(drop)
+        self.round_trip(message, NLM_F_ACK).map(drop)
     }
 
     /// Sends a request that is answered by messages and an acknowledgement.
     pub fn get(&mut self, message: Message) -> io::Result<Vec<Reply>> {
-        self.ask(message, NLM_F_ACK)
+        self.round_trip(message, NLM_F_ACK)
     }
 
     /// Sends requests at once. The kernel carries each of them out, also after one that fails: the first failure is told,
@@ -111,16 +111,16 @@ impl Socket {
         }
         self.send(&bytes).map_err(|error| (0, error))?;
         let mut failed: Option<(usize, io::Error)> = None;
-        let mut answered = 0;
-        while answered < count {
-            let answers = self.acknowledgements().map_err(|error| (answered, error))?;
-            for (sequence, outcome) in answers {
-                let place = usize::try_from(sequence.wrapping_sub(first)).unwrap_or(count);
-                if place < count {
-                    answered += 1;
-                    let is_first = failed.as_ref().is_none_or(|(before, _)| place < *before);
+        let mut acked = 0;
+        while acked < count {
+            let replies = self.acknowledgements().map_err(|error| (acked, error))?;
+            for (sequence, outcome) in replies {
+                let index = usize::try_from(sequence.wrapping_sub(first)).unwrap_or(count);
+                if index < count {
+                    acked += 1;
+                    let is_first = failed.as_ref().is_none_or(|(before, _)| index < *before);
                     failed = match outcome {
-                        Err(error) if is_first => Some((place, error)),
+                        Err(error) if is_first => Some((index, error)),
                         _ => failed,
                     };
                 }
@@ -131,16 +131,16 @@ impl Socket {
 
     /// Reads a whole table.
     pub fn dump(&mut self, message: impl Fn() -> Message) -> io::Result<Vec<Reply>> {
-        let end = Instant::now() + DUMP_TIME;
+        let deadline = Instant::now() + DUMP_RETRY_TIMEOUT;
         loop {
-            match self.ask(message(), NLM_F_DUMP) {
+            match self.round_trip(message(), NLM_F_DUMP) {
                 Err(error) if error.raw_os_error() == Some(libc::EINTR) => {}
                 result => return result,
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 return Err(io::Error::from_raw_os_error(libc::EBUSY));
             }
-            thread::sleep(DUMP_PAUSE);
+            thread::sleep(DUMP_RETRY_DELAY);
         }
     }
 
@@ -149,31 +149,31 @@ impl Socket {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
         let mut bytes = begin.finish(self.next(), 0);
-        for (place, request) in (1..).zip(requests) {
+        for (index, request) in (1..).zip(requests) {
             // Failures are told in any case, and thousands of answers would not fit.
-            let flags = if place == count { NLM_F_ACK } else { 0 };
+            let flags = if index == count { NLM_F_ACK } else { 0 };
             bytes.extend_from_slice(&request.finish(self.next(), flags));
         }
         bytes.extend_from_slice(&end.finish(self.next(), 0));
         self.send(&bytes)?;
         loop {
             for (sequence, outcome) in self.acknowledgements()? {
-                let place = sequence.wrapping_sub(first);
-                if let Err(error) = outcome.or_else(|error| if place > count { Ok(()) } else { Err(error) }) {
+                let index = sequence.wrapping_sub(first);
+                if let Err(error) = outcome.or_else(|error| if index > count { Ok(()) } else { Err(error) }) {
                     self.drain();
                     return Err(error);
                 }
-                if place == count {
+                if index == count {
                     return Ok(());
                 }
             }
         }
     }
 
-    fn ask(&mut self, message: Message, flags: u16) -> io::Result<Vec<Reply>> {
+    fn round_trip(&mut self, message: Message, flags: u16) -> io::Result<Vec<Reply>> {
         let sequence = self.next();
         self.send(&message.finish(sequence, flags))?;
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         let mut interrupted = false;
         loop {
             let length = self.receive()?;
@@ -185,10 +185,10 @@ impl Socket {
                         return if interrupted {
                             Err(io::Error::from_raw_os_error(libc::EINTR))
                         } else {
-                            Ok(answers)
+                            Ok(replies)
                         };
                     }
-                    kind => answers.push(Reply {
+                    kind => replies.push(Reply {
                         kind,
                         payload: message.payload.to_vec(),
                     }),
@@ -217,7 +217,7 @@ impl Socket {
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() > USUAL_MESSAGE {
+        if bytes.len() > DEFAULT_MAX_SEND_BYTES {
             // A message has to fit as a whole, whatever the host lets ordinary sockets have.
             setsockopt(&self.fd, SndBufForce, &(bytes.len() * 2))?;
         }
@@ -233,7 +233,7 @@ impl Socket {
     fn receive(&mut self) -> io::Result<usize> {
         let (fd, buffer) = (&self.fd, &mut self.buffer);
         let (length, _) = rustix::io::retry_on_intr(|| recv(fd, &mut buffer[..], RecvFlags::empty()))?;
-        if length < HEADER {
+        if length < HEADER_LEN {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(length)
@@ -241,23 +241,23 @@ impl Socket {
 }
 
 /// Groups of messages about links, their IPv4 addresses, and routes of IPv4.
-const LINKS: u32 = 1;
-const ADDRESSES: u32 = 0x10;
-const ROUTES: u32 = 0x40;
+const RTMGRP_LINK: u32 = 1;
+const RTMGRP_IPV4_IFADDR: u32 = 0x10;
+const RTMGRP_IPV4_ROUTE: u32 = 0x40;
 
 /// Hears of changes of the host's interfaces, whoever makes them.
 #[derive(Debug)]
-pub struct Changes(Socket);
+pub struct InterfaceMonitor(Socket);
 
-impl Changes {
+impl InterfaceMonitor {
     /// From now on.
-    pub fn hear() -> io::Result<Self> {
-        Self::of_groups(LINKS | ADDRESSES)
+    pub fn subscribe() -> io::Result<Self> {
+        Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR)
     }
 
     /// Of changes of routes too.
-    pub fn hear_with_routes() -> io::Result<Self> {
-        Self::of_groups(LINKS | ADDRESSES | ROUTES)
+    pub fn subscribe_with_routes() -> io::Result<Self> {
+        Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE)
     }
 
     fn of_groups(groups: u32) -> io::Result<Self> {
@@ -267,23 +267,23 @@ impl Changes {
     }
 
     /// Whether there were any since the last call.
-    pub fn any(&mut self) -> bool {
+    pub fn has_changes(&mut self) -> bool {
         self.take().is_none_or(|changes| !changes.is_empty())
     }
 
     /// Those since the last call; none if there were more than the kernel keeps.
     pub fn take(&mut self) -> Option<Vec<Reply>> {
         let Socket { fd, buffer, .. } = &mut self.0;
-        let (mut changes, mut are_all) = (Vec::new(), true);
+        let (mut changes, mut is_complete) = (Vec::new(), true);
         loop {
             match recv(&*fd, &mut buffer[..], RecvFlags::DONTWAIT) {
                 Ok((length, _)) => changes.extend(messages(&buffer[..length]).map(|message| Reply {
                     kind: message.kind,
                     payload: message.payload.to_vec(),
                 })),
-                Err(Errno::NOBUFS) => are_all = false,
+                Err(Errno::NOBUFS) => is_complete = false,
                 Err(Errno::INTR) => {}
-                Err(_) => return are_all.then_some(changes),
+                Err(_) => return is_complete.then_some(changes),
             }
         }
     }
@@ -291,7 +291,7 @@ impl Changes {
 
 /// An error message starts with the negative error number, zero for success.
 fn outcome(payload: &[u8]) -> io::Result<()> {
-    let code = word(payload, 0).unwrap_or_default().cast_signed();
+    let code = read_u32(payload, 0).unwrap_or_default().cast_signed();
     if code == 0 {
         Ok(())
     } else {

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use berth_dns::Asker;
+use berth_dns::UdpPeer;
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 
-use crate::places::Place;
+use crate::slots::RelaySlot;
 
 /// When a client asked, or was answered, for the last time.
 #[derive(Debug, Clone)]
-pub(crate) struct LastWord {
-    begun: Instant,
+pub(crate) struct LastActivity {
+    started: Instant,
     /// Microseconds since then.
     at: Arc<AtomicU64>,
 }
@@ -22,26 +22,26 @@ pub(crate) struct LastWord {
 /// One of them.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) inside: Arc<UdpSocket>,
+    pub(crate) upstream: Arc<UdpSocket>,
     /// Sends the answers back. The client is forgotten when this has ended.
-    pub(crate) answers: AbortHandle,
-    pub(crate) last_word: LastWord,
-    pub(crate) place: Place,
+    pub(crate) response_task: AbortHandle,
+    pub(crate) last_activity: LastActivity,
+    pub(crate) slot: RelaySlot,
 }
 
 /// Those of a port.
 #[derive(Debug)]
 pub(crate) struct Clients {
-    begun: Instant,
+    started: Instant,
     /// With the time by which they stand in the order.
-    known: BTreeMap<Asker, (u64, Client)>,
+    sessions: BTreeMap<UdpPeer, (u64, Client)>,
     /// By the time of their last word, as far as that was looked at.
-    order: BTreeSet<(u64, Asker)>,
+    order: BTreeSet<(u64, UdpPeer)>,
 }
 
-impl LastWord {
+impl LastActivity {
     pub(crate) fn renew(&self) {
-        let now = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.at.store(now, Ordering::Relaxed);
     }
 
@@ -53,16 +53,16 @@ impl LastWord {
 impl Clients {
     pub(crate) fn new() -> Self {
         Self {
-            begun: Instant::now(),
-            known: BTreeMap::new(),
+            started: Instant::now(),
+            sessions: BTreeMap::new(),
             order: BTreeSet::new(),
         }
     }
 
     /// For a client that asks now.
-    pub(crate) fn last_word(&self) -> LastWord {
-        let last = LastWord {
-            begun: self.begun,
+    pub(crate) fn last_activity(&self) -> LastActivity {
+        let last = LastActivity {
+            started: self.started,
             at: Arc::default(),
         };
         last.renew();
@@ -70,49 +70,49 @@ impl Clients {
     }
 
     /// The socket of a client that asks again.
-    pub(crate) fn socket(&mut self, asker: Asker) -> Option<Arc<UdpSocket>> {
-        let (_, client) = self.known.get(&asker)?;
-        if client.answers.is_finished() {
+    pub(crate) fn socket(&mut self, peer: UdpPeer) -> Option<Arc<UdpSocket>> {
+        let (_, client) = self.sessions.get(&peer)?;
+        if client.response_task.is_finished() {
             // Its answers would not come back any more.
-            self.remove(asker);
+            self.remove(peer);
             return None;
         }
-        client.last_word.renew();
-        Some(Arc::clone(&client.inside))
+        client.last_activity.renew();
+        Some(Arc::clone(&client.upstream))
     }
 
-    pub(crate) fn insert(&mut self, asker: Asker, client: Client) {
-        let at = client.last_word.at();
-        self.order.insert((at, asker));
-        self.known.insert(asker, (at, client));
+    pub(crate) fn insert(&mut self, peer: UdpPeer, client: Client) {
+        let at = client.last_activity.at();
+        self.order.insert((at, peer));
+        self.sessions.insert(peer, (at, client));
     }
 
     /// Forgets a client whose answers have ended, unless it has begun anew.
-    pub(crate) fn ended(&mut self, asker: Asker) {
-        let is_over = |(_, client): &(u64, Client)| client.answers.is_finished();
-        if self.known.get(&asker).is_some_and(is_over) {
-            self.remove(asker);
+    pub(crate) fn remove_if_finished(&mut self, peer: UdpPeer) {
+        let is_finished = |(_, client): &(u64, Client)| client.response_task.is_finished();
+        if self.sessions.get(&peer).is_some_and(is_finished) {
+            self.remove(peer);
         }
     }
 
     /// Takes the place of the client that was silent for longest.
-    pub(crate) fn make_room(&mut self) -> Option<Place> {
+    pub(crate) fn evict_oldest(&mut self) -> Option<RelaySlot> {
         loop {
-            let (then, oldest) = *self.order.first()?;
+            let (indexed_at, oldest) = *self.order.first()?;
             let client = self.remove(oldest)?;
-            if client.last_word.at() > then {
+            if client.last_activity.at() > indexed_at {
                 // It is not the oldest any more, or will be met again.
                 self.insert(oldest, client);
                 continue;
             }
-            client.answers.abort();
-            return Some(client.place);
+            client.response_task.abort();
+            return Some(client.slot);
         }
     }
 
-    fn remove(&mut self, asker: Asker) -> Option<Client> {
-        let (at, client) = self.known.remove(&asker)?;
-        self.order.remove(&(at, asker));
+    fn remove(&mut self, peer: UdpPeer) -> Option<Client> {
+        let (at, client) = self.sessions.remove(&peer)?;
+        self.order.remove(&(at, peer));
         Some(client)
     }
 }

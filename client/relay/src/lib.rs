@@ -3,23 +3,23 @@
 #![forbid(unsafe_code)]
 
 mod clients;
-mod datagrams;
-mod places;
 mod port;
-mod streams;
+mod slots;
+mod tcp;
+mod udp;
 
 use std::io;
 use std::time::Duration;
 
-pub use datagrams::{DatagramService, connect_datagrams, relay_datagrams};
-pub use places::{Places, RelayPlaces};
 pub use port::Port;
-pub use streams::{accept_streams, pass_on, prepare_stream};
+pub use slots::{RelaySlots, SlotPool};
+pub use tcp::{accept_streams, prepare_stream, relay_bidirectional};
+pub use udp::{DatagramService, connect_datagrams, relay_datagrams};
 
 /// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
-const PAUSE: Duration = Duration::from_millis(100);
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-async fn pause(error: &io::Error) {
+async fn back_off(error: &io::Error) {
     tracing::debug!(%error, "a socket of a relay failed");
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(ERROR_BACKOFF).await;
 }

@@ -4,29 +4,29 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use berth_dns::DatagramPort;
+use berth_dns::UdpResponder;
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::datagrams::{FixedAddress, relay_datagrams};
-use crate::places::RelayPlaces;
-use crate::streams;
+use crate::slots::RelaySlots;
+use crate::tcp;
+use crate::udp::{FixedAddress, relay_datagrams};
 
 /// A port that is bound.
 #[derive(Debug)]
 pub enum Port {
     /// TCP; it listens.
-    Streams(TcpListener),
+    Tcp(TcpListener),
     /// UDP
-    Datagrams(DatagramPort),
+    Udp(UdpResponder),
 }
 
 impl Port {
     /// Passes all clients on to one address until `stopped` returns; their connections end then, too.
-    pub async fn relay_to(self, to: SocketAddr, places: &RelayPlaces, stopped: impl Future<Output = ()>) {
+    pub async fn relay_to(self, to: SocketAddr, slots: &RelaySlots, stopped: impl Future<Output = ()>) {
         match self {
-            Self::Streams(listener) => streams::relay(listener, to, &places.tcp.for_port(), stopped).await,
-            Self::Datagrams(port) => {
-                relay_datagrams(port, Arc::new(FixedAddress(to)), &places.udp.for_port(), stopped).await;
+            Self::Tcp(listener) => tcp::relay(listener, to, &slots.tcp.for_port(), stopped).await,
+            Self::Udp(port) => {
+                relay_datagrams(port, Arc::new(FixedAddress(to)), &slots.udp.for_port(), stopped).await;
             }
         }
     }
@@ -37,7 +37,7 @@ impl TryFrom<std::net::TcpListener> for Port {
     type Error = io::Error;
 
     fn try_from(listener: std::net::TcpListener) -> io::Result<Self> {
-        TcpListener::from_std(listener).map(Self::Streams)
+        TcpListener::from_std(listener).map(Self::Tcp)
     }
 }
 
@@ -46,6 +46,6 @@ impl TryFrom<std::net::UdpSocket> for Port {
     type Error = io::Error;
 
     fn try_from(socket: std::net::UdpSocket) -> io::Result<Self> {
-        DatagramPort::new(UdpSocket::from_std(socket)?).map(Self::Datagrams)
+        UdpResponder::new(UdpSocket::from_std(socket)?).map(Self::Udp)
     }
 }

@@ -44,14 +44,14 @@ use crate::transport::{Answer, Call, Transport};
 const API: &str = "/v1.44";
 
 /// Longest wait for a ping: an engine that is there answers at once.
-const PING_LIMIT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pieces of an upload, and how many of them may wait for the connection.
-const UPLOAD_PIECE: usize = 64 * 1024;
+const UPLOAD_CHUNK_BYTES: usize = 64 * 1024;
 const UPLOAD_QUEUE: usize = 4;
 
 /// What stands in a path as it is: names of images keep slashes, colons and digests.
-const NAME: &AsciiSet = &NON_ALPHANUMERIC
+const NAME_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b':')
     .remove(b'@')
@@ -73,11 +73,11 @@ impl PendingExit {
     /// # Errors
     /// A broken connection, or an engine that could not wait.
     pub async fn code(self) -> Result<i64, SdkError> {
-        let answer = self.transport.collect(self.response).await?;
-        let waited: WaitResponse = document(&self.transport, &answer)?;
+        let reply = self.transport.collect(self.response).await?;
+        let waited: WaitResponse = parse_json(&self.transport, &reply)?;
         match waited.error.filter(|error| !error.message.is_empty()) {
             Some(error) => Err(SdkError::Engine {
-                status: answer.status.as_u16(),
+                status: reply.status.as_u16(),
                 message: error.message,
             }),
             None => Ok(waited.status_code),
@@ -96,7 +96,7 @@ impl EngineClient {
     #[must_use]
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
-            transport: Transport::new(endpoint).patient(),
+            transport: Transport::new(endpoint).without_keepalive(),
         }
     }
 
@@ -125,11 +125,11 @@ impl EngineClient {
     /// # Errors
     /// Why not.
     pub async fn ping(&self) -> Result<(), SdkError> {
-        let answer = self
+        let reply = self
             .transport
-            .send(Call::new(Method::GET, "/_ping").within(PING_LIMIT))
+            .send(Call::new(Method::GET, "/_ping").within(PING_TIMEOUT))
             .await?;
-        refuse(&self.transport, &answer)
+        check_status(&self.transport, &reply)
     }
 
     /// The versions of the engine.
@@ -160,8 +160,8 @@ impl EngineClient {
         let mut query = Query::new();
         query.optional("name", name);
         let body = to_json(request)?;
-        let call = Call::new(Method::POST, query.onto(&format!("{API}/containers/create")));
-        self.ask(call.body("application/json", body)).await
+        let call = Call::new(Method::POST, query.append_to(&format!("{API}/containers/create")));
+        self.request_json(call.body("application/json", body)).await
     }
 
     /// Starts a container.
@@ -169,7 +169,7 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn start(&self, container: &str) -> Result<(), SdkError> {
-        self.order(container, "/start", &Query::new()).await
+        self.container_action(container, "/start", &Query::new()).await
     }
 
     /// Stops a container; `grace` seconds after the stop signal it is killed.
@@ -193,7 +193,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.optional("signal", signal);
         query.optional("t", grace);
-        self.order(container, "/stop", &query).await
+        self.container_action(container, "/stop", &query).await
     }
 
     /// Stops a container if it runs, and starts it.
@@ -217,7 +217,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.optional("signal", signal);
         query.optional("t", grace);
-        self.order(container, "/restart", &query).await
+        self.container_action(container, "/restart", &query).await
     }
 
     /// Sends a signal, by number or name; SIGKILL unless one is given.
@@ -227,7 +227,7 @@ impl EngineClient {
     pub async fn kill(&self, container: &str, signal: Option<&str>) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.optional("signal", signal);
-        self.order(container, "/kill", &query).await
+        self.container_action(container, "/kill", &query).await
     }
 
     /// Removes a container; with `force` a running one too.
@@ -238,9 +238,9 @@ impl EngineClient {
         let mut query = Query::new();
         query.flag("force", force);
         query.flag("v", volumes);
-        let path = query.onto(&format!("{API}/containers/{}", escape(container)));
-        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
-        refuse(&self.transport, &answer)
+        let path = query.append_to(&format!("{API}/containers/{}", escape(container)));
+        let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// Lists containers.
@@ -278,7 +278,7 @@ impl EngineClient {
         query.optional("tail", options.tail);
         query.optional("since", options.since.as_deref());
         query.optional("until", options.until.as_deref());
-        let path = query.onto(&format!("{API}/containers/{}/logs", escape(container)));
+        let path = query.append_to(&format!("{API}/containers/{}/logs", escape(container)));
         let response = self.stream(Call::new(Method::GET, path)).await?;
         Ok(FrameStream::new(response))
     }
@@ -299,7 +299,7 @@ impl EngineClient {
         query.flag("stdout", streams.stdout);
         query.flag("stderr", streams.stderr);
         query.optional("detachKeys", keys);
-        let path = query.onto(&format!("{API}/containers/{}/attach", escape(container)));
+        let path = query.append_to(&format!("{API}/containers/{}/attach", escape(container)));
         self.upgrade(Call::new(Method::POST, path)).await
     }
 
@@ -310,9 +310,9 @@ impl EngineClient {
             .header(header::UPGRADE, HeaderValue::from_static("tcp"));
         let response = self.transport.open(call).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let answer = self.transport.collect(response).await?;
-            refuse(&self.transport, &answer)?;
-            return Err(self.transport.unexpected(&answer));
+            let reply = self.transport.collect(response).await?;
+            check_status(&self.transport, &reply)?;
+            return Err(self.transport.unexpected(&reply));
         }
         let upgraded = hyper::upgrade::on(response).await;
         upgraded
@@ -334,7 +334,7 @@ impl EngineClient {
                 WaitCondition::Removed => "removed",
             },
         );
-        let path = query.onto(&format!("{API}/containers/{}/wait", escape(container)));
+        let path = query.append_to(&format!("{API}/containers/{}/wait", escape(container)));
         let response = self.stream(Call::new(Method::POST, path)).await?;
         Ok(PendingExit {
             transport: self.transport.clone(),
@@ -363,7 +363,7 @@ impl EngineClient {
         query.optional("filters", filters(&options.filters)?);
         query.optional("since", options.since.as_deref());
         query.optional("until", options.until.as_deref());
-        let path = query.onto(&format!("{API}/events"));
+        let path = query.append_to(&format!("{API}/events"));
         self.stream(Call::new(Method::GET, path))
             .await
             .map(LineStream::new)
@@ -380,17 +380,17 @@ impl EngineClient {
             .transport
             .open(call.stream("application/x-tar", body.boxed_unsync()))
             .await;
-        let answer = match response {
+        let reply = match response {
             Ok(response) => self.transport.collect(response).await,
             Err(error) => Err(error),
         };
         // An engine that has answered reads no further; an archive that could not be read is the reason for the rest.
-        if answer.is_err()
+        if reply.is_err()
             && let Ok(Err(error)) = upload.await
         {
             return Err(SdkError::Input(error));
         }
-        answer
+        reply
     }
 
     /// Sends a request whose body is an archive, and returns at the head of the answer.
@@ -400,32 +400,32 @@ impl EngineClient {
     {
         let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE);
         let upload = tokio::spawn(upload(archive, sender));
-        let answer = self
+        let reply = self
             .stream(call.stream("application/x-tar", body.boxed_unsync()))
             .await;
-        if answer.is_err()
+        if reply.is_err()
             && let Ok(Err(error)) = upload.await
         {
             return Err(SdkError::Input(error));
         }
-        answer
+        reply
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, query: &Query) -> Result<T, SdkError> {
-        self.ask(Call::new(Method::GET, query.onto(&format!("{API}{path}"))))
+        self.request_json(Call::new(Method::GET, query.append_to(&format!("{API}{path}"))))
             .await
     }
 
-    async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T, SdkError> {
-        let answer = self.transport.send(call).await?;
-        refuse(&self.transport, &answer)?;
-        document(&self.transport, &answer)
+    async fn request_json<T: DeserializeOwned>(&self, call: Call) -> Result<T, SdkError> {
+        let reply = self.transport.send(call).await?;
+        check_status(&self.transport, &reply)?;
+        parse_json(&self.transport, &reply)
     }
 
-    async fn order(&self, container: &str, verb: &str, query: &Query) -> Result<(), SdkError> {
-        let path = query.onto(&format!("{API}/containers/{}{verb}", escape(container)));
-        let answer = self.transport.send(Call::new(Method::POST, path)).await?;
-        refuse(&self.transport, &answer)
+    async fn container_action(&self, container: &str, verb: &str, query: &Query) -> Result<(), SdkError> {
+        let path = query.append_to(&format!("{API}/containers/{}{verb}", escape(container)));
+        let reply = self.transport.send(Call::new(Method::POST, path)).await?;
+        check_status(&self.transport, &reply)
     }
 
     async fn stream(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
@@ -433,9 +433,9 @@ impl EngineClient {
         if response.status().is_success() {
             return Ok(response);
         }
-        let answer = self.transport.collect(response).await?;
-        refuse(&self.transport, &answer)?;
-        Err(self.transport.unexpected(&answer))
+        let reply = self.transport.collect(response).await?;
+        check_status(&self.transport, &reply)?;
+        Err(self.transport.unexpected(&reply))
     }
 }
 
@@ -444,12 +444,12 @@ async fn upload<R: AsyncRead + Unpin>(
     mut sender: http_body_util::channel::Sender<Bytes, std::io::Error>,
 ) -> Result<(), std::io::Error> {
     loop {
-        let mut piece = vec![0; UPLOAD_PIECE];
-        match archive.read(&mut piece).await {
+        let mut chunk = vec![0; UPLOAD_CHUNK_BYTES];
+        match archive.read(&mut chunk).await {
             Ok(0) => return Ok(()),
             Ok(count) => {
-                piece.truncate(count);
-                if sender.send_data(Bytes::from(piece)).await.is_err() {
+                chunk.truncate(count);
+                if sender.send_data(Bytes::from(chunk)).await.is_err() {
                     return Ok(());
                 }
             }
@@ -462,24 +462,24 @@ async fn upload<R: AsyncRead + Unpin>(
 }
 
 /// Turns an answer that is no success into an error; 304 is "it was so already".
-fn refuse(transport: &Transport, answer: &Answer) -> Result<(), SdkError> {
-    if answer.status.is_success() || answer.status == StatusCode::NOT_MODIFIED {
+fn check_status(transport: &Transport, reply: &Answer) -> Result<(), SdkError> {
+    if reply.status.is_success() || reply.status == StatusCode::NOT_MODIFIED {
         return Ok(());
     }
-    let message = serde_json::from_slice::<ErrorBody>(&answer.body)
+    let message = serde_json::from_slice::<ErrorBody>(&reply.body)
         .map(|body| body.message)
-        .unwrap_or_else(|_| answer.text().trim().to_owned());
+        .unwrap_or_else(|_| reply.text().trim().to_owned());
     if message.is_empty() {
-        return Err(transport.unexpected(answer));
+        return Err(transport.unexpected(reply));
     }
     Err(SdkError::Engine {
-        status: answer.status.as_u16(),
+        status: reply.status.as_u16(),
         message,
     })
 }
 
-fn document<T: DeserializeOwned>(transport: &Transport, answer: &Answer) -> Result<T, SdkError> {
-    serde_json::from_slice(&answer.body).map_err(|_| transport.unexpected(answer))
+fn parse_json<T: DeserializeOwned>(transport: &Transport, reply: &Answer) -> Result<T, SdkError> {
+    serde_json::from_slice(&reply.body).map_err(|_| transport.unexpected(reply))
 }
 
 fn to_json(document: &impl Serialize) -> Result<String, SdkError> {
@@ -502,5 +502,5 @@ fn filters(wanted: &[(String, String)]) -> Result<Option<String>, SdkError> {
 }
 
 fn escape(name: &str) -> String {
-    utf8_percent_encode(name, NAME).to_string()
+    utf8_percent_encode(name, NAME_ENCODE_SET).to_string()
 }

@@ -35,7 +35,7 @@ impl Endpoint {
     /// # Errors
     /// A text that names no server.
     pub fn parse(text: &str, default_port: Option<u16>) -> Result<Self, EndpointError> {
-        let refuse = |reason| EndpointError {
+        let invalid = |reason| EndpointError {
             text: text.to_owned(),
             reason,
         };
@@ -44,7 +44,7 @@ impl Endpoint {
             return if path.starts_with('/') {
                 Ok(Self::Unix(PathBuf::from(path)))
             } else {
-                Err(refuse("the path of a unix socket must be absolute"))
+                Err(invalid("the path of a unix socket must be absolute"))
             };
         }
         if text.starts_with('/') {
@@ -53,20 +53,20 @@ impl Endpoint {
         let rest = match text.split_once("://") {
             None => text,
             Some(("http" | "https" | "tcp", rest)) => rest,
-            Some(_) => return Err(refuse("the scheme must be http, https, tcp or unix")),
+            Some(_) => return Err(invalid("the scheme must be http, https, tcp or unix")),
         };
         let tls = text.starts_with("https://");
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains(['/', '?', '#', '@', ' ']) {
-            return Err(refuse("only a host and a port may stand there"));
+            return Err(invalid("only a host and a port may stand there"));
         }
         let (host, port) =
-            split_port(rest).ok_or_else(|| refuse("the port is not a number from 1 to 65535"))?;
+            split_port(rest).ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
         let port = port
             .or(default_port)
-            .ok_or_else(|| refuse("the port is missing"))?;
+            .ok_or_else(|| invalid("the port is missing"))?;
         if host.is_empty() {
-            return Err(refuse("the host is missing"));
+            return Err(invalid("the host is missing"));
         }
         Ok(Self::Tcp {
             host: host.to_owned(),
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints() {
+    fn parses_endpoints() {
         let check = |text: &str| match Endpoint::parse(text, Some(2379)) {
             Ok(endpoint) => endpoint.to_string(),
             Err(error) => error.reason.to_owned(),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn lists() {
+    fn parses_endpoint_lists() {
         let found = parse_endpoints("http://a:1, b:2,", None).expect("a list");
         assert_eq!(
             found.iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -146,7 +146,7 @@ impl SdkError {
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::TimedOut { .. } | Self::Broken { .. } | Self::NoEndpoint(_) => true,
-            Self::Tls { source, .. } => source.may_pass(),
+            Self::Tls { source, .. } => source.is_transient(),
             Self::Store { status, .. } | Self::Engine { status, .. } | Self::Unexpected { status, .. } => {
                 *status >= 500
             }

@@ -20,7 +20,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::endpoints::{Endpoint, EndpointError, parse_endpoints};
 use crate::error::SdkError;
-use crate::kept::LONGEST_REST;
+use crate::pool::DEFAULT_IDLE_TIMEOUT;
 use crate::tls::ClientTls;
 use crate::transport::{Answer, Call, Transport};
 
@@ -32,13 +32,13 @@ pub use v3::{V3Error, V3Stream};
 
 /// Longest wait for the head of an answer. A member answers or gives up within its own limit of about 5 s for a write
 /// without a quorum; the head of a watch comes at once.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The port of an endpoint that names none.
 const DEFAULT_PORT: u16 = 2379;
 
 /// What stands in a path as it is: keys keep their slashes.
-const PATH: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
     .remove(b'_')
@@ -46,7 +46,7 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// What stands in a query or a form as it is.
-const FORM: &AsciiSet = &NON_ALPHANUMERIC
+const FORM_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -116,9 +116,9 @@ pub struct KeyAnswer {
 
 /// Is shown every request before it leaves: its method, its URL and its form.
 #[derive(Clone)]
-struct Observer(Arc<Watchful>);
+struct Observer(Arc<ObserverFn>);
 
-type Watchful = dyn Fn(&Method, &str, Option<&str>) + Send + Sync;
+type ObserverFn = dyn Fn(&Method, &str, Option<&str>) + Send + Sync;
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -135,13 +135,13 @@ pub struct EtcdClient {
     limit: Duration,
     authorization: Option<HeaderValue>,
     /// One more header of every request.
-    more: Option<(HeaderName, Arc<RwLock<HeaderValue>>)>,
+    extra_header: Option<(HeaderName, Arc<RwLock<HeaderValue>>)>,
     tls: Option<ClientTls>,
     observer: Option<Observer>,
 }
 
 /// A request on its way.
-struct Outgoing<'a> {
+struct OutgoingRequest<'a> {
     method: &'a Method,
     path: &'a str,
     body: Option<(&'static str, &'a str)>,
@@ -170,9 +170,9 @@ impl EtcdClient {
         Ok(Self {
             members: Arc::new(endpoints.into_iter().map(Transport::new).collect()),
             preferred: Arc::default(),
-            limit: ANSWER_LIMIT,
+            limit: RESPONSE_TIMEOUT,
             authorization: None,
-            more: None,
+            extra_header: None,
             tls: None,
             observer: None,
         })
@@ -203,9 +203,9 @@ impl EtcdClient {
     /// The same with a user's name and password on every request (HTTP Basic).
     #[must_use]
     pub fn with_user(mut self, name: &str, password: &str) -> Self {
-        let words = format!("Basic {}", call::base64(format!("{name}:{password}").as_bytes()));
+        let credentials = format!("Basic {}", call::base64(format!("{name}:{password}").as_bytes()));
         // Letters, digits and `+/=` only: always a header.
-        self.authorization = HeaderValue::from_str(&words).ok();
+        self.authorization = HeaderValue::from_str(&credentials).ok();
         self
     }
 
@@ -218,7 +218,7 @@ impl EtcdClient {
     /// Like [`Self::with_header`], with a value that the caller may change later.
     #[must_use]
     pub fn with_shared_header(mut self, name: HeaderName, value: Arc<RwLock<HeaderValue>>) -> Self {
-        self.more = Some((name, value));
+        self.extra_header = Some((name, value));
         self
     }
 
@@ -235,15 +235,19 @@ impl EtcdClient {
     /// The same, using each connection again for the next request, for those who send many.
     #[must_use]
     pub fn keeping_connections(self) -> Self {
-        self.keeping_connections_for(LONGEST_REST)
+        self.keeping_connections_for(DEFAULT_IDLE_TIMEOUT)
     }
 
     /// The same for those who send a request now and then. `rest` has to be well below the time after which the members close an
     /// idle connection, which is a minute for Berth's.
     #[must_use]
-    pub fn keeping_connections_for(mut self, rest: Duration) -> Self {
+    pub fn keeping_connections_for(mut self, idle_timeout: Duration) -> Self {
         let members = self.members.iter().cloned();
-        self.members = Arc::new(members.map(|member| member.keeping_connections(rest)).collect());
+        self.members = Arc::new(
+            members
+                .map(|member| member.keeping_connections(idle_timeout))
+                .collect(),
+        );
         self
     }
 
@@ -314,12 +318,12 @@ impl EtcdClient {
         query.flag("wait", true);
         query.optional("waitIndex", options.wait_index);
         loop {
-            let answer = self
+            let reply = self
                 .exchange(&Method::GET, &path("/v2/keys", key, &query), None)
                 .await?;
             // A server that ends a wait without an event wants to be asked again.
-            if !(answer.status.is_success() && answer.body.is_empty()) {
-                return self.understand(&answer);
+            if !(reply.status.is_success() && reply.body.is_empty()) {
+                return self.parse_key_response(&reply);
             }
         }
     }
@@ -329,8 +333,8 @@ impl EtcdClient {
     /// # Errors
     /// No member that answers.
     pub async fn version(&self) -> Result<Version, SdkError> {
-        let answer = self.exchange(&Method::GET, "/version", None).await?;
-        serde_json::from_slice(&answer.body).map_err(|_| self.unexpected(&answer))
+        let reply = self.exchange(&Method::GET, "/version", None).await?;
+        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply))
     }
 
     /// A request in one's own words: `path` with its query, `form` as the body. The answer comes whatever its status.
@@ -349,42 +353,42 @@ impl EtcdClient {
         form: Option<Query>,
     ) -> Result<KeyAnswer, SdkError> {
         let path = path("/v2/keys", key, query);
-        let answer = self.exchange(&method, &path, form.map(|form| form.text)).await?;
-        self.understand(&answer)
+        let reply = self.exchange(&method, &path, form.map(|form| form.text)).await?;
+        self.parse_key_response(&reply)
     }
 
-    fn understand(&self, answer: &Answer) -> Result<KeyAnswer, SdkError> {
-        if !answer.status.is_success() {
-            return Err(self.refusal(answer));
+    fn parse_key_response(&self, reply: &Answer) -> Result<KeyAnswer, SdkError> {
+        if !reply.status.is_success() {
+            return Err(self.parse_error(reply));
         }
-        let event: Event = serde_json::from_slice(&answer.body).map_err(|_| self.unexpected(answer))?;
-        let index = answer.headers.get("x-etcd-index");
+        let event: Event = serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(reply))?;
+        let index = reply.headers.get("x-etcd-index");
         let index = index.and_then(|value| value.to_str().ok()?.parse().ok());
         Ok(KeyAnswer {
             event,
             index: index.unwrap_or(0),
-            document: answer.text().trim_end().to_owned(),
+            document: reply.text().trim_end().to_owned(),
         })
     }
 
     /// What an answer that is no success says.
-    fn refusal(&self, answer: &Answer) -> SdkError {
-        match serde_json::from_slice::<ErrorBody>(&answer.body) {
+    fn parse_error(&self, reply: &Answer) -> SdkError {
+        match serde_json::from_slice::<ErrorBody>(&reply.body) {
             Ok(error) => SdkError::Store {
-                status: answer.status.as_u16(),
+                status: reply.status.as_u16(),
                 code: error.error_code,
                 message: error.message,
                 cause: error.cause,
                 index: error.index,
             },
-            Err(_) => self.unexpected(answer),
+            Err(_) => self.unexpected(reply),
         }
     }
 
     /// The error for an answer that the API does not know.
-    fn unexpected(&self, answer: &Answer) -> SdkError {
+    fn unexpected(&self, reply: &Answer) -> SdkError {
         self.member(self.preferred.load(Ordering::Relaxed))
-            .unexpected(answer)
+            .unexpected(reply)
     }
 
     fn member(&self, at: usize) -> &Transport {
@@ -392,40 +396,42 @@ impl EtcdClient {
     }
 
     async fn exchange(&self, method: &Method, path: &str, form: Option<String>) -> Result<Answer, SdkError> {
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method,
             path,
             body: form.as_deref().map(|form| (FORM_TYPE, form)),
         };
-        self.attempt(&outgoing).await.map_err(Failures::into_error)
+        self.send_with_failover(&outgoing)
+            .await
+            .map_err(Failures::into_error)
     }
 
     /// Asks one member after the other, beginning with the one that answered last.
     ///
     /// A read goes on to the next member after every failure. A write goes on only where no connection was made:
     /// anything later may have been carried out, and a second try could do it twice.
-    async fn attempt(&self, outgoing: &Outgoing<'_>) -> Result<Answer, Failures> {
+    async fn send_with_failover(&self, outgoing: &OutgoingRequest<'_>) -> Result<Answer, Failures> {
         let first = self.preferred.load(Ordering::Relaxed);
         let read = outgoing.method.is_safe();
         let mut failures = Failures::default();
         for at in first..first + self.members.len() {
             let member = self.member(at);
-            let more = at + 1 < first + self.members.len();
-            let error = match member.send(self.prepared(member, outgoing)).await {
-                Ok(answer) if read && no_leader(answer.status) && more => member.unexpected(&answer),
-                Ok(answer) => {
+            let has_next = at + 1 < first + self.members.len();
+            let error = match member.send(self.build_call(member, outgoing)).await {
+                Ok(reply) if read && no_leader(reply.status) && has_next => member.unexpected(&reply),
+                Ok(reply) => {
                     self.preferred.store(at % self.members.len(), Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(reply);
                 }
                 Err(error) => error,
             };
             // Of a read that was answered, the only error is a member without a leader.
-            let goes_on = matches!(error, SdkError::Connect { .. } | SdkError::Tls { .. })
+            let try_next = matches!(error, SdkError::Connect { .. } | SdkError::Tls { .. })
                 || read && (error.is_connection() || matches!(error, SdkError::Unexpected { .. }));
-            let is_silent = error.is_connection();
+            let is_unresponsive = error.is_connection();
             failures.push(error);
-            if !goes_on {
-                if is_silent {
+            if !try_next {
+                if is_unresponsive {
                     // It may take connections and hang: the next request begins with another one.
                     let next = (at + 1) % self.members.len();
                     self.preferred.store(next, Ordering::Relaxed);
@@ -436,7 +442,7 @@ impl EtcdClient {
         Err(failures)
     }
 
-    fn prepared(&self, member: &Transport, outgoing: &Outgoing<'_>) -> Call {
+    fn build_call(&self, member: &Transport, outgoing: &OutgoingRequest<'_>) -> Call {
         if let Some(Observer(observer)) = &self.observer {
             let url = format!("{}{}", member.endpoint(), outgoing.path);
             observer(outgoing.method, &url, outgoing.body.map(|(_, text)| text));
@@ -445,10 +451,10 @@ impl EtcdClient {
         if let Some((kind, text)) = outgoing.body {
             call = call.body(kind, text.to_owned());
         }
-        if let Some(words) = &self.authorization {
-            call = call.header(AUTHORIZATION, words.clone());
+        if let Some(credentials) = &self.authorization {
+            call = call.header(AUTHORIZATION, credentials.clone());
         }
-        if let Some((name, value)) = &self.more {
+        if let Some((name, value)) = &self.extra_header {
             call = call.header(
                 name.clone(),
                 value.read().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -487,7 +493,7 @@ fn path(prefix: &str, key: &str, query: &Query) -> String {
     let mut path = prefix.to_owned();
     if !key.is_empty() {
         path.push('/');
-        path.extend(utf8_percent_encode(key, PATH));
+        path.extend(utf8_percent_encode(key, PATH_ENCODE_SET));
     } else {
         path.push('/');
     }
@@ -515,7 +521,7 @@ impl Query {
         }
         self.text.push_str(name);
         self.text.push('=');
-        self.text.extend(utf8_percent_encode(value, FORM));
+        self.text.extend(utf8_percent_encode(value, FORM_ENCODE_SET));
     }
 
     /// Only when it is set: the defaults of the APIs are false.
@@ -532,7 +538,7 @@ impl Query {
     }
 
     /// A path with this query.
-    pub(crate) fn onto(&self, path: &str) -> String {
+    pub(crate) fn append_to(&self, path: &str) -> String {
         if self.text.is_empty() {
             path.to_owned()
         } else {

@@ -92,13 +92,13 @@ impl Unpack {
             return archive.unpack(&self.into);
         };
         // Unpacked beside its place, then moved there at once.
-        let beside = self.into.join(format!(".{wanted}.{}", std::process::id()));
-        fs::create_dir(&beside)?;
+        let temp_dir = self.into.join(format!(".{wanted}.{}", std::process::id()));
+        fs::create_dir(&temp_dir)?;
         let target = self.into.join(wanted);
         let moved = archive
-            .unpack(&beside)
-            .and_then(|()| fs::rename(beside.join(name), target));
-        let cleared = fs::remove_dir_all(&beside);
+            .unpack(&temp_dir)
+            .and_then(|()| fs::rename(temp_dir.join(name), target));
+        let cleared = fs::remove_dir_all(&temp_dir);
         moved.and(cleared)
     }
 }
@@ -108,9 +108,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_packed_comes_out_again_and_stays_inside() {
-        let folder = std::env::temp_dir().join(format!("berth-sdk-local-{}", std::process::id()));
-        let (from, to) = (folder.join("from"), folder.join("to"));
+    fn archives_round_trip_and_cannot_escape_destination() {
+        let directory = std::env::temp_dir().join(format!("berth-sdk-local-{}", std::process::id()));
+        let (from, to) = (directory.join("from"), directory.join("to"));
         fs::create_dir_all(from.join("sub")).expect("made");
         fs::create_dir_all(&to).expect("made");
         fs::write(from.join("sub/file"), "text").expect("written");
@@ -144,7 +144,7 @@ mod tests {
         header.set_cksum();
         builder.append(&header, &b"x"[..]).expect("packed");
         drop(unpack(&builder.into_inner().expect("bytes"), None));
-        assert!(!folder.join("evil").exists());
+        assert!(!directory.join("evil").exists());
         unpack(b"no archive at all", None).expect_err("refused");
         let names: Vec<_> = fs::read_dir(&to)
             .expect("listed")
@@ -152,6 +152,6 @@ mod tests {
             .map(|entry| entry.file_name())
             .collect();
         assert_eq!(names.len(), 4, "{names:?}");
-        fs::remove_dir_all(&folder).expect("removed");
+        fs::remove_dir_all(&directory).expect("removed");
     }
 }

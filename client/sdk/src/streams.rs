@@ -17,15 +17,15 @@ use tokio::io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf};
 const READ_SIZE: usize = 32 * 1024;
 
 /// Longest line of a JSON stream; a longer one is a broken stream.
-const LONGEST_LINE: usize = 4 * 1024 * 1024;
+const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The pieces of an answer's body.
 #[derive(Debug)]
-struct Pieces {
+struct BodyChunks {
     body: Incoming,
 }
 
-impl Pieces {
+impl BodyChunks {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             match self.body.frame().await {
@@ -45,13 +45,13 @@ impl Pieces {
 /// A tar archive that is coming in.
 #[derive(Debug)]
 pub struct ArchiveStream {
-    pieces: Pieces,
+    chunks: BodyChunks,
 }
 
 impl ArchiveStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            pieces: Pieces {
+            chunks: BodyChunks {
                 body: response.into_body(),
             },
         }
@@ -62,7 +62,7 @@ impl ArchiveStream {
     /// # Errors
     /// A broken connection: an archive that could not be finished ends so, too.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        self.pieces.next().await
+        self.chunks.next().await
     }
 }
 
@@ -77,7 +77,7 @@ fn unframed(bytes: &[u8]) -> Frame {
 /// Output of a container, cut into frames.
 #[derive(Debug)]
 pub struct FrameStream {
-    pieces: Pieces,
+    chunks: BodyChunks,
     decoder: FrameDecoder,
     raw: bool,
 }
@@ -85,7 +85,7 @@ pub struct FrameStream {
 impl FrameStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            pieces: Pieces {
+            chunks: BodyChunks {
                 body: response.into_body(),
             },
             decoder: FrameDecoder::new(),
@@ -108,7 +108,7 @@ impl FrameStream {
             if let Some(frame) = self.decoder.next_frame().map_err(io::Error::other)? {
                 return Ok(Some(frame));
             }
-            match self.pieces.next().await? {
+            match self.chunks.next().await? {
                 Some(bytes) if self.raw => return Ok(Some(unframed(&bytes))),
                 Some(bytes) => self.decoder.push(&bytes),
                 None => return self.decoder.finish().map(|()| None).map_err(io::Error::other),
@@ -120,25 +120,28 @@ impl FrameStream {
 /// JSON documents, one on each line.
 #[derive(Debug)]
 pub struct LineStream {
-    pieces: Pieces,
+    chunks: BodyChunks,
     buffer: Vec<u8>,
-    longest: usize,
+    max_line_bytes: usize,
 }
 
 impl LineStream {
     pub(crate) fn new(response: Response<Incoming>) -> Self {
         Self {
-            pieces: Pieces {
+            chunks: BodyChunks {
                 body: response.into_body(),
             },
             buffer: Vec::new(),
-            longest: LONGEST_LINE,
+            max_line_bytes: MAX_LINE_BYTES,
         }
     }
 
     /// The same with another limit on the bytes of a line.
-    pub(crate) fn with_longest(self, longest: usize) -> Self {
-        Self { longest, ..self }
+    pub(crate) fn with_max_line_bytes(self, max_line_bytes: usize) -> Self {
+        Self {
+            max_line_bytes,
+            ..self
+        }
     }
 
     /// The next line without its end; `None` at the end of the stream. Empty lines are left out.
@@ -155,13 +158,13 @@ impl LineStream {
                 }
                 continue;
             }
-            if self.buffer.len() > self.longest {
+            if self.buffer.len() > self.max_line_bytes {
                 return Err(io::Error::other(format!(
                     "a line is longer than {} bytes",
-                    self.longest
+                    self.max_line_bytes
                 )));
             }
-            match self.pieces.next().await? {
+            match self.chunks.next().await? {
                 Some(bytes) => self.buffer.extend_from_slice(&bytes),
                 None => {
                     let rest = String::from_utf8_lossy(&std::mem::take(&mut self.buffer))

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_tls::{
-    Anybody, Authorities, FileError, Pem, Servers, Shown, ShownError, VERSIONS, provider, system_authorities,
+    CaServerVerifier, FileError, InsecureVerifier, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS,
+    provider, system_ca_bundle,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -18,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Longest handshake. A server that is there needs milliseconds.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The files for TLS, all in PEM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -93,10 +94,10 @@ impl From<FileError> for TlsFilesError {
     }
 }
 
-impl From<ShownError> for TlsFilesError {
-    fn from(wrong: ShownError) -> Self {
+impl From<TlsIdentityError> for TlsFilesError {
+    fn from(wrong: TlsIdentityError) -> Self {
         match wrong {
-            ShownError::Cert(error) | ShownError::Key(error) => error.into(),
+            TlsIdentityError::Cert(error) | TlsIdentityError::Key(error) => error.into(),
         }
     }
 }
@@ -152,7 +153,7 @@ pub enum TlsProblem {
 
 impl TlsProblem {
     /// Whether only the connection failed, as it does when a server ends or begins, and no certificate.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Slow => true,
             Self::Other(error) => error.get_ref().is_none_or(|inner| !inner.is::<Error>()),
@@ -185,10 +186,10 @@ impl ClientTls {
     pub fn new(files: &TlsFiles) -> Result<Self, TlsFilesError> {
         let provider = Arc::new(provider());
         let verifier: Arc<dyn ServerCertVerifier> = if files.insecure {
-            Arc::new(Anybody(Arc::clone(&provider)))
+            Arc::new(InsecureVerifier(Arc::clone(&provider)))
         } else {
-            let known = authorities(files.ca.as_deref(), Arc::clone(&provider))?;
-            Arc::new(Servers::new(Arc::new(known)))
+            let trusted = load_trusted_cas(files.ca.as_deref(), Arc::clone(&provider))?;
+            Arc::new(CaServerVerifier::new(Arc::new(trusted)))
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(VERSIONS)
@@ -198,8 +199,8 @@ impl ClientTls {
         let mut config = match (&files.cert, &files.key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
-                let shown = Shown::new(&Pem::read(cert)?, &Pem::read(key)?, &provider)?;
-                builder.with_client_cert_resolver(shown.to_all())
+                let identity = TlsIdentity::new(&Pem::read(cert)?, &Pem::read(key)?, &provider)?;
+                builder.with_client_cert_resolver(identity.resolver())
             }
             (Some(_), None) | (None, Some(_)) => return Err(TlsFilesError::Half),
         };
@@ -210,9 +211,9 @@ impl ClientTls {
     }
 
     /// What is used where nothing was said: the system's authorities and no certificate. They are read once.
-    fn usual() -> Result<Self, TlsProblem> {
-        static USUAL: OnceLock<Result<ClientTls, Arc<TlsFilesError>>> = OnceLock::new();
-        let usual = USUAL.get_or_init(|| Self::new(&TlsFiles::default()).map_err(Arc::new));
+    fn system_default() -> Result<Self, TlsProblem> {
+        static DEFAULT: OnceLock<Result<ClientTls, Arc<TlsFilesError>>> = OnceLock::new();
+        let usual = DEFAULT.get_or_init(|| Self::new(&TlsFiles::default()).map_err(Arc::new));
         usual.clone().map_err(TlsProblem::Files)
     }
 }
@@ -225,18 +226,18 @@ pub(crate) async fn connect(
 ) -> Result<TlsStream<TcpStream>, TlsProblem> {
     let tls = match tls {
         Some(tls) => tls.clone(),
-        None => ClientTls::usual()?,
+        None => ClientTls::system_default()?,
     };
     let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsProblem::Host(host.to_owned()))?;
     match timeout(
-        HANDSHAKE_LIMIT,
+        HANDSHAKE_TIMEOUT,
         TlsConnector::from(tls.config).connect(name, socket),
     )
     .await
     {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(inner) => problem(inner, host).unwrap_or(TlsProblem::Other(error)),
+            Some(inner) => classify_error(inner, host).unwrap_or(TlsProblem::Other(error)),
             None => TlsProblem::Other(error),
         }),
         Err(_) => Err(TlsProblem::Slow),
@@ -245,12 +246,12 @@ pub(crate) async fn connect(
 
 /// What TLS said within the failure of a request. With TLS 1.3 a server looks at the client's certificate when the handshake
 /// has ended for the client; such a request was not carried out.
-pub(crate) fn refusal_within(error: &(dyn std::error::Error + 'static)) -> Option<TlsProblem> {
+pub(crate) fn find_alert(error: &(dyn std::error::Error + 'static)) -> Option<TlsProblem> {
     let mut next = Some(error);
     while let Some(error) = next {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         if let Some(Error::AlertReceived(alert)) = inner.and_then(|inner| inner.downcast_ref()) {
-            return of_alert(*alert);
+            return classify_alert(*alert);
         }
         next = error.source();
     }
@@ -258,11 +259,11 @@ pub(crate) fn refusal_within(error: &(dyn std::error::Error + 'static)) -> Optio
 }
 
 /// `None` for what has no words of its own: a fault of one of the two programs, of which its own text says the most.
-fn problem(error: &Error, host: &str) -> Option<TlsProblem> {
+fn classify_error(error: &Error, host: &str) -> Option<TlsProblem> {
     if let Error::InvalidCertificate(error) = error {
-        of_certificate(error, host)
+        classify_certificate_error(error, host)
     } else if let Error::AlertReceived(alert) = error {
-        of_alert(*alert)
+        classify_alert(*alert)
     } else if let Error::InvalidMessage(_) = error {
         Some(TlsProblem::Plain)
     } else if let Error::PeerIncompatible(_) = error {
@@ -272,7 +273,7 @@ fn problem(error: &Error, host: &str) -> Option<TlsProblem> {
     }
 }
 
-fn of_certificate(error: &CertificateError, host: &str) -> Option<TlsProblem> {
+fn classify_certificate_error(error: &CertificateError, host: &str) -> Option<TlsProblem> {
     use CertificateError as E;
     let other_name = |names| {
         Some(TlsProblem::OtherName {
@@ -298,7 +299,7 @@ fn of_certificate(error: &CertificateError, host: &str) -> Option<TlsProblem> {
 }
 
 /// What alerts say about the client's certificate.
-const REFUSALS: [(AlertDescription, &str); 7] = [
+const CLIENT_CERT_ALERTS: [(AlertDescription, &str); 7] = [
     (AlertDescription::BadCertificate, "bad certificate"),
     (AlertDescription::UnsupportedCertificate, "not for clients"),
     (AlertDescription::CertificateRevoked, "revoked"),
@@ -311,24 +312,30 @@ const REFUSALS: [(AlertDescription, &str); 7] = [
     (AlertDescription::AccessDenied, "access denied"),
 ];
 
-fn of_alert(alert: AlertDescription) -> Option<TlsProblem> {
+fn classify_alert(alert: AlertDescription) -> Option<TlsProblem> {
     if alert == AlertDescription::CertificateRequired {
         Some(TlsProblem::Demanded)
     } else if alert == AlertDescription::ProtocolVersion {
         Some(TlsProblem::Version)
     } else {
-        let refusal = REFUSALS.iter().find(|(known, _)| *known == alert);
-        refusal.map(|(_, words)| TlsProblem::Refused(words))
+        let entry = CLIENT_CERT_ALERTS.iter().find(|(known, _)| *known == alert);
+        entry.map(|(_, reason)| TlsProblem::Refused(reason))
     }
 }
 
-fn authorities(named: Option<&Path>, provider: Arc<CryptoProvider>) -> Result<Authorities, TlsFilesError> {
-    if let Some(path) = named {
+fn load_trusted_cas(
+    ca_file: Option<&Path>,
+    provider: Arc<CryptoProvider>,
+) -> Result<TrustedCas, TlsFilesError> {
+    if let Some(path) = ca_file {
         let pem = Pem::read(path)?;
-        let known = Authorities::new(pem.certificates()?, provider);
-        return known.map_err(|source| pem.unusable(source).into());
+        let trusted = TrustedCas::new(pem.certificates()?, provider);
+        return trusted.map_err(|source| pem.unusable(source).into());
     }
-    let path = system_authorities().ok_or(TlsFilesError::NoAuthorities)?;
+    let path = system_ca_bundle().ok_or(TlsFilesError::NoAuthorities)?;
     // What a system believes may be of old kinds here and there.
-    Ok(Authorities::known(Pem::read(&path)?.certificates()?, provider))
+    Ok(TrustedCas::from_parsable(
+        Pem::read(&path)?.certificates()?,
+        provider,
+    ))
 }

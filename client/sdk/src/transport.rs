@@ -18,24 +18,24 @@ use tokio::time::timeout;
 
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
-use crate::kept::KeptConnections;
+use crate::pool::ConnectionPool;
 use crate::tls::{self, ClientTls, TlsProblem};
 
 /// Longest wait for a connection. A host that is down answers nothing at all; the next endpoint should have its turn.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After so long without a byte the kernel asks the other host whether it is there. A watch waits in silence, and would wait on
 /// at a host that is gone or cut off.
-const SILENCE: Duration = Duration::from_secs(2);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 /// Between two such questions, and how many of them without an answer end the connection.
-const PROBE: Duration = Duration::from_secs(1);
-const PROBES: u32 = 2;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 2;
 
 /// Longest whole answer that is kept in memory. A listing of a full store stays far below; a longer one is an error.
-const LONGEST_ANSWER: usize = 256 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
 /// How much of an unexpected answer an error shows.
-const LONGEST_EXCERPT: usize = 200;
+const MAX_EXCERPT_BYTES: usize = 200;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -110,10 +110,10 @@ impl Call {
 }
 
 /// Has the kernel end the connection when the other host is gone.
-fn probe_silence(stream: &TcpStream) -> io::Result<()> {
-    sockopt::set_tcp_keepidle(stream, SILENCE)?;
-    sockopt::set_tcp_keepintvl(stream, PROBE)?;
-    sockopt::set_tcp_keepcnt(stream, PROBES)?;
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
     Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
@@ -127,9 +127,9 @@ pub struct Transport {
     endpoint: Endpoint,
     tls: Option<ClientTls>,
     /// A host that falls silent ends the connection.
-    probes: bool,
+    keepalive: bool,
     /// Connections for the next requests; without it each request has its own.
-    kept: Option<KeptConnections>,
+    pool: Option<ConnectionPool>,
 }
 
 impl Transport {
@@ -139,16 +139,16 @@ impl Transport {
         Self {
             endpoint,
             tls: None,
-            probes: true,
-            kept: None,
+            keepalive: true,
+            pool: None,
         }
     }
 
     /// The same where a connection outlives an outage of the network: a session in a container cannot begin anew elsewhere.
     #[must_use]
-    pub(crate) fn patient(self) -> Self {
+    pub(crate) fn without_keepalive(self) -> Self {
         Self {
-            probes: false,
+            keepalive: false,
             ..self
         }
     }
@@ -161,9 +161,9 @@ impl Transport {
 
     /// The same, using a connection again for a request that comes within `rest`.
     #[must_use]
-    pub(crate) fn keeping_connections(self, rest: Duration) -> Self {
+    pub(crate) fn keeping_connections(self, idle_timeout: Duration) -> Self {
         Self {
-            kept: Some(KeptConnections::new(rest)),
+            pool: Some(ConnectionPool::new(idle_timeout)),
             ..self
         }
     }
@@ -179,14 +179,14 @@ impl Transport {
     /// # Errors
     /// [`SdkError::Connect`] and [`SdkError::Tls`] when the request was not seen; any other when its fate is unknown.
     pub async fn send(&self, call: Call) -> Result<Answer, SdkError> {
-        let Some(kept) = &self.kept else {
+        let Some(pool) = &self.pool else {
             let response = self.open(call).await?;
             return self.collect(response).await;
         };
-        let (response, connection) = self.ask_again(kept, call).await.inspect_err(|_| kept.clear())?;
-        let answer = self.collect(response).await?;
-        kept.keep(connection);
-        Ok(answer)
+        let (response, connection) = self.send_pooled(pool, call).await.inspect_err(|_| pool.clear())?;
+        let reply = self.collect(response).await?;
+        pool.put(connection);
+        Ok(reply)
     }
 
     /// Sends a request and returns at the head of the answer.
@@ -194,21 +194,24 @@ impl Transport {
         let limit = call.limit;
         let mut connection = self.connection(limit).await?;
         let response = connection.send_request(self.request(call)?);
-        self.within(limit, response)
+        self.with_timeout(limit, response)
             .await?
             .map_err(|error| self.broken(error))
     }
 
     /// Sends a request over a connection that is there, or over a new one if that takes no more requests.
-    async fn ask_again(
+    async fn send_pooled(
         &self,
-        kept: &KeptConnections,
+        pool: &ConnectionPool,
         call: Call,
     ) -> Result<(Response<Incoming>, SendRequest<Body>), SdkError> {
         let limit = call.limit;
         let mut request = self.request(call)?;
-        if let Some(mut connection) = kept.take().await {
-            match self.within(limit, connection.try_send_request(request)).await? {
+        if let Some(mut connection) = pool.take().await {
+            match self
+                .with_timeout(limit, connection.try_send_request(request))
+                .await?
+            {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut failed) => match failed.take_message() {
                     // It never left.
@@ -218,7 +221,7 @@ impl Transport {
             }
         }
         let mut connection = self.connection(limit).await?;
-        let response = self.within(limit, connection.send_request(request)).await?;
+        let response = self.with_timeout(limit, connection.send_request(request)).await?;
         Ok((response.map_err(|error| self.broken(error))?, connection))
     }
 
@@ -234,15 +237,15 @@ impl Transport {
                 let stream = self.connect(limit, TcpStream::connect((host, *port))).await?;
                 // A request is one small write; waiting for more to send with it only costs time.
                 drop(stream.set_nodelay(true));
-                if self.probes {
+                if self.keepalive {
                     // Without it the connection is as good, until its host falls silent.
-                    drop(probe_silence(&stream));
+                    drop(enable_keepalive(&stream));
                 }
                 if !secure {
                     return self.handshake(stream).await;
                 }
                 let stream = tls::connect(self.tls.as_ref(), stream, host).await;
-                let stream = stream.map_err(|source| self.refused(source))?;
+                let stream = stream.map_err(|source| self.tls_error(source))?;
                 self.handshake(stream).await
             }
             Endpoint::Unix(path) => {
@@ -257,7 +260,7 @@ impl Transport {
         limit: Option<Duration>,
         connecting: impl Future<Output = io::Result<S>>,
     ) -> Result<S, SdkError> {
-        let limit = limit.map_or(CONNECT_LIMIT, |limit| limit.min(CONNECT_LIMIT));
+        let limit = limit.map_or(CONNECT_TIMEOUT, |limit| limit.min(CONNECT_TIMEOUT));
         let connected = timeout(limit, connecting).await;
         connected
             .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
@@ -271,24 +274,24 @@ impl Transport {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let shaken = http1::handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = shaken.map_err(|error| self.broken(error))?;
+        let result = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = result.map_err(|error| self.broken(error))?;
         // Ends by itself when its sender is gone and the last answer has been read or dropped.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }
 
     /// Waits for the head of an answer.
-    async fn within<A>(
+    async fn with_timeout<A>(
         &self,
         limit: Option<Duration>,
-        answer: impl Future<Output = A>,
+        reply: impl Future<Output = A>,
     ) -> Result<A, SdkError> {
         let Some(limit) = limit else {
-            return Ok(answer.await);
+            return Ok(reply.await);
         };
-        let answered = timeout(limit, answer).await;
-        answered.map_err(|_| SdkError::TimedOut {
+        let result = timeout(limit, reply).await;
+        result.map_err(|_| SdkError::TimedOut {
             endpoint: self.endpoint.clone(),
             seconds: limit.as_secs(),
         })
@@ -315,13 +318,15 @@ impl Transport {
 
     /// Reads the rest of an answer.
     pub(crate) async fn collect(&self, response: Response<Incoming>) -> Result<Answer, SdkError> {
-        let (head, body) = response.into_parts();
-        let body = http_body_util::Limited::new(body, LONGEST_ANSWER).collect().await;
+        let (parts, body) = response.into_parts();
+        let body = http_body_util::Limited::new(body, MAX_RESPONSE_BYTES)
+            .collect()
+            .await;
         let body = body.map_err(|source| {
             if source.is::<http_body_util::LengthLimitError>() {
                 SdkError::TooLong {
                     endpoint: self.endpoint.clone(),
-                    limit: LONGEST_ANSWER,
+                    limit: MAX_RESPONSE_BYTES,
                 }
             } else {
                 SdkError::Broken {
@@ -331,13 +336,13 @@ impl Transport {
             }
         })?;
         Ok(Answer {
-            status: head.status,
-            headers: head.headers,
+            status: parts.status,
+            headers: parts.headers,
             body: body.to_bytes(),
         })
     }
 
-    fn refused(&self, source: TlsProblem) -> SdkError {
+    fn tls_error(&self, source: TlsProblem) -> SdkError {
         SdkError::Tls {
             endpoint: self.endpoint.clone(),
             source,
@@ -345,8 +350,8 @@ impl Transport {
     }
 
     pub(crate) fn broken(&self, error: hyper::Error) -> SdkError {
-        if let Some(refusal) = tls::refusal_within(&error) {
-            return self.refused(refusal);
+        if let Some(alert) = tls::find_alert(&error) {
+            return self.tls_error(alert);
         }
         SdkError::Broken {
             endpoint: self.endpoint.clone(),
@@ -355,15 +360,15 @@ impl Transport {
     }
 
     /// The error for an answer that the API does not know.
-    pub(crate) fn unexpected(&self, answer: &Answer) -> SdkError {
-        let text = answer.text();
-        let end = (0..=LONGEST_EXCERPT.min(text.len()))
+    pub(crate) fn unexpected(&self, reply: &Answer) -> SdkError {
+        let text = reply.text();
+        let end = (0..=MAX_EXCERPT_BYTES.min(text.len()))
             .rev()
             .find(|at| text.is_char_boundary(*at))
             .unwrap_or(0);
         SdkError::Unexpected {
             endpoint: self.endpoint.clone(),
-            status: answer.status.as_u16(),
+            status: reply.status.as_u16(),
             text: text[..end].trim().to_owned(),
         }
     }

@@ -12,16 +12,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// Answers one connection after the other with these texts and returns the requests.
-async fn server(answers: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) {
+async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let served = tokio::spawn(async move {
         let mut requests = Vec::new();
-        for answer in answers {
+        for reply in replies {
             let (stream, _) = listener.accept().await.expect("a connection");
             let mut stream = BufReader::new(stream);
             requests.push(request(&mut stream).await);
-            stream.write_all(&answer).await.expect("an answer");
+            stream.write_all(&reply).await.expect("an answer");
             stream.shutdown().await.expect("an end");
         }
         requests
@@ -31,14 +31,14 @@ async fn server(answers: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) 
 
 /// The head and the body of a request; chunks are joined.
 async fn request(stream: &mut BufReader<TcpStream>) -> String {
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
+    let mut headers = String::new();
+    while !headers.ends_with("\r\n\r\n") {
         assert!(
-            stream.read_line(&mut head).await.expect("a line") > 0,
-            "cut off: {head}"
+            stream.read_line(&mut headers).await.expect("a line") > 0,
+            "cut off: {headers}"
         );
     }
-    let lower = head.to_lowercase();
+    let lower = headers.to_lowercase();
     let length = lower
         .lines()
         .find_map(|line| line.strip_prefix("content-length: "));
@@ -61,12 +61,12 @@ async fn request(stream: &mut BufReader<TcpStream>) -> String {
     }
     format!(
         "{}\n{}",
-        head.lines().next().unwrap_or_default(),
+        headers.lines().next().unwrap_or_default(),
         String::from_utf8_lossy(&body)
     )
 }
 
-fn answer(status: &str, body: &str) -> Vec<u8> {
+fn http_response(status: &str, body: &str) -> Vec<u8> {
     format!(
         "HTTP/1.1 {status}\r\nX-Etcd-Index: 7\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
@@ -79,11 +79,18 @@ const HELLO: &str =
 
 #[tokio::test]
 async fn a_value_is_read_and_written() {
-    let (address, served) = server(vec![answer("200 OK", HELLO), answer("201 Created", HELLO)]).await;
+    let (address, served) = server(vec![
+        http_response("200 OK", HELLO),
+        http_response("201 Created", HELLO),
+    ])
+    .await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
-    let seen = client.get("/m", GetOptions::default()).await.expect("an answer");
-    assert_eq!((seen.event.node.value.as_deref(), seen.index), (Some("Hello"), 7));
-    assert_eq!(seen.document, HELLO);
+    let response = client.get("/m", GetOptions::default()).await.expect("an answer");
+    assert_eq!(
+        (response.event.node.value.as_deref(), response.index),
+        (Some("Hello"), 7)
+    );
+    assert_eq!(response.document, HELLO);
     let options = SetOptions {
         ttl: Some(5),
         prev_exist: Some(false),
@@ -99,9 +106,9 @@ async fn a_value_is_read_and_written() {
 }
 
 #[tokio::test]
-async fn a_refusal_carries_the_number_of_the_store() {
+async fn store_error_has_error_code() {
     let body = r#"{"errorCode":100,"message":"Key not found","cause":"/nope","index":3}"#;
-    let (address, _served) = server(vec![answer("404 Not Found", body)]).await;
+    let (address, _served) = server(vec![http_response("404 Not Found", body)]).await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
     let error = client
         .get("/nope", GetOptions::default())
@@ -112,20 +119,20 @@ async fn a_refusal_carries_the_number_of_the_store() {
 }
 
 #[tokio::test]
-async fn the_next_member_answers_for_one_that_is_down() {
+async fn fails_over_when_a_member_is_down() {
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let nobody = down.local_addr().expect("an address");
+    let closed_address = down.local_addr().expect("an address");
     drop(down);
-    let (address, _served) = server(vec![answer("200 OK", HELLO)]).await;
-    let client = EtcdClient::from_list(&format!("{nobody},{address}")).expect("a client");
+    let (address, _served) = server(vec![http_response("200 OK", HELLO)]).await;
+    let client = EtcdClient::from_list(&format!("{closed_address},{address}")).expect("a client");
     client
         .get("/m", GetOptions::default())
         .await
         .expect("the second one's answer");
-    let alone = EtcdClient::from_list(&nobody.to_string()).expect("a client");
+    let alone = EtcdClient::from_list(&closed_address.to_string()).expect("a client");
     let error = alone.get("/m", GetOptions::default()).await.expect_err("nobody");
     assert!(
-        error.is_connection() && error.to_string().contains(&nobody.to_string()),
+        error.is_connection() && error.to_string().contains(&closed_address.to_string()),
         "{error}"
     );
 }
@@ -134,7 +141,7 @@ async fn the_next_member_answers_for_one_that_is_down() {
 async fn a_write_is_not_sent_twice() {
     // The first member takes the write and says nothing: it may have been carried out.
     let (silent, _first) = server(vec![Vec::new()]).await;
-    let (second, _second) = server(vec![answer("200 OK", HELLO)]).await;
+    let (second, _second) = server(vec![http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&format!("{silent},{second}")).expect("a client");
     let error = client
         .set("/m", "x", &SetOptions::default())
@@ -144,15 +151,15 @@ async fn a_write_is_not_sent_twice() {
 }
 
 #[tokio::test]
-async fn an_empty_answer_of_a_watch_is_asked_again() {
-    let (address, served) = server(vec![answer("200 OK", ""), answer("200 OK", HELLO)]).await;
+async fn watch_retries_after_empty_response() {
+    let (address, served) = server(vec![http_response("200 OK", ""), http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
     let options = WatchOptions {
         recursive: true,
         wait_index: Some(4),
     };
-    let seen = client.watch("/m", options).await.expect("an event");
-    assert_eq!(seen.event.node.modified_index, 4);
+    let response = client.watch("/m", options).await.expect("an event");
+    assert_eq!(response.event.node.modified_index, 4);
     let requests = served.await.expect("requests");
     assert_eq!(
         requests,
@@ -165,11 +172,11 @@ fn engine(address: SocketAddr) -> EngineClient {
 }
 
 #[tokio::test]
-async fn a_refusal_of_the_engine_carries_its_words() {
+async fn engine_error_has_message() {
     let (address, _served) = server(vec![
-        answer("404 Not Found", r#"{"message":"No such container: web"}"#),
-        answer("400 Bad Request", "client version 1.11 is too old\n"),
-        answer("304 Not Modified", ""),
+        http_response("404 Not Found", r#"{"message":"No such container: web"}"#),
+        http_response("400 Bad Request", "client version 1.11 is too old\n"),
+        http_response("304 Not Modified", ""),
     ])
     .await;
     let error = engine(address).inspect("web").await.expect_err("a refusal");
@@ -183,10 +190,10 @@ async fn a_refusal_of_the_engine_carries_its_words() {
 }
 
 #[tokio::test]
-async fn an_archive_is_sent_and_its_failure_is_told() {
+async fn import_uploads_archive_and_reports_errors() {
     let (address, served) = server(vec![
-        answer("200 OK", "{\"status\":\"sha256:12\"}\r\n"),
-        answer(
+        http_response("200 OK", "{\"status\":\"sha256:12\"}\r\n"),
+        http_response(
             "200 OK",
             "{\"status\":\"half\"}\r\n{\"errorDetail\":{\"message\":\"m\"},\"error\":\"no tar\"}\r\n",
         ),
@@ -212,7 +219,7 @@ async fn an_archive_is_sent_and_its_failure_is_told() {
 }
 
 #[tokio::test]
-async fn logs_are_cut_into_frames() {
+async fn logs_are_demultiplexed() {
     let mut body = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n".to_vec();
     encode_frame(Stream::Stdout, b"out\n", &mut body);
     encode_frame(Stream::Stderr, b"err\n", &mut body);
@@ -235,8 +242,8 @@ async fn logs_are_cut_into_frames() {
 }
 
 #[tokio::test]
-async fn a_wait_gives_the_exit_code() {
-    let (address, _served) = server(vec![answer("200 OK", r#"{"StatusCode":3}"#)]).await;
+async fn wait_returns_exit_code() {
+    let (address, _served) = server(vec![http_response("200 OK", r#"{"StatusCode":3}"#)]).await;
     let wait = engine(address)
         .wait("web", WaitCondition::NextExit)
         .await
@@ -245,15 +252,15 @@ async fn a_wait_gives_the_exit_code() {
 }
 
 #[tokio::test]
-async fn input_goes_to_the_container_and_output_comes_after_its_end() {
+async fn attach_reads_output_after_stdin_is_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let container = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.expect("a connection");
         let mut stream = BufReader::new(stream);
         request(&mut stream).await;
-        let head = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
-        stream.write_all(head).await.expect("a head");
+        let headers = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+        stream.write_all(headers).await.expect("a head");
         let mut input = Vec::new();
         stream
             .read_to_end(&mut input)

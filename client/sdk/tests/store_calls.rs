@@ -9,23 +9,23 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// Answers one request after the other and returns them.
-async fn server(answers: Vec<(&'static str, &'static str)>) -> (SocketAddr, JoinHandle<Vec<String>>) {
+async fn server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let served = tokio::spawn(async move {
         let mut requests = Vec::new();
-        for (status, body) in answers {
+        for (status, body) in replies {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut text = String::new();
-            let mut piece = [0; 4096];
+            let mut chunk = [0; 4096];
             while !text.contains("\r\n\r\n") {
-                let count = stream.read(&mut piece).await.expect("a request");
-                text.push_str(&String::from_utf8_lossy(&piece[..count]));
+                let count = stream.read(&mut chunk).await.expect("a request");
+                text.push_str(&String::from_utf8_lossy(&chunk[..count]));
             }
             requests.push(text);
             let length = body.len();
-            let answer = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}");
-            stream.write_all(answer.as_bytes()).await.expect("an answer");
+            let reply = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}");
+            stream.write_all(reply.as_bytes()).await.expect("an answer");
         }
         requests
     });
@@ -38,7 +38,7 @@ fn client(addresses: &[SocketAddr]) -> EtcdClient {
 }
 
 /// An address where nobody listens.
-async fn nobody() -> SocketAddr {
+async fn closed_address() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     listener.local_addr().expect("an address")
 }
@@ -46,23 +46,23 @@ async fn nobody() -> SocketAddr {
 const NODE: &str = r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":7,"createdIndex":7}}"#;
 
 #[tokio::test]
-async fn a_call_carries_the_user_and_is_shown_before_it_leaves() {
+async fn request_has_credentials_and_is_passed_to_observer() {
     let (address, served) = server(vec![("201 Created", NODE)]).await;
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let shown = Arc::clone(&seen);
+    let observed = Arc::new(Mutex::new(Vec::new()));
+    let recorder = Arc::clone(&observed);
     let client = client(&[address])
         .with_user("root", "x")
         .with_observer(move |method, url, form| {
             let line = format!("{method} {url} {}", form.unwrap_or_default());
-            shown.lock().expect("a list").push(line);
+            recorder.lock().expect("a list").push(line);
         });
     let call = KeysCall::put("/a b")
         .query("prevExist", false)
         .form("value", "x y");
-    let answer = client.send(&call).await.expect("an answer");
-    assert_eq!(answer.event.node.modified_index, 7);
+    let reply = client.send(&call).await.expect("an answer");
+    assert_eq!(reply.event.node.modified_index, 7);
     let wanted = format!("PUT http://{address}/v2/keys/a%20b?prevExist=false value=x+y");
-    assert_eq!(*seen.lock().expect("a list"), [wanted]);
+    assert_eq!(*observed.lock().expect("a list"), [wanted]);
     let request = served.await.expect("requests").remove(0).to_lowercase();
     assert!(
         request.contains("authorization: basic cm9vddp4"),
@@ -72,7 +72,7 @@ async fn a_call_carries_the_user_and_is_shown_before_it_leaves() {
 
 #[tokio::test]
 async fn every_member_that_was_tried_is_reported() {
-    let (one, two) = (nobody().await, nobody().await);
+    let (one, two) = (closed_address().await, closed_address().await);
     let failures = client(&[one, two])
         .send(&KeysCall::get("/a", false, false, false))
         .await
@@ -83,10 +83,10 @@ async fn every_member_that_was_tried_is_reported() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_final() {
+async fn store_error_is_not_retried() {
     let body = r#"{"errorCode":105,"message":"Key already exists","cause":"/a","index":9}"#;
     let (address, _served) = server(vec![("412 Precondition Failed", body)]).await;
-    let failures = client(&[address, nobody().await])
+    let failures = client(&[address, closed_address().await])
         .send(&KeysCall::put("/a").query("prevExist", false))
         .await
         .expect_err("a refusal");
@@ -96,7 +96,7 @@ async fn a_refusal_is_final() {
 }
 
 #[tokio::test]
-async fn who_cannot_serve_is_not_asked_first_again() {
+async fn unavailable_member_is_not_tried_first_again() {
     let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"no leader","index":0}"#;
     let (one, _served) = server(vec![("503 Service Unavailable", no_leader)]).await;
     let (two, _served) = server(vec![("200 OK", NODE), ("500 Internal Server Error", no_leader)]).await;
@@ -105,18 +105,18 @@ async fn who_cannot_serve_is_not_asked_first_again() {
     let refused = client.send(&call).await.expect_err("no leader there");
     assert!(refused.may_pass());
     client.send(&call).await.expect("the other member");
-    let answer = client.request(Method::PUT, "/mod/v2/lock/a").await;
-    assert_eq!(answer.expect("the same again").status, 500);
-    let nobody = client.request(Method::PUT, "/mod/v2/lock/a").await;
-    assert!(nobody.expect_err("both have ended").may_pass());
+    let reply = client.request(Method::PUT, "/mod/v2/lock/a").await;
+    assert_eq!(reply.expect("the same again").status, 500);
+    let result = client.request(Method::PUT, "/mod/v2/lock/a").await;
+    assert!(result.expect_err("both have ended").may_pass());
 }
 
 #[tokio::test]
-async fn members_are_read_and_their_refusals_too() {
+async fn members_and_member_errors_are_parsed() {
     let list =
         r#"{"members":[{"id":"a1","name":"one","peerURLs":["http://p:1"],"clientURLs":["http://c:1"]}]}"#;
-    let refusal = r#"{"message":"No such member: zz"}"#;
-    let (address, served) = server(vec![("200 OK", list), ("404 Not Found", refusal)]).await;
+    let error_body = r#"{"message":"No such member: zz"}"#;
+    let (address, served) = server(vec![("200 OK", list), ("404 Not Found", error_body)]).await;
     let client = client(&[address]);
     let members = client.members().await.expect("members");
     assert_eq!(
@@ -137,14 +137,14 @@ async fn members_are_read_and_their_refusals_too() {
 }
 
 #[tokio::test]
-async fn health_is_a_word_or_a_truth_value() {
-    let answers = vec![
+async fn health_accepts_string_or_boolean() {
+    let replies = vec![
         ("200 OK", r#"{"health": "true"}"#),
         ("200 OK", r#"{"health":true}"#),
         ("503 Service Unavailable", r#"{"health":"false"}"#),
         ("200 OK", "fine"),
     ];
-    let (address, _served) = server(answers).await;
+    let (address, _served) = server(replies).await;
     let client = client(&[address]);
     let endpoint = client.endpoints().next().expect("an endpoint").clone();
     assert!(client.health(&endpoint).await.expect("a word"));

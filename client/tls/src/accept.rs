@@ -17,12 +17,12 @@ const LINGER_TIME: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 64 << 10;
 
 /// What HTTP clients hear that take the port for one without TLS; the words are those of Go's servers.
-const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
+const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
     Content-Length: 48\r\nConnection: close\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// Why a connection has no TLS.
 #[derive(Debug, thiserror::Error)]
-pub enum NoTls {
+pub enum TlsAcceptError {
     /// The handshake failed: no certificate, one that is not believed, or no TLS at all.
     #[error("handshake failed")]
     Handshake(#[source] io::Error),
@@ -38,15 +38,15 @@ pub enum NoTls {
 ///
 /// # Errors
 /// The client leaves, or begins a request without TLS.
-pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, NoTls> {
+pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
-        return Err(NoTls::Io(io::ErrorKind::UnexpectedEof.into()));
+        return Err(TlsAcceptError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
     // A request begins with the name of a method, a handshake with the byte 22.
     if first[0].is_ascii_uppercase() {
-        linger(socket, PLAIN_ANSWER).await;
-        return Err(NoTls::Plain);
+        linger(socket, PLAIN_HTTP_RESPONSE).await;
+        return Err(TlsAcceptError::Plain);
     }
     Ok(socket)
 }
@@ -55,45 +55,48 @@ pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, NoTls> {
 ///
 /// # Errors
 /// The handshake fails.
-pub async fn shake(socket: TcpStream, config: Arc<ServerConfig>) -> Result<TlsStream<TcpStream>, NoTls> {
+pub async fn accept_tls(
+    socket: TcpStream,
+    config: Arc<ServerConfig>,
+) -> Result<TlsStream<TcpStream>, TlsAcceptError> {
     match TlsAcceptor::from(config).accept(socket).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, socket)) => {
             linger(socket, &[]).await;
-            Err(NoTls::Handshake(error))
+            Err(TlsAcceptError::Handshake(error))
         }
     }
 }
 
 /// Sends the last words and ends a connection so that they arrive.
-async fn linger(mut socket: TcpStream, words: &[u8]) {
-    let last = async {
-        socket.write_all(words).await?;
+async fn linger(mut socket: TcpStream, message: &[u8]) {
+    let drain = async {
+        socket.write_all(message).await?;
         socket.shutdown().await?;
-        let (mut bytes, mut left) = ([0; 1_024], LINGER_BYTES);
-        while left > 0 {
+        let (mut bytes, mut remaining) = ([0; 1_024], LINGER_BYTES);
+        while remaining > 0 {
             match socket.read(&mut bytes).await? {
                 0 => break,
-                count => left = left.saturating_sub(count),
+                count => remaining = remaining.saturating_sub(count),
             }
         }
         Ok::<(), io::Error>(())
     };
     // Whoever does not listen has no more of it.
-    drop(timeout(LINGER_TIME, last).await);
+    drop(timeout(LINGER_TIME, drain).await);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PLAIN_ANSWER;
+    use super::PLAIN_HTTP_RESPONSE;
 
     #[test]
-    fn the_answer_to_plain_http_is_as_long_as_it_says() {
-        let text = String::from_utf8(PLAIN_ANSWER.to_vec()).expect("text");
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+    fn plain_http_response_has_correct_content_length() {
+        let text = String::from_utf8(PLAIN_HTTP_RESPONSE.to_vec()).expect("text");
+        let (headers, body) = text.split_once("\r\n\r\n").expect("a head and a body");
         assert!(
-            head.contains(&format!("Content-Length: {}", body.len())),
-            "{head}"
+            headers.contains(&format!("Content-Length: {}", body.len())),
+            "{headers}"
         );
     }
 }

@@ -16,7 +16,7 @@ use rustls_pki_types::{
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 /// Signatures that ring does not know.
-pub(crate) const OWN: &[&dyn SignatureVerificationAlgorithm] = &[
+pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[
     &P521_SHA512,
     &P521_SHA384,
     &P521_SHA256,
@@ -28,11 +28,11 @@ pub(crate) const OWN: &[&dyn SignatureVerificationAlgorithm] = &[
 pub(crate) const WITH_SHA512: &[&dyn SignatureVerificationAlgorithm] =
     &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
-static P521_SHA512: Ecdsa = of(alg_id::ECDSA_P521, alg_id::ECDSA_SHA512, sha512, p521);
-static P521_SHA384: Ecdsa = of(alg_id::ECDSA_P521, alg_id::ECDSA_SHA384, sha384, p521);
-static P521_SHA256: Ecdsa = of(alg_id::ECDSA_P521, alg_id::ECDSA_SHA256, sha256, p521);
-static P384_SHA512: Ecdsa = of(alg_id::ECDSA_P384, alg_id::ECDSA_SHA512, sha512, p384);
-static P256_SHA512: Ecdsa = of(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, p256);
+static P521_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA512, sha512, p521);
+static P521_SHA384: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA384, sha384, p521);
+static P521_SHA256: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA256, sha256, p521);
+static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SHA512, sha512, p384);
+static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, p256);
 
 type Hash = fn(&[u8]) -> Vec<u8>;
 /// Looks at key, hash and signature.
@@ -46,7 +46,12 @@ struct Ecdsa {
     verify: Verify,
 }
 
-const fn of(key: AlgorithmIdentifier, signature: AlgorithmIdentifier, hash: Hash, verify: Verify) -> Ecdsa {
+const fn ecdsa_algorithm(
+    key: AlgorithmIdentifier,
+    signature: AlgorithmIdentifier,
+    hash: Hash,
+    verify: Verify,
+) -> Ecdsa {
     Ecdsa {
         key,
         signature,
@@ -57,9 +62,9 @@ const fn of(key: AlgorithmIdentifier, signature: AlgorithmIdentifier, hash: Hash
 
 impl fmt::Debug for Ecdsa {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = formatter.debug_struct("Ecdsa");
-        shown.field("key", &self.key).field("signature", &self.signature);
-        shown.finish_non_exhaustive()
+        let mut debug = formatter.debug_struct("Ecdsa");
+        debug.field("key", &self.key).field("signature", &self.signature);
+        debug.finish_non_exhaustive()
     }
 }
 
@@ -91,12 +96,12 @@ fn sha512(message: &[u8]) -> Vec<u8> {
 
 fn p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     /// As long as numbers of this curve are: the library takes no hash of less than half of it.
-    const LENGTH: usize = 66;
-    let mut number = [0; LENGTH];
-    number[LENGTH.checked_sub(hash.len())?..].copy_from_slice(hash);
+    const FIELD_BYTES: usize = 66;
+    let mut padded = [0; FIELD_BYTES];
+    padded[FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);
     let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
     let signature = p521::ecdsa::Signature::from_der(signature).ok()?;
-    key.verify_prehash(&number, &signature).ok()
+    key.verify_prehash(&padded, &signature).ok()
 }
 
 fn p384(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
@@ -136,8 +141,8 @@ impl fmt::Debug for P521Key {
 
 impl SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        let known = offered.contains(&self.scheme());
-        known.then(|| Box::new(self.clone()) as Box<dyn Signer>)
+        let is_offered = offered.contains(&self.scheme());
+        is_offered.then(|| Box::new(self.clone()) as Box<dyn Signer>)
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {

@@ -51,21 +51,21 @@ pub enum FileError {
 impl FileError {
     /// After what names the file: a flag or a variable.
     #[must_use]
-    pub fn named(self, by: &'static str) -> NamedFileError {
-        NamedFileError { by, error: self }
+    pub fn named(self, option: &'static str) -> NamedFileError {
+        NamedFileError { option, error: self }
     }
 }
 
 /// Why a file cannot be used, and what names it.
 #[derive(Debug)]
 pub struct NamedFileError {
-    by: &'static str,
+    option: &'static str,
     error: FileError,
 }
 
 impl std::fmt::Display for NamedFileError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{}: {}", self.by, self.error)
+        write!(formatter, "{}: {}", self.option, self.error)
     }
 }
 
@@ -95,27 +95,27 @@ impl Pem {
     /// # Errors
     /// It cannot be read, or has no end.
     pub fn read(path: &Path) -> Result<Pem, FileError> {
-        let unread = |source: io::Error| FileError::Read {
+        let read_error = |source: io::Error| FileError::Read {
             path: path.to_owned(),
             source,
         };
         let mut bytes = Vec::new();
-        let file = File::open(path).map_err(unread)?;
+        let file = File::open(path).map_err(read_error)?;
         file.take(MAX_FILE_BYTES + 1)
             .read_to_end(&mut bytes)
-            .map_err(unread)?;
+            .map_err(read_error)?;
         if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
             return Err(FileError::TooLong {
                 path: path.to_owned(),
                 limit: MAX_FILE_BYTES,
             });
         }
-        Ok(Pem::of(path, unmarked(bytes)))
+        Ok(Pem::from_bytes(path, unmarked(bytes)))
     }
 
     /// What another process has read.
     #[must_use]
-    pub fn of(path: &Path, bytes: Vec<u8>) -> Pem {
+    pub fn from_bytes(path: &Path, bytes: Vec<u8>) -> Pem {
         Pem {
             path: path.to_owned(),
             bytes,

@@ -5,28 +5,28 @@
 #![forbid(unsafe_code)]
 
 mod accept;
+mod chain;
 mod curves;
-mod end;
+mod expiry;
 mod files;
+mod identity;
 mod names;
-mod path;
 mod provider;
 mod reload;
-mod shown;
 mod system;
-mod unidentified;
+mod unauthenticated;
 mod verify;
 
-pub use accept::{NoTls, await_hello, shake};
-pub use end::CertificateEnd;
+pub use accept::{TlsAcceptError, accept_tls, await_hello};
+pub use expiry::CertificateExpiry;
 pub use files::{FileError, MAX_FILE_BYTES, NamedFileError, Pem};
-pub use names::{Alternatives, alternatives, common_name, is_for, public_key, validity};
+pub use identity::{TlsIdentity, TlsIdentityError};
+pub use names::{SubjectAltNames, common_name, matches_host, public_key, subject_alt_names, validity};
 pub use provider::provider;
 pub use reload::{Reload, Stamp, stamps};
-pub use shown::{Shown, ShownError};
-pub use system::{SYSTEM_VARIABLE, system_authorities};
-pub use unidentified::{Probation, Unidentified};
-pub use verify::{Anybody, Authorities, Clients, Servers};
+pub use system::{CA_BUNDLE_ENV, system_ca_bundle};
+pub use unauthenticated::{PendingAuth, UnauthenticatedConnections};
+pub use verify::{CaClientVerifier, CaServerVerifier, InsecureVerifier, TrustedCas};
 
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};

@@ -44,15 +44,15 @@ pub fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let parsed = parse(certificate)?;
     let mut names = parsed.subject().iter_common_name();
-    let (name, further) = (names.next()?, names.next());
+    let (name, second) = (names.next()?, names.next());
     let name = name.as_str().ok()?;
-    let fits = further.is_none() && !name.is_empty() && name.len() <= MAX_COMMON_NAME_BYTES;
-    fits.then(|| Arc::from(name))
+    let is_valid = second.is_none() && !name.is_empty() && name.len() <= MAX_COMMON_NAME_BYTES;
+    is_valid.then(|| Arc::from(name))
 }
 
 /// The alternative names that say where somebody is.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Alternatives {
+pub struct SubjectAltNames {
     /// Names, some with a `*` in front.
     pub dns: Vec<String>,
     /// Addresses.
@@ -61,12 +61,12 @@ pub struct Alternatives {
 
 /// `None` for what cannot be read.
 #[must_use]
-pub fn alternatives(certificate: &CertificateDer<'_>) -> Option<Alternatives> {
-    of(&parse(certificate)?)
+pub fn subject_alt_names(certificate: &CertificateDer<'_>) -> Option<SubjectAltNames> {
+    parse_alt_names(&parse(certificate)?)
 }
 
-fn of(parsed: &X509Certificate<'_>) -> Option<Alternatives> {
-    let mut found = Alternatives::default();
+fn parse_alt_names(parsed: &X509Certificate<'_>) -> Option<SubjectAltNames> {
+    let mut found = SubjectAltNames::default();
     let Some(names) = parsed.subject_alternative_name().ok()? else {
         return Some(found);
     };
@@ -81,28 +81,27 @@ fn of(parsed: &X509Certificate<'_>) -> Option<Alternatives> {
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .ok()
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Whether it is for this name or address, by its alternative names. A `*` stands for one whole part of a name, the first.
 #[must_use]
-pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    parse(certificate).is_some_and(|parsed| names(&parsed, host))
+pub fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    parse(certificate).is_some_and(|parsed| alt_names_match(&parsed, host))
 }
 
-pub(crate) fn names(parsed: &X509Certificate<'_>, host: &str) -> bool {
-    let Some(known) = of(parsed) else {
+pub(crate) fn alt_names_match(parsed: &X509Certificate<'_>, host: &str) -> bool {
+    let Some(alt_names) = parse_alt_names(parsed) else {
         return false;
     };
     if let Ok(address) = host.parse::<IpAddr>() {
-        return known.addresses.contains(&address);
+        return alt_names.addresses.contains(&address);
     }
     let host = host.strip_suffix('.').unwrap_or(host);
-    let below = host.split_once('.').filter(|(first, _)| !first.is_empty());
-    known.dns.iter().any(|name| match name.strip_prefix("*.") {
-        Some(parent) => below.is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
+    let labels = host.split_once('.').filter(|(first, _)| !first.is_empty());
+    alt_names.dns.iter().any(|name| match name.strip_prefix("*.") {
+        Some(parent) => labels.is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
         None => !host.is_empty() && name.eq_ignore_ascii_case(host),
     })
 }

@@ -7,21 +7,25 @@ use rustls::sign::SigningKey;
 use rustls::{Error, SignatureScheme};
 use rustls_pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm};
 
-use crate::curves::{self, OWN};
+use crate::curves::{self, EXTRA_ALGORITHMS};
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 /// What signatures are known by: ring's kinds and ours.
-static ALL: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
-    let of_ring = ring::default_provider().signature_verification_algorithms.all;
-    of_ring.iter().copied().chain(OWN.iter().copied()).collect()
+static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
+    let from_ring = ring::default_provider().signature_verification_algorithms.all;
+    from_ring
+        .iter()
+        .copied()
+        .chain(EXTRA_ALGORITHMS.iter().copied())
+        .collect()
 });
 
 /// Which kinds the names in a handshake stand for. With TLS 1.2 a name tells the hash and not the curve.
 static BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
-    let of_ring = ring::default_provider().signature_verification_algorithms.mapping;
+    let from_ring = ring::default_provider().signature_verification_algorithms.mapping;
     let own = (SignatureScheme::ECDSA_NISTP521_SHA512, curves::WITH_SHA512);
-    of_ring.iter().copied().chain([own]).collect()
+    from_ring.iter().copied().chain([own]).collect()
 });
 
 /// What rustls computes with.
@@ -29,21 +33,21 @@ static BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
-            all: ALL.as_slice(),
+            all: ALL_ALGORITHMS.as_slice(),
             mapping: BY_SCHEME.as_slice(),
         },
-        key_provider: &Keys,
+        key_provider: &PrivateKeyLoader,
         ..ring::default_provider()
     }
 }
 
 /// Reads private keys.
 #[derive(Debug)]
-struct Keys;
+struct PrivateKeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for PrivateKeyLoader {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        let of_ring = ring::sign::any_supported_type(&key);
-        of_ring.or_else(|error| curves::key(&key).ok_or(error))
+        let from_ring = ring::sign::any_supported_type(&key);
+        from_ring.or_else(|error| curves::key(&key).ok_or(error))
     }
 }

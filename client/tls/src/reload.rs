@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use tokio::time::Instant;
 
 /// The least time between two looks at the files. Who comes in between gets what was found then.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What tells one state of a file from another; `None` for one that is not there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,8 +19,15 @@ pub struct Stamp(Option<(u64, u64, i64, i64)>);
 #[must_use]
 pub fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
-        let known = std::fs::metadata(path).ok();
-        Stamp(known.map(|known| (known.ino(), known.size(), known.mtime(), known.mtime_nsec())))
+        let metadata = std::fs::metadata(path).ok();
+        Stamp(metadata.map(|metadata| {
+            (
+                metadata.ino(),
+                metadata.size(),
+                metadata.mtime(),
+                metadata.mtime_nsec(),
+            )
+        }))
     };
     files.iter().map(stamp).collect()
 }
@@ -36,7 +43,7 @@ struct FileStamps {
 pub struct Reload<T> {
     files: Vec<PathBuf>,
     value: ArcSwap<T>,
-    looked: Mutex<FileStamps>,
+    last_check: Mutex<FileStamps>,
 }
 
 impl<T: Send + Sync + 'static> Reload<T> {
@@ -44,15 +51,19 @@ impl<T: Send + Sync + 'static> Reload<T> {
     ///
     /// # Errors
     /// Those of what makes it.
-    pub fn new<E>(files: Vec<PathBuf>, make: impl FnOnce() -> Result<T, E>) -> Result<Reload<T>, E> {
+    pub fn new<E>(files: Vec<PathBuf>, load: impl FnOnce() -> Result<T, E>) -> Result<Reload<T>, E> {
         // Before the files: what changes meanwhile is read again.
         let stamps = stamps(&files);
-        let value = ArcSwap::from_pointee(make()?);
-        let looked = Mutex::new(FileStamps {
+        let value = ArcSwap::from_pointee(load()?);
+        let last_check = Mutex::new(FileStamps {
             at: Instant::now(),
             stamps,
         });
-        Ok(Reload { files, value, looked })
+        Ok(Reload {
+            files,
+            value,
+            last_check,
+        })
     }
 
     /// One that only [`Reload::set`] changes.
@@ -65,7 +76,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         Reload {
             files: Vec::new(),
             value: ArcSwap::from_pointee(value),
-            looked: Mutex::new(never),
+            last_check: Mutex::new(never),
         }
     }
 
@@ -83,28 +94,28 @@ impl<T: Send + Sync + 'static> Reload<T> {
     /// Whether it is time for another look, which may wait for a disk.
     #[must_use]
     pub fn is_due(&self) -> bool {
-        !self.files.is_empty() && self.looked().at.elapsed() >= LOOK
+        !self.files.is_empty() && self.last_check().at.elapsed() >= CHECK_INTERVAL
     }
 
     /// Makes it anew if the files changed, and says how that went. What cannot be used is told once, and leaves everything as
     /// it was.
-    pub fn look<E>(&self, make: impl FnOnce() -> Result<T, E>) -> Option<Result<(), E>> {
-        let mut looked = self.looked();
-        if looked.at.elapsed() < LOOK {
+    pub fn reload_if_changed<E>(&self, load: impl FnOnce() -> Result<T, E>) -> Option<Result<(), E>> {
+        let mut last_check = self.last_check();
+        if last_check.at.elapsed() < CHECK_INTERVAL {
             return None;
         }
-        looked.at = Instant::now();
+        last_check.at = Instant::now();
         let stamps = stamps(&self.files);
-        if stamps == looked.stamps {
+        if stamps == last_check.stamps {
             return None;
         }
-        looked.stamps = stamps;
-        Some(make().map(|value| self.set(value)))
+        last_check.stamps = stamps;
+        Some(load().map(|value| self.set(value)))
     }
 
-    fn looked(&self) -> std::sync::MutexGuard<'_, FileStamps> {
+    fn last_check(&self) -> std::sync::MutexGuard<'_, FileStamps> {
         // It is changed by whole values only.
-        self.looked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -115,7 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn new_files_count_and_broken_ones_do_not() {
+    async fn reloads_changed_files_and_ignores_invalid_ones() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("number");
         fs::write(&path, "1").expect("written");
@@ -127,12 +138,19 @@ mod tests {
             ("123", Some(true), 123),
         ] {
             fs::write(&path, text).expect("written");
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             assert!(value.is_due());
-            assert_eq!(value.look(read).map(|made| made.is_ok()), loaded, "{text}");
+            assert_eq!(
+                value.reload_if_changed(read).map(|result| result.is_ok()),
+                loaded,
+                "{text}"
+            );
             assert_eq!(*value.get(), wanted);
-            tokio::time::sleep(LOOK).await;
-            assert!(value.look(read).is_none(), "{text}: nothing has changed");
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            assert!(
+                value.reload_if_changed(read).is_none(),
+                "{text}: nothing has changed"
+            );
         }
     }
 }

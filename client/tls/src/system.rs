@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 /// Names another list than the system's, as for OpenSSL, Go and curl.
-pub const SYSTEM_VARIABLE: &str = "SSL_CERT_FILE";
+pub const CA_BUNDLE_ENV: &str = "SSL_CERT_FILE";
 
 /// Where systems keep their list.
-const PLACES: [&str; 5] = [
+const CA_BUNDLE_PATHS: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -16,9 +16,10 @@ const PLACES: [&str; 5] = [
 
 /// The list, if there is one.
 #[must_use]
-pub fn system_authorities() -> Option<PathBuf> {
-    let said = std::env::var_os(SYSTEM_VARIABLE).filter(|path| !path.is_empty());
-    let usual = PLACES.iter().map(PathBuf::from);
-    said.map(PathBuf::from)
-        .or_else(|| usual.into_iter().find(|path| path.exists()))
+pub fn system_ca_bundle() -> Option<PathBuf> {
+    let from_env = std::env::var_os(CA_BUNDLE_ENV).filter(|path| !path.is_empty());
+    let defaults = CA_BUNDLE_PATHS.iter().map(PathBuf::from);
+    from_env
+        .map(PathBuf::from)
+        .or_else(|| defaults.into_iter().find(|path| path.exists()))
 }

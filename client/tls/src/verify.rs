@@ -17,12 +17,12 @@ use rustls_pki_types::{
 };
 use webpki::RawPublicKeyEntity;
 
-use crate::names::{is_for, parse};
-use crate::path::{self, Trust, Use};
+use crate::chain::{self, CertPurpose, TrustConfig};
+use crate::names::{matches_host, parse};
 
 /// The authorities that are believed, and what they took back.
 #[derive(Debug)]
-pub struct Authorities {
+pub struct TrustedCas {
     certificates: Vec<CertificateDer<'static>>,
     /// From when to when each is valid, in seconds since 1970.
     valid: Vec<Range<u64>>,
@@ -30,7 +30,7 @@ pub struct Authorities {
     provider: Arc<CryptoProvider>,
 }
 
-impl Authorities {
+impl TrustedCas {
     /// Believes these.
     ///
     /// # Errors
@@ -38,16 +38,19 @@ impl Authorities {
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Authorities, Error> {
+    ) -> Result<TrustedCas, Error> {
         for certificate in &certificates {
             RootCertStore::empty().add(certificate.clone())?;
         }
-        Ok(Self::known(certificates, provider))
+        Ok(Self::from_parsable(certificates, provider))
     }
 
     /// Believes those of them that can be read: systems have old ones here and there.
     #[must_use]
-    pub fn known(certificates: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> Authorities {
+    pub fn from_parsable(
+        certificates: Vec<CertificateDer<'static>>,
+        provider: Arc<CryptoProvider>,
+    ) -> TrustedCas {
         let read = |certificate: CertificateDer<'static>| {
             let validity = parse(&certificate)?.validity().clone();
             let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
@@ -55,7 +58,7 @@ impl Authorities {
             Some((certificate, seconds(validity.not_before.timestamp())..until))
         };
         let (certificates, valid) = certificates.into_iter().filter_map(read).unzip();
-        Authorities {
+        TrustedCas {
             certificates,
             valid,
             revoked: Vec::new(),
@@ -67,10 +70,10 @@ impl Authorities {
     ///
     /// # Errors
     /// One of them is no list.
-    pub fn without(
+    pub fn with_crls(
         mut self,
         revoked: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Authorities, Error> {
+    ) -> Result<TrustedCas, Error> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.certificates.iter().cloned());
         let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
@@ -86,43 +89,43 @@ impl Authorities {
     }
 
     /// Those that are valid at a time, and how long that stays so.
-    fn at(&self, now: UnixTime) -> (RootCertStore, Range<u64>) {
+    fn valid_at(&self, now: UnixTime) -> (RootCertStore, Range<u64>) {
         let now = now.as_secs();
         let mut roots = RootCertStore::empty();
-        let mut same = 0..u64::MAX;
+        let mut unchanged_period = 0..u64::MAX;
         for (certificate, valid) in self.certificates.iter().zip(&self.valid) {
             if valid.contains(&now) {
                 roots.add_parsable_certificates([certificate.clone()]);
             }
             for edge in [valid.start, valid.end] {
                 if edge <= now {
-                    same.start = same.start.max(edge);
+                    unchanged_period.start = unchanged_period.start.max(edge);
                 } else {
-                    same.end = same.end.min(edge);
+                    unchanged_period.end = unchanged_period.end.min(edge);
                 }
             }
         }
-        (roots, same)
+        (roots, unchanged_period)
     }
 
-    fn trust(&self) -> Trust<'_> {
-        Trust {
-            authorities: &self.certificates,
+    fn trust(&self) -> TrustConfig<'_> {
+        TrustConfig {
+            roots: &self.certificates,
             revoked: &self.revoked,
             algorithms: self.provider.signature_verification_algorithms.all,
         }
     }
 
     /// What webpki refuses may be something that Go takes. What was revoked is not asked again.
-    fn or_by_path(
+    fn verify_with_fallback(
         &self,
-        first: Result<(), Error>,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        wanted: Use,
+        webpki_result: Result<(), Error>,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: CertPurpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let Err(reason) = first else { return Ok(()) };
+        let Err(reason) = webpki_result else { return Ok(()) };
         if matches!(
             reason,
             Error::InvalidCertificate(CertificateError::Revoked | CertificateError::BadSignature)
@@ -130,72 +133,76 @@ impl Authorities {
             return Err(reason);
         }
         let unknown = matches!(reason, Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        let Err(other) = path::check(self.trust(), shown, between, wanted, now) else {
+        let Err(other) = chain::check(self.trust(), end_entity, intermediates, purpose, now) else {
             return Ok(());
         };
         // It knows authorities that are not valid now.
-        let is_time = matches!(
+        let is_validity_error = matches!(
             other,
             Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet)
         );
-        Err(if unknown && is_time { other } else { reason })
+        Err(if unknown && is_validity_error {
+            other
+        } else {
+            reason
+        })
     }
 }
 
 /// What was built of the authorities that are valid within some time.
 #[derive(Debug)]
-struct Current<V>(Mutex<Option<(Range<u64>, V)>>);
+struct CachedVerifier<V>(Mutex<Option<(Range<u64>, V)>>);
 
-impl<V: Clone> Current<V> {
-    fn new() -> Current<V> {
-        Current(Mutex::new(None))
+impl<V: Clone> CachedVerifier<V> {
+    fn new() -> CachedVerifier<V> {
+        CachedVerifier(Mutex::new(None))
     }
 
     fn get(
         &self,
-        authorities: &Authorities,
+        cas: &TrustedCas,
         now: UnixTime,
         build: impl FnOnce(Arc<RootCertStore>) -> Result<V, VerifierBuilderError>,
     ) -> Result<V, Error> {
         let mut built = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((same, verifier)) = &*built
-            && same.contains(&now.as_secs())
+        if let Some((unchanged_period, verifier)) = &*built
+            && unchanged_period.contains(&now.as_secs())
         {
             return Ok(verifier.clone());
         }
-        let (roots, same) = authorities.at(now);
+        let (roots, unchanged_period) = cas.valid_at(now);
         let verifier = build(Arc::new(roots)).map_err(|_| CertificateError::UnknownIssuer)?;
-        *built = Some((same, verifier.clone()));
+        *built = Some((unchanged_period, verifier.clone()));
         Ok(verifier)
     }
 }
 
 /// Looks at clients: each has to show a certificate of an authority.
 #[derive(Debug)]
-pub struct Clients {
-    authorities: Arc<Authorities>,
+pub struct CaClientVerifier {
+    cas: Arc<TrustedCas>,
     hints: Vec<DistinguishedName>,
-    current: Current<Arc<dyn ClientCertVerifier>>,
+    current: CachedVerifier<Arc<dyn ClientCertVerifier>>,
 }
 
-impl Clients {
+impl CaClientVerifier {
     /// Those who know one of the authorities.
     #[must_use]
-    pub fn new(authorities: Arc<Authorities>) -> Clients {
+    pub fn new(cas: Arc<TrustedCas>) -> CaClientVerifier {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.certificates.iter().cloned());
-        Clients {
-            authorities,
+        roots.add_parsable_certificates(cas.certificates.iter().cloned());
+        CaClientVerifier {
+            cas,
             hints: roots.subjects(),
-            current: Current::new(),
+            current: CachedVerifier::new(),
         }
     }
 
-    fn first(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        let Authorities {
+    fn webpki_verifier(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let TrustedCas {
             provider, revoked, ..
-        } = &*self.authorities;
-        self.current.get(&self.authorities, now, |roots| {
+        } = &*self.cas;
+        self.current.get(&self.cas, now, |roots| {
             let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
             builder
                 .with_crls(revoked.clone())
@@ -205,69 +212,73 @@ impl Clients {
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for CaClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.hints
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let first = self.first(now);
-        let first = first.and_then(|first| first.verify_client_cert(shown, between, now).map(drop));
-        self.authorities
-            .or_by_path(first, shown, between, Use::Client, now)?;
+        let primary = self.webpki_verifier(now);
+        let primary = primary.and_then(|primary| {
+            primary
+                .verify_client_cert(end_entity, intermediates, now)
+                .map(drop)
+        });
+        self.cas
+            .verify_with_fallback(primary, end_entity, intermediates, CertPurpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_12(&self.authorities.provider, message, shown, signed)
+        check_tls12_signature(&self.cas.provider, message, end_entity, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_13(&self.authorities.provider, message, shown, signed)
+        check_tls13_signature(&self.cas.provider, message, end_entity, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes(&self.authorities.provider)
+        schemes(&self.cas.provider)
     }
 }
 
 /// Looks at servers: each has to show a certificate of an authority for the name that it is called by.
 #[derive(Debug)]
-pub struct Servers {
-    authorities: Arc<Authorities>,
-    current: Current<Arc<WebPkiServerVerifier>>,
+pub struct CaServerVerifier {
+    cas: Arc<TrustedCas>,
+    current: CachedVerifier<Arc<WebPkiServerVerifier>>,
 }
 
-impl Servers {
+impl CaServerVerifier {
     /// Those who know one of the authorities.
     #[must_use]
-    pub fn new(authorities: Arc<Authorities>) -> Servers {
-        Servers {
-            authorities,
-            current: Current::new(),
+    pub fn new(cas: Arc<TrustedCas>) -> CaServerVerifier {
+        CaServerVerifier {
+            cas,
+            current: CachedVerifier::new(),
         }
     }
 
-    fn first(&self, now: UnixTime) -> Result<Arc<WebPkiServerVerifier>, Error> {
-        let Authorities {
+    fn webpki_verifier(&self, now: UnixTime) -> Result<Arc<WebPkiServerVerifier>, Error> {
+        let TrustedCas {
             provider, revoked, ..
-        } = &*self.authorities;
-        self.current.get(&self.authorities, now, |roots| {
+        } = &*self.cas;
+        self.current.get(&self.cas, now, |roots| {
             let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
             builder
                 .with_crls(revoked.clone())
@@ -277,59 +288,59 @@ impl Servers {
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for CaServerVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let first = self.first(now);
-        let first = first.and_then(|first| {
-            first
-                .verify_server_cert(shown, between, name, ocsp, now)
+        let primary = self.webpki_verifier(now);
+        let primary = primary.and_then(|primary| {
+            primary
+                .verify_server_cert(end_entity, intermediates, name, ocsp, now)
                 .map(drop)
         });
         // Its own words about names are the best ones.
-        let first = match first {
-            Err(reason) if !is_for(shown, &name.to_str()) => return Err(reason),
-            first => first,
+        let primary = match primary {
+            Err(reason) if !matches_host(end_entity, &name.to_str()) => return Err(reason),
+            primary => primary,
         };
-        self.authorities
-            .or_by_path(first, shown, between, Use::Server, now)?;
+        self.cas
+            .verify_with_fallback(primary, end_entity, intermediates, CertPurpose::Server, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_12(&self.authorities.provider, message, shown, signed)
+        check_tls12_signature(&self.cas.provider, message, end_entity, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_13(&self.authorities.provider, message, shown, signed)
+        check_tls13_signature(&self.cas.provider, message, end_entity, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes(&self.authorities.provider)
+        schemes(&self.cas.provider)
     }
 }
 
 /// Takes every server, as long as it owns what it shows.
 #[derive(Debug)]
-pub struct Anybody(pub Arc<CryptoProvider>);
+pub struct InsecureVerifier(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -344,19 +355,19 @@ impl ServerCertVerifier for Anybody {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_12(&self.0, message, shown, signed)
+        check_tls12_signature(&self.0, message, end_entity, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed_in_13(&self.0, message, shown, signed)
+        check_tls13_signature(&self.0, message, end_entity, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -369,38 +380,39 @@ fn schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
 }
 
 /// The key of a certificate, of whatever version that is.
-fn key_of(shown: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    let parsed = parse(shown).ok_or(CertificateError::BadEncoding)?;
+fn key_of(end_entity: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    let parsed = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
     Ok(SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
 }
 
-fn signed_in_13(
+fn check_tls13_signature(
     provider: &CryptoProvider,
     message: &[u8],
-    shown: &CertificateDer<'_>,
+    end_entity: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let known = &provider.signature_verification_algorithms;
-    verify_tls13_signature_with_raw_key(message, &key_of(shown)?, signed, known)
+    let supported = &provider.signature_verification_algorithms;
+    verify_tls13_signature_with_raw_key(message, &key_of(end_entity)?, signed, supported)
 }
 
 /// A name in TLS 1.2 tells the hash; which curve it is stands in the certificate.
-fn signed_in_12(
+fn check_tls12_signature(
     provider: &CryptoProvider,
     message: &[u8],
-    shown: &CertificateDer<'_>,
+    end_entity: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let known = provider.signature_verification_algorithms.mapping;
-    let (_, kinds) = known
+    let supported = provider.signature_verification_algorithms.mapping;
+    let (_, algorithms) = supported
         .iter()
         .find(|(scheme, _)| *scheme == signed.scheme)
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    let key = key_of(shown)?;
+    let key = key_of(end_entity)?;
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-    let valid = kinds
-        .iter()
-        .any(|kind| key.verify_signature(*kind, message, signed.signature()).is_ok());
+    let valid = algorithms.iter().any(|algorithm| {
+        key.verify_signature(*algorithm, message, signed.signature())
+            .is_ok()
+    });
     if valid {
         Ok(HandshakeSignatureValid::assertion())
     } else {

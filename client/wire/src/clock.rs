@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings() {
+    fn formats_timestamps() {
         assert_eq!(render(0), NEVER);
         assert_eq!(render(1_795_469_618_548_854_670), "2026-11-23T21:33:38.54885467Z");
         assert_eq!(render(1_795_469_618_000_000_000), "2026-11-23T21:33:38Z");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_and_days() {
+    fn parses_durations_and_partial_dates() {
         let now = 1_795_469_618_000_000_000;
         assert_eq!(parse_since("1h30m", now), Some(now - 5400 * NANOS_PER_SECOND));
         assert_eq!(parse_since("500ms", now), Some(now - 500_000_000));
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(parse_since("2026-11-23T01+01:00", now), day);
         assert_eq!(parse_since("2026-11-23T00:00z", now), day);
         assert_eq!(parse_since("0", now), Some(0));
-        for nonsense in [
+        for invalid in [
             "",
             "h",
             "1x",
@@ -157,12 +157,12 @@ mod tests {
             "1é",
             "yesterday",
         ] {
-            assert_eq!(parse_since(nonsense, now), None, "{nonsense}");
+            assert_eq!(parse_since(invalid, now), None, "{invalid}");
         }
     }
 
     #[test]
-    fn moments() {
+    fn parses_timestamps() {
         assert_eq!(parse_moment("12"), Some(12 * NANOS_PER_SECOND));
         assert_eq!(parse_moment("12.5"), Some(12 * NANOS_PER_SECOND + 500_000_000));
         assert_eq!(parse_moment("12.000000001"), Some(12 * NANOS_PER_SECOND + 1));

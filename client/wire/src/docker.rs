@@ -142,13 +142,13 @@ impl<'de> Deserialize<'de> for Words {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Spelling {
+        enum StringOrList {
             One(String),
             Many(Vec<String>),
         }
-        Spelling::deserialize(deserializer).map(|spelling| match spelling {
-            Spelling::One(word) => Self(vec![word]),
-            Spelling::Many(words) => Self(words),
+        StringOrList::deserialize(deserializer).map(|value| match value {
+            StringOrList::One(arg) => Self(vec![arg]),
+            StringOrList::Many(args) => Self(args),
         })
     }
 }

@@ -25,9 +25,9 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
     }
     let (mut rest, mut sum) = (text, 0_i128);
     while !rest.is_empty() {
-        let end = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
+        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(end);
-        let (unit, worth) = UNITS.iter().find(|(unit, _)| after.starts_with(unit))?;
+        let (unit, unit_nanos) = UNITS.iter().find(|(unit, _)| after.starts_with(unit))?;
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if whole.len() + fraction.len() == 0
             || whole.len().max(fraction.len()) > MAX_DIGITS
@@ -38,7 +38,7 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
         let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
         // A zero in front makes a number of no digits, too.
         let digits = |text: &str| format!("0{text}").parse::<i128>().ok();
-        sum += digits(whole)? * worth + digits(fraction)? * worth / scale;
+        sum += digits(whole)? * unit_nanos + digits(fraction)? * unit_nanos / scale;
         rest = after.strip_prefix(unit)?;
     }
     i64::try_from(sum).ok().filter(|_| !text.is_empty())
@@ -49,7 +49,7 @@ mod tests {
     use super::nanoseconds;
 
     #[test]
-    fn texts_that_are_durations() {
+    fn parses_valid_durations() {
         for (text, wanted) in [
             ("0", 0),
             ("+0", 0),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_none() {
+    fn rejects_invalid_durations() {
         for text in [
             "",
             "+",

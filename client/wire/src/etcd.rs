@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_written_as_it_was_read() {
+    fn event_round_trips() {
         for text in [
             r#"{"action":"set","node":{"key":"/a","value":"","modifiedIndex":7,"createdIndex":7}}"#,
             r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/d","dir":true,"modifiedIndex":4,"createdIndex":4}]}}"#,

@@ -5,27 +5,31 @@ use std::io;
 use std::sync::OnceLock;
 
 /// Says what is missing on a disk that is full though it has space.
-static LACKING: OnceLock<fn() -> Option<String>> = OnceLock::new();
+static DISK_FULL_HOOK: OnceLock<fn() -> Option<String>> = OnceLock::new();
 
 /// Words of the kernel, and of ours, for a full disk.
-const FULL: [&str; 3] = [
+const DISK_FULL_MESSAGES: [&str; 3] = [
     "o space left on device",
     "no room on the disk",
     "the disk is full",
 ];
 
 /// From now on [`explained`] asks this function.
-pub fn explain_full_disks(lacking: fn() -> Option<String>) {
+pub fn explain_full_disks(hook: fn() -> Option<String>) {
     // Who asked first is asked.
-    let _ = LACKING.set(lacking);
+    let _ = DISK_FULL_HOOK.set(hook);
 }
 
 /// The text of a failure for people. One that tells of a full disk also says what is missing there, if that is not space.
 #[must_use]
 pub fn explained(text: String) -> String {
-    let is_full = FULL.iter().any(|words| text.contains(words));
-    match LACKING.get().filter(|_| is_full).and_then(|lacking| lacking()) {
-        Some(lacking) if !text.contains(&lacking) => format!("{text}: {lacking}"),
+    let is_full = DISK_FULL_MESSAGES.iter().any(|message| text.contains(message));
+    match DISK_FULL_HOOK
+        .get()
+        .filter(|_| is_full)
+        .and_then(|explanation| explanation())
+    {
+        Some(explanation) if !text.contains(&explanation) => format!("{text}: {explanation}"),
         Some(_) | None => text,
     }
 }
@@ -36,14 +40,14 @@ pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut texts = Vec::new();
     let mut next = Some(error);
     while let Some(error) = next {
-        let kernel = error.downcast_ref().map(kernel_words);
+        let kernel = error.downcast_ref().map(os_error_message);
         texts.push(kernel.unwrap_or_else(|| error.to_string()));
         next = error.source();
     }
     explained(texts.join(": "))
 }
 
-fn kernel_words(error: &io::Error) -> String {
+fn os_error_message(error: &io::Error) -> String {
     let text = error.to_string();
     let Some(number) = error.raw_os_error() else {
         return text;
@@ -51,9 +55,9 @@ fn kernel_words(error: &io::Error) -> String {
     let plain = text
         .strip_suffix(&format!(" (os error {number})"))
         .unwrap_or(&text);
-    let mut letters = plain.chars();
-    let first = letters.next().map(|letter| letter.to_ascii_lowercase());
-    first.into_iter().chain(letters).collect()
+    let mut chars = plain.chars();
+    let first = chars.next().map(|c| c.to_ascii_lowercase());
+    first.into_iter().chain(chars).collect()
 }
 
 #[cfg(test)]
@@ -79,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_follow_in_the_words_of_the_house() {
+    fn error_chain_normalizes_os_errors() {
         let full = || io::Error::from_raw_os_error(28);
         assert_eq!(chain(&full()), "no space left on device");
         assert_eq!(
@@ -90,9 +94,9 @@ mod tests {
         assert_eq!(chain(&Outer(own)), "the log cannot grow: Berth's own");
         // Of a disk that has space people hear what it lacks, once.
         explain_full_disks(|| Some("no free inodes".to_owned()));
-        let said = chain(&full());
-        assert_eq!(said, "no space left on device: no free inodes");
-        assert_eq!(explained(said.clone()), said);
+        let message = chain(&full());
+        assert_eq!(message, "no space left on device: no free inodes");
+        assert_eq!(explained(message.clone()), message);
         assert_eq!(explained("no such file".to_owned()), "no such file");
     }
 }

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_leave_out_or_call_null_is_no_harm() {
+    fn missing_and_null_fields_are_tolerated() {
         let manifest: Manifest = serde_json::from_str(
             r#"{"schemaVersion":2,"mediaType":null,"config":{"mediaType":"a","digest":"d","size":1,"extra":2},"layers":null}"#,
         )
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_without_a_platform_is_for_all_that_have_none_of_their_own() {
+    fn manifest_without_platform_is_the_fallback() {
         let index = |manifests: &str| -> Index {
             serde_json::from_str(&format!(r#"{{"manifests":[{manifests}]}}"#)).unwrap()
         };
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn digests() {
+    fn validates_digests() {
         let digits = "0123456789abcdef".repeat(4);
         assert!(is_digest(&format!("sha256:{digits}")));
         for wrong in [

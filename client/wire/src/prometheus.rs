@@ -31,10 +31,13 @@ impl Page {
     /// A sample of the family that was begun last.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         self.0.push_str(name);
-        for (at, (label, of)) in labels.iter().enumerate() {
-            let before = if at == 0 { '{' } else { ',' };
-            let of = of.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-            let _ = write!(self.0, "{before}{label}=\"{of}\"");
+        for (at, (label, label_value)) in labels.iter().enumerate() {
+            let separator = if at == 0 { '{' } else { ',' };
+            let label_value = label_value
+                .replace('\\', r"\\")
+                .replace('"', r#"\""#)
+                .replace('\n', r"\n");
+            let _ = write!(self.0, "{separator}{label}=\"{label_value}\"");
         }
         let end = if labels.is_empty() { "" } else { "}" };
         let _ = writeln!(self.0, "{end} {value}");
@@ -44,24 +47,24 @@ impl Page {
     /// one of those up to twice as long, and the last one of all that took longer.
     pub fn times(&mut self, name: &str, labels: &[(&str, &str)], first: u64, sum: u64, counts: &[u64]) {
         let bucket = format!("{name}_bucket");
-        let mut below = 0;
+        let mut cumulative = 0;
         for (at, count) in counts.iter().enumerate() {
-            below += count;
+            cumulative += count;
             let bound = if at + 1 == counts.len() {
                 "+Inf".to_owned()
             } else {
                 seconds(first << at)
             };
-            self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), below);
+            self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), cumulative);
         }
         self.sample(&format!("{name}_sum"), labels, seconds(sum));
-        self.sample(&format!("{name}_count"), labels, below);
+        self.sample(&format!("{name}_count"), labels, cumulative);
     }
 
     /// When the certificates of ports end, in seconds since 1970; nothing where there are none.
-    pub fn certificate_ends<'a>(&mut self, ends: impl IntoIterator<Item = (&'a str, i64)>) {
+    pub fn certificate_ends<'a>(&mut self, expiries: impl IntoIterator<Item = (&'a str, i64)>) {
         let name = "berth_certificate_end_seconds";
-        for (at, (port, seconds)) in ends.into_iter().enumerate() {
+        for (at, (port, seconds)) in expiries.into_iter().enumerate() {
             if at == 0 {
                 self.head(
                     "gauge",
@@ -92,7 +95,7 @@ mod tests {
     use super::{Page, seconds};
 
     #[test]
-    fn seconds_have_no_zeros_at_the_end() {
+    fn seconds_have_no_trailing_zeros() {
         for (micros, text) in [
             (0, "0"),
             (1_000, "0.001"),
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_what_prometheus_reads() {
+    fn renders_prometheus_text_format() {
         let mut page = Page::default();
         page.counter("done_total", "What is done.", 7);
         page.head("gauge", "size", "How large it is.");

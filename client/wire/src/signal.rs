@@ -75,7 +75,7 @@ mod tests {
     use super::number;
 
     #[test]
-    fn signals() {
+    fn parses_signals() {
         for (text, wanted) in [
             ("KILL", 9),
             ("SIGTERM", 15),

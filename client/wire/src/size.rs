@@ -6,7 +6,7 @@
 /// Why the text is no size.
 pub fn bytes(text: &str) -> Result<i64, &'static str> {
     let lower = text.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = &lower[digits.len()..];
     let unit = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(unit);
     let shift = match unit {
@@ -30,7 +30,7 @@ pub fn nano_cpus(text: &str) -> Result<i64, &'static str> {
 }
 
 /// Digits after the point that count; more would not change a byte of a pebibyte.
-const LONGEST_FRACTION: usize = 18;
+const MAX_FRACTION_DIGITS: usize = 18;
 
 /// A decimal number times `unit`, cut to a whole one.
 fn decimal(text: &str, unit: i128) -> Option<i64> {
@@ -39,7 +39,7 @@ fn decimal(text: &str, unit: i128) -> Option<i64> {
     if (whole.is_empty() && fraction.is_empty())
         || !digits(whole)
         || !digits(fraction)
-        || fraction.len() > LONGEST_FRACTION
+        || fraction.len() > MAX_FRACTION_DIGITS
     {
         return None;
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn parses_sizes_and_cpu_counts() {
         for (text, wanted) in [
             ("0", Some(0)),
             ("100", Some(100)),

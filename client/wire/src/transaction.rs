@@ -129,21 +129,21 @@ mod tests {
     use super::{Transaction, Write};
 
     #[test]
-    fn what_is_left_out_is_not_written() {
+    fn default_fields_are_not_serialized() {
         let text = r#"{"conditions":[{"key":"/c","prevIndex":12}],"writes":[{"action":"set","key":"/k","value":"v","lease":"/l"},{"action":"delete","key":"/d","recursive":true}]}"#;
         let transaction: Transaction = serde_json::from_str(text).expect("a transaction");
         assert_eq!(serde_json::to_string(&transaction).expect("json"), text);
         let writes = vec![Write::set("/k", "v"), Write::delete("/d")];
-        let few = Transaction {
+        let minimal = Transaction {
             writes,
             ..Transaction::default()
         };
         let text = r#"{"writes":[{"action":"set","key":"/k","value":"v"},{"action":"delete","key":"/d"}]}"#;
-        assert_eq!(serde_json::to_string(&few).expect("json"), text);
+        assert_eq!(serde_json::to_string(&minimal).expect("json"), text);
     }
 
     #[test]
-    fn unknown_fields_and_actions_are_refused_by_name() {
+    fn errors_name_unknown_fields_and_actions() {
         for (text, named) in [
             (r#"{"writes":[{"action":"set","key":"/k","valve":"v"}]}"#, "valve"),
             (r#"{"writes":[{"action":"put","key":"/k"}]}"#, "put"),
@@ -155,8 +155,8 @@ mod tests {
             (r#"{"writes":[],"condition":[]}"#, "condition"),
             (r#"{"conditions":[]}"#, "writes"),
         ] {
-            let refused = serde_json::from_str::<Transaction>(text).expect_err(text);
-            assert!(refused.to_string().contains(named), "{text}: {refused}");
+            let error = serde_json::from_str::<Transaction>(text).expect_err(text);
+            assert!(error.to_string().contains(named), "{text}: {error}");
         }
     }
 }

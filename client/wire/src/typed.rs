@@ -1,32 +1,32 @@
 //! Text files as people save them: editors on Windows put a mark of the encoding in front, or write UTF-16.
 
-const UTF_8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF_8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// The same bytes in UTF-8, without a mark and with lines that end as everywhere. What is no text stays as it is.
 #[must_use]
 pub fn unmarked(mut bytes: Vec<u8>) -> Vec<u8> {
-    if bytes.starts_with(UTF_8_MARK) {
-        bytes.drain(..UTF_8_MARK.len());
+    if bytes.starts_with(UTF_8_BOM) {
+        bytes.drain(..UTF_8_BOM.len());
         return bytes;
     }
-    let word: fn([u8; 2]) -> u16 = match bytes.as_slice() {
+    let decode_unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return with_lines(bytes),
+        _ => return convert_cr_to_lf(bytes),
     };
-    let words = bytes[2..].chunks(2).map(|pair| match pair {
-        [one, other] => Some(word([*one, *other])),
+    let units = bytes[2..].chunks(2).map(|pair| match pair {
+        [one, other] => Some(decode_unit([*one, *other])),
         _ => None,
     });
-    let words: Option<Vec<u16>> = words.collect();
-    match words.map(|words| String::from_utf16(&words)) {
+    let units: Option<Vec<u16>> = units.collect();
+    match units.map(|units| String::from_utf16(&units)) {
         Some(Ok(text)) => text.into_bytes(),
         Some(Err(_)) | None => bytes,
     }
 }
 
 /// Some editors end lines with a carriage return alone.
-fn with_lines(mut bytes: Vec<u8>) -> Vec<u8> {
+fn convert_cr_to_lf(mut bytes: Vec<u8>) -> Vec<u8> {
     if !bytes.contains(&b'\n') && bytes.contains(&b'\r') && std::str::from_utf8(&bytes).is_ok() {
         for byte in bytes.iter_mut().filter(|byte| **byte == b'\r') {
             *byte = b'\n';
@@ -52,9 +52,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_go_and_text_stays() {
-        let utf_16 = |word: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            "\u{feff}A=ü\r\n".encode_utf16().flat_map(word).collect()
+    fn bom_is_stripped_and_text_is_preserved() {
+        let utf_16 = |encode_unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            "\u{feff}A=ü\r\n".encode_utf16().flat_map(encode_unit).collect()
         };
         for (bytes, wanted) in [
             ("\u{feff}A=ü\n".as_bytes().to_vec(), "A=ü\n"),
@@ -67,12 +67,12 @@ mod tests {
             assert_eq!(unmarked(bytes), wanted.as_bytes());
         }
         // No text at all.
-        let odd = vec![0xff, 0xfe, 0x00, 0xd8, 0x01];
-        assert_eq!(unmarked(odd.clone()), odd);
+        let invalid = vec![0xff, 0xfe, 0x00, 0xd8, 0x01];
+        assert_eq!(unmarked(invalid.clone()), invalid);
     }
 
     #[test]
-    fn an_encrypted_key_is_called_one() {
+    fn encrypted_key_is_reported_as_encrypted() {
         assert_eq!(missing_key(b"-----BEGIN CERTIFICATE-----"), "private key");
         assert!(missing_key(b"-----BEGIN ENCRYPTED PRIVATE KEY-----\n").contains("encrypted"));
     }

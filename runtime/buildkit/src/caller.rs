@@ -5,7 +5,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 
-use berth_engine::Patience;
+use berth_engine::StallPolicy;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header};
@@ -17,39 +17,42 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use tokio::sync::mpsc;
 
-use berth_grpc::{Code, Messages, OutBody, Status, ended, framed};
+use berth_grpc::{Code, MessageReader, OutBody, Status, check_header_status, framed};
 
 /// Messages on their way to the client; then the sender waits.
-const MESSAGES: usize = 16;
+const SEND_QUEUE_CAPACITY: usize = 16;
 
 /// Asks one client. It may pause: whoever is at the other end of its pipes, or thinks about a password, may too.
 #[derive(Debug, Clone)]
-pub(crate) struct Caller {
+pub(crate) struct SessionCaller {
     sender: SendRequest<OutBody>,
-    patience: Patience,
+    stall_timeout: StallPolicy,
 }
 
-impl Caller {
-    pub(crate) fn new(sender: SendRequest<OutBody>, patience: Patience) -> Self {
-        Self { sender, patience }
+impl SessionCaller {
+    pub(crate) fn new(sender: SendRequest<OutBody>, stall_timeout: StallPolicy) -> Self {
+        Self {
+            sender,
+            stall_timeout,
+        }
     }
 
     /// One question, one answer.
-    pub(crate) async fn ask<A: Message + Default>(
+    pub(crate) async fn unary<A: Message + Default>(
         &self,
         method: &'static str,
-        question: &impl Message,
+        request: &impl Message,
     ) -> Result<A, Status> {
-        let mut talk = self.talk(method, HeaderMap::new());
-        talk.say(question).await?;
-        talk.hush();
-        let answer = talk.hear().await?;
-        answer.ok_or_else(|| Status::new(Code::Unavailable, format!("{method}: the client said nothing")))
+        let mut call = self.open_stream(method, HeaderMap::new());
+        call.send(request).await?;
+        call.close_send();
+        let response = call.receive().await?;
+        response.ok_or_else(|| Status::new(Code::Unavailable, format!("{method}: the client said nothing")))
     }
 
     /// Messages both ways.
-    pub(crate) fn talk(&self, method: &'static str, details: HeaderMap) -> Talk {
-        let (sender, messages) = mpsc::channel(MESSAGES);
+    pub(crate) fn open_stream(&self, method: &'static str, metadata: HeaderMap) -> StreamingCall {
+        let (sender, messages) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let frames = stream::unfold(messages, |mut messages| async move {
             let message: Bytes = messages.recv().await?;
             Some((Ok(Frame::data(message)), messages))
@@ -57,23 +60,23 @@ impl Caller {
         let mut request = Request::new(StreamBody::new(frames).boxed_unsync());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(method);
-        *request.headers_mut() = details;
+        *request.headers_mut() = metadata;
         let headers = request.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         let mut connection = self.sender.clone();
-        Talk {
+        StreamingCall {
             sender: Some(sender),
             // From here on it is under way, whoever waits for the answer.
-            answers: Answers::Awaited(Box::pin(connection.send_request(request))),
-            patience: self.patience.clone(),
+            responses: ResponseState::AwaitingHeaders(Box::pin(connection.send_request(request))),
+            stall_timeout: self.stall_timeout.clone(),
         }
     }
 }
 
 /// Writes what belongs to a call. Letters of other alphabets stand as they are, since older clients know nothing else; only what no
 /// header can hold is written in another way.
-pub(crate) fn detail(headers: &mut HeaderMap, name: &'static str, values: &[String]) {
+pub(crate) fn add_metadata(headers: &mut HeaderMap, name: &'static str, values: &[String]) {
     let plain: Result<Vec<HeaderValue>, _> = values
         .iter()
         .map(|value| HeaderValue::from_bytes(value.as_bytes()))
@@ -95,65 +98,68 @@ pub(crate) fn detail(headers: &mut HeaderMap, name: &'static str, values: &[Stri
     }
 }
 
-type Head = Pin<Box<dyn Future<Output = hyper::Result<Response<Incoming>>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = hyper::Result<Response<Incoming>>> + Send>>;
 
 /// What comes back: some clients begin to answer only when they have heard something.
-enum Answers {
-    Awaited(Head),
-    Begun(Messages<Incoming>),
+enum ResponseState {
+    AwaitingHeaders(ResponseFuture),
+    Streaming(MessageReader<Incoming>),
 }
 
 /// One call while it lasts.
-pub(crate) struct Talk {
+pub(crate) struct StreamingCall {
     sender: Option<mpsc::Sender<Bytes>>,
-    answers: Answers,
-    patience: Patience,
+    responses: ResponseState,
+    stall_timeout: StallPolicy,
 }
 
-impl fmt::Debug for Talk {
+impl fmt::Debug for StreamingCall {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Talk").finish_non_exhaustive()
     }
 }
 
-impl Talk {
-    pub(crate) async fn say(&mut self, message: &impl Message) -> Result<(), Status> {
-        let gone = || Status::new(Code::Unavailable, "the client has ended the call");
-        let sender = self.sender.as_ref().ok_or_else(gone)?;
-        let sent = self.patience.wait(sender.send(framed(message))).await;
-        sent.map_err(late)?.map_err(|_| gone())
+impl StreamingCall {
+    pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Status> {
+        let closed = || Status::new(Code::Unavailable, "the client has ended the call");
+        let sender = self.sender.as_ref().ok_or_else(closed)?;
+        let sent = self.stall_timeout.wait(sender.send(framed(message))).await;
+        sent.map_err(deadline_exceeded)?.map_err(|_| closed())
     }
 
     /// There will be no more messages.
-    pub(crate) fn hush(&mut self) {
+    pub(crate) fn close_send(&mut self) {
         self.sender = None;
     }
 
     /// The next message; none when the client has ended the call well.
-    pub(crate) async fn hear<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
-        let patience = self.patience.clone();
-        patience.wait(self.listen()).await.map_err(late)?
+    pub(crate) async fn receive<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+        let stall_timeout = self.stall_timeout.clone();
+        stall_timeout
+            .wait(self.receive_without_timeout())
+            .await
+            .map_err(deadline_exceeded)?
     }
 
-    async fn listen<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
-        if let Answers::Awaited(head) = &mut self.answers {
-            let response = head
+    async fn receive_without_timeout<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+        if let ResponseState::AwaitingHeaders(pending) = &mut self.responses {
+            let response = pending
                 .await
                 .map_err(|error| Status::new(Code::Unavailable, format!("the session has ended: {error}")))?;
-            ended(response.headers())?;
-            self.answers = Answers::Begun(Messages::new(response.into_body()));
+            check_header_status(response.headers())?;
+            self.responses = ResponseState::Streaming(MessageReader::new(response.into_body()));
         }
-        let Answers::Begun(messages) = &mut self.answers else {
+        let ResponseState::Streaming(messages) = &mut self.responses else {
             return Ok(None);
         };
         match messages.next().await? {
             Some(message) => Ok(Some(message)),
-            None => messages.end().map(|()| None),
+            None => messages.final_status().map(|()| None),
         }
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
-fn late(error: io::Error) -> Status {
+fn deadline_exceeded(error: io::Error) -> Status {
     Status::new(Code::DeadlineExceeded, error.to_string())
 }

@@ -7,31 +7,31 @@ mod receive;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use berth_engine::Pieces;
+use berth_engine::ChunkReader;
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use crate::caller::{Caller, detail};
+use crate::caller::{SessionCaller, add_metadata};
 use crate::progress::Step;
 use crate::proto::session::Piece;
 use archive::Archive;
 pub(crate) use archive::go_mode;
 use berth_grpc::{Code, Status};
-use receive::{Files, Received};
+use receive::{FileReceiver, TransferItem};
 
-const FILES: &str = "http://client/moby.filesync.v1.FileSync/DiffCopy";
-const UPLOAD: &str = "http://client/moby.upload.v1.Upload/Pull";
+const DIFF_COPY_METHOD: &str = "http://client/moby.filesync.v1.FileSync/DiffCopy";
+const UPLOAD_PULL_METHOD: &str = "http://client/moby.upload.v1.Upload/Pull";
 
 /// Pieces between the client and the thread that unpacks; then the client waits.
-const PIECES: usize = 16;
+const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// The longest file that is taken into memory, in bytes: a Dockerfile.
-const LONGEST_TEXT: usize = 4 << 20;
+const MAX_IN_MEMORY_FILE_BYTES: usize = 4 << 20;
 
 /// Which files are wanted.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct FileSelection {
     /// Which of the client's directories.
     pub(crate) directory: String,
     /// Only these; all without a list. Links are followed to what they mean.
@@ -40,27 +40,34 @@ pub(crate) struct Wanted {
     pub(crate) exclude: Vec<String>,
 }
 
-fn open(caller: &Caller, wanted: &Wanted) -> Files {
-    let mut details = HeaderMap::new();
-    detail(&mut details, "dir-name", std::slice::from_ref(&wanted.directory));
-    detail(
-        &mut details,
-        "followpaths",
-        wanted.paths.as_deref().unwrap_or_default(),
+fn open(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
+    let mut metadata = HeaderMap::new();
+    add_metadata(
+        &mut metadata,
+        "dir-name",
+        std::slice::from_ref(&selection.directory),
     );
-    detail(&mut details, "exclude-patterns", &wanted.exclude);
-    Files::new(caller.talk(FILES, details))
+    add_metadata(
+        &mut metadata,
+        "followpaths",
+        selection.paths.as_deref().unwrap_or_default(),
+    );
+    add_metadata(&mut metadata, "exclude-patterns", &selection.exclude);
+    FileReceiver::new(caller.open_stream(DIFF_COPY_METHOD, metadata))
 }
 
 /// A few short files by their paths.
-pub(crate) async fn texts(caller: &Caller, wanted: &Wanted) -> Result<BTreeMap<String, Vec<u8>>, Status> {
-    let mut files = open(caller, wanted);
+pub(crate) async fn small_files(
+    caller: &SessionCaller,
+    selection: &FileSelection,
+) -> Result<BTreeMap<String, Vec<u8>>, Status> {
+    let mut files = open(caller, selection);
     let mut texts: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     let mut links = BTreeMap::new();
     let mut last = String::new();
     while let Some(received) = files.next().await? {
         match received {
-            Received::Entry(stat) => {
+            TransferItem::Entry(stat) => {
                 last = String::from_utf8_lossy(&stat.path)
                     .trim_start_matches('/')
                     .to_owned();
@@ -70,11 +77,11 @@ pub(crate) async fn texts(caller: &Caller, wanted: &Wanted) -> Result<BTreeMap<S
                     links.insert(last.clone(), String::from_utf8_lossy(&stat.link).into_owned());
                 }
             }
-            Received::Data(data) => {
+            TransferItem::Data(data) => {
                 let text = texts.entry(last.clone()).or_default();
                 text.extend_from_slice(&data);
-                if text.len() > LONGEST_TEXT {
-                    let reason = format!("{last}: longer than {LONGEST_TEXT} bytes");
+                if text.len() > MAX_IN_MEMORY_FILE_BYTES {
+                    let reason = format!("{last}: longer than {MAX_IN_MEMORY_FILE_BYTES} bytes");
                     return Err(Status::new(Code::ResourceExhausted, reason));
                 }
             }
@@ -90,42 +97,42 @@ pub(crate) async fn texts(caller: &Caller, wanted: &Wanted) -> Result<BTreeMap<S
 
 /// The archive that a builder reads while it comes in.
 #[derive(Debug)]
-pub(crate) struct Incoming {
-    pieces: Pieces,
-    place: OwnedSemaphorePermit,
+pub(crate) struct IncomingArchive {
+    chunks: ChunkReader,
+    permit: OwnedSemaphorePermit,
 }
 
 /// Where it comes from.
-pub(crate) type Feed = mpsc::Sender<io::Result<Bytes>>;
+pub(crate) type ArchiveSender = mpsc::Sender<io::Result<Bytes>>;
 
-impl Incoming {
+impl IncomingArchive {
     /// Both ends; the place is given back when nobody reads any more.
-    pub(crate) fn new(place: OwnedSemaphorePermit) -> (Feed, Self) {
-        let (feed, pieces) = mpsc::channel(PIECES);
+    pub(crate) fn new(permit: OwnedSemaphorePermit) -> (ArchiveSender, Self) {
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let incoming = Self {
-            pieces: Pieces::new(pieces),
-            place,
+            chunks: ChunkReader::new(chunks),
+            permit,
         };
-        (feed, incoming)
+        (sender, incoming)
     }
 
     /// Gives the place to whoever reads next.
-    pub(crate) fn into_place(self) -> OwnedSemaphorePermit {
-        self.place
+    pub(crate) fn into_permit(self) -> OwnedSemaphorePermit {
+        self.permit
     }
 }
 
-impl Read for Incoming {
+impl Read for IncomingArchive {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.pieces.read(buffer)
+        self.chunks.read(buffer)
     }
 }
 
 /// Hands a failure to the reader, which would take the end for that of the archive.
-async fn fed(feed: Feed, result: Result<(), Status>) -> Result<(), Status> {
+async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Result<(), Status> {
     if let Err(status) = &result {
         // A reader that is gone has a reason of its own.
-        let _ = feed
+        let _ = sender
             .send(Err(io::Error::other(status.message().to_owned())))
             .await;
     }
@@ -135,71 +142,72 @@ async fn fed(feed: Feed, result: Result<(), Status>) -> Result<(), Status> {
 /// Files of one of the client's directories, and where they go in the archive.
 #[derive(Debug)]
 pub(crate) struct Directory {
-    pub(crate) caller: Caller,
-    pub(crate) wanted: Wanted,
+    pub(crate) caller: SessionCaller,
+    pub(crate) selection: FileSelection,
     /// The directory of the archive; its top if it is empty.
-    pub(crate) below: String,
+    pub(crate) prefix: String,
 }
 
 /// Sends files as one archive, and shows how much has come.
 pub(crate) async fn send_files(
     directories: &[Directory],
-    feed: Feed,
+    sender: ArchiveSender,
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
     let sending = async {
         let mut archive = Archive::default();
         let mut count = 0;
-        let wanted = directories.iter();
-        for directory in wanted.filter(|one| one.wanted.paths.as_ref().is_none_or(|paths| !paths.is_empty()))
+        let selection = directories.iter();
+        for directory in
+            selection.filter(|one| one.selection.paths.as_ref().is_none_or(|paths| !paths.is_empty()))
         {
-            let mut files = open(&directory.caller, &directory.wanted);
+            let mut files = open(&directory.caller, &directory.selection);
             while let Some(received) = files.next().await? {
-                let piece = match received {
-                    Received::Entry(stat) => archive.entry(&stat.below(&directory.below))?,
-                    Received::Data(data) => archive.data(data),
+                let chunk = match received {
+                    TransferItem::Entry(stat) => archive.entry(&stat.with_prefix(&directory.prefix))?,
+                    TransferItem::Data(data) => archive.data(data),
                 };
-                if let Some(piece) = piece {
-                    count += piece.len() as u64;
-                    if feed.send(Ok(piece)).await.is_err() {
+                if let Some(chunk) = chunk {
+                    count += chunk.len() as u64;
+                    if sender.send(Ok(chunk)).await.is_err() {
                         return Ok(());
                     }
                 }
-                step.transferred("transferring context:", count, false).await;
+                step.report_transfer("transferring context:", count, false).await;
             }
         }
-        step.transferred("transferring context:", count, true).await;
+        step.report_transfer("transferring context:", count, true).await;
         // A reader that has enough does not wait for the end.
-        let _ = feed.send(Ok(archive.end()?)).await;
+        let _ = sender.send(Ok(archive.finish()?)).await;
         Ok(())
     };
     let result = sending.await;
-    fed(feed, result).await
+    forward_error(sender, result).await
 }
 
 /// Sends an archive that the client has from somebody else, as it is.
 pub(crate) async fn send_upload(
-    caller: &Caller,
+    caller: &SessionCaller,
     path: &str,
-    feed: Feed,
+    sender: ArchiveSender,
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
     let sending = async {
-        let mut details = HeaderMap::new();
-        detail(&mut details, "urlpath", &[path.to_owned()]);
-        detail(&mut details, "urlhost", &["buildkit-session".to_owned()]);
-        let mut talk = caller.talk(UPLOAD, details);
+        let mut metadata = HeaderMap::new();
+        add_metadata(&mut metadata, "urlpath", &[path.to_owned()]);
+        add_metadata(&mut metadata, "urlhost", &["buildkit-session".to_owned()]);
+        let mut call = caller.open_stream(UPLOAD_PULL_METHOD, metadata);
         let mut count = 0;
-        while let Some(piece) = talk.hear::<Piece>().await? {
-            count += piece.data.len() as u64;
-            if !piece.data.is_empty() && feed.send(Ok(piece.data)).await.is_err() {
+        while let Some(chunk) = call.receive::<Piece>().await? {
+            count += chunk.data.len() as u64;
+            if !chunk.data.is_empty() && sender.send(Ok(chunk.data)).await.is_err() {
                 return Ok(());
             }
-            step.transferred("transferring context:", count, false).await;
+            step.report_transfer("transferring context:", count, false).await;
         }
-        step.transferred("transferring context:", count, true).await;
+        step.report_transfer("transferring context:", count, true).await;
         Ok(())
     };
     let result = sending.await;
-    fed(feed, result).await
+    forward_error(sender, result).await
 }

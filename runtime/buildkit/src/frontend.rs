@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_engine::{BuildRequest, Ignored, NamedContext, decode_text, is_own_platform};
+use berth_engine::{BuildRequest, IgnoreRules, NamedContext, decode_text, is_host_platform};
 use berth_wire::docker::{HostConfig, Ulimit};
 
 use berth_grpc::{Code, Status};
@@ -11,40 +11,40 @@ use berth_grpc::{Code, Status};
 pub(crate) const FRONTEND: &str = "dockerfile.v0";
 
 /// Where the client says that the context is what it has from somebody else.
-const UPLOADED: &str = "http://buildkit-session/";
+const UPLOAD_URL_PREFIX: &str = "http://buildkit-session/";
 
 /// What begins the name of a directory that the client has.
-const LOCAL: &str = "local:";
+const LOCAL_PREFIX: &str = "local:";
 
 /// What begins the name of what another build has made.
-const INPUT: &str = "input:";
+const INPUT_PREFIX: &str = "input:";
 
 /// The name of a Dockerfile that nobody has named.
-const USUAL_NAME: &str = "Dockerfile";
+const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
 /// What a client wants built.
 #[derive(Debug, Default)]
-pub(crate) struct Wish {
+pub(crate) struct BuildSpec {
     pub(crate) request: BuildRequest,
     /// The context is an archive of this name, which the client has from somebody else.
     pub(crate) upload: Option<String>,
     /// Directories of the client for further contexts, by the numbers of their folders.
-    pub(crate) folders: BTreeMap<String, String>,
+    pub(crate) context_dirs: BTreeMap<String, String>,
     /// Sessions that directories are in, where it is another one than the build's.
     pub(crate) sessions: BTreeMap<String, String>,
 }
 
 /// What begins the name of a directory whose session the client names: several builds share it.
-const SESSION: &str = "local-sessionid:";
+const LOCAL_SESSION_PREFIX: &str = "local-sessionid:";
 
-fn refused(what: &str) -> Status {
+fn unsupported(feature: &str) -> Status {
     Status::new(
         Code::Unimplemented,
-        format!("{what} is not supported by this engine"),
+        format!("{feature} is not supported by this engine"),
     )
 }
 
-fn wrong(name: &str, value: &str) -> Status {
+fn invalid_value(name: &str, value: &str) -> Status {
     Status::new(
         Code::InvalidArgument,
         format!("{name}: {value} is no usable value"),
@@ -53,15 +53,15 @@ fn wrong(name: &str, value: &str) -> Status {
 
 /// Reads the options of an image with these names; what is not known is refused by its name. `inputs` are the ids of images that
 /// other builds have made for this one.
-pub(crate) fn read(
+pub(crate) fn parse_options(
     options: &BTreeMap<String, String>,
     names: &[String],
     inputs: &BTreeMap<String, String>,
-) -> Result<Wish, Status> {
-    let mut wish = Wish::default();
-    let request = &mut wish.request;
+) -> Result<BuildSpec, Status> {
+    let mut spec = BuildSpec::default();
+    let request = &mut spec.request;
     request.names = names.to_vec();
-    USUAL_NAME.clone_into(&mut request.dockerfile);
+    DEFAULT_DOCKERFILE.clone_into(&mut request.dockerfile);
     for (name, value) in options {
         if let Some(argument) = name.strip_prefix("build-arg:") {
             add_argument(request, argument, value)?;
@@ -72,18 +72,18 @@ pub(crate) fn read(
             continue;
         }
         if let Some(context) = name.strip_prefix("context:") {
-            let number = wish.folders.len().to_string();
-            let Some((context, meant)) = named_context(context, value, (&number, inputs))? else {
+            let number = spec.context_dirs.len().to_string();
+            let Some((context, source)) = named_context(context, value, (&number, inputs))? else {
                 continue;
             };
-            if let (NamedContext::Folder(_), Some(directory)) = (&meant, value.strip_prefix(LOCAL)) {
-                wish.folders.insert(number, directory.to_owned());
+            if let (NamedContext::Folder(_), Some(directory)) = (&source, value.strip_prefix(LOCAL_PREFIX)) {
+                spec.context_dirs.insert(number, directory.to_owned());
             }
-            request.contexts.insert(context, meant);
+            request.contexts.insert(context, source);
             continue;
         }
-        if let Some(directory) = name.strip_prefix(SESSION) {
-            wish.sessions.insert(directory.to_owned(), value.clone());
+        if let Some(directory) = name.strip_prefix(LOCAL_SESSION_PREFIX) {
+            spec.sessions.insert(directory.to_owned(), value.clone());
             continue;
         }
         match name.as_str() {
@@ -93,57 +93,64 @@ pub(crate) fn read(
             "image-resolve-mode" => request.pull = value == "pull",
             "force-network-mode" => request.host_config.network_mode.clone_from(value),
             "cgroup-parent" => request.host_config.cgroup_parent.clone_from(value),
-            "shm-size" => request.host_config.shm_size = value.parse().map_err(|_| wrong(name, value))?,
-            "add-hosts" => request.host_config.extra_hosts = Some(hosts(value)),
-            "ulimit" => add_limits(&mut request.host_config, value)?,
+            "shm-size" => {
+                request.host_config.shm_size = value.parse().map_err(|_| invalid_value(name, value))?
+            }
+            "add-hosts" => request.host_config.extra_hosts = Some(parse_extra_hosts(value)),
+            "ulimit" => add_ulimits(&mut request.host_config, value)?,
             "platform" => check_platform(value)?,
             "context" => {
-                let upload = value.strip_prefix(UPLOADED);
-                let upload = upload.ok_or_else(|| refused("a build from the files of another host"))?;
-                wish.upload = Some(upload.to_owned());
+                let upload = value.strip_prefix(UPLOAD_URL_PREFIX);
+                let upload = upload.ok_or_else(|| unsupported("a build from the files of another host"))?;
+                spec.upload = Some(upload.to_owned());
             }
             // Caches that only save time, and what only says where the files are from.
             "cache-from" | "cache-imports" | "dockerfilekey" | "contextkey" | "frontend.caps" => {}
             name if ["vcs:", "sharedkey:", "input-metadata:"]
                 .iter()
                 .any(|known| name.starts_with(known)) => {}
-            "no-cache" => return Err(refused("--no-cache-filter")),
-            "requestid" => return Err(refused(&format!("the request {value}"))),
-            name if name.starts_with("attest:") => return Err(refused("--attest, --provenance and --sbom")),
-            name => return Err(refused(&format!("the option {name}"))),
+            "no-cache" => return Err(unsupported("--no-cache-filter")),
+            "requestid" => return Err(unsupported(&format!("the request {value}"))),
+            name if name.starts_with("attest:") => {
+                return Err(unsupported("--attest, --provenance and --sbom"));
+            }
+            name => return Err(unsupported(&format!("the option {name}"))),
         }
     }
-    Ok(wish)
+    Ok(spec)
 }
 
 /// What a further context means, by its name without a platform; none if it is for another one.
 fn named_context(
     name: &str,
     value: &str,
-    (folder, inputs): (&str, &BTreeMap<String, String>),
+    (directory, inputs): (&str, &BTreeMap<String, String>),
 ) -> Result<Option<(String, NamedContext)>, Status> {
     let (name, platform) = name.split_once("::").unwrap_or((name, ""));
     if check_platform(platform).is_err() {
         return Ok(None);
     }
-    let meant = if let Some(image) = value.strip_prefix("docker-image://") {
+    let source = if let Some(image) = value.strip_prefix("docker-image://") {
         NamedContext::Image(image.to_owned())
-    } else if let Some(image) = value.strip_prefix(INPUT).and_then(|input| inputs.get(input)) {
+    } else if let Some(image) = value
+        .strip_prefix(INPUT_PREFIX)
+        .and_then(|input| inputs.get(input))
+    {
         NamedContext::Image(image.clone())
-    } else if value.starts_with(LOCAL) {
-        NamedContext::Folder(folder.to_owned())
+    } else if value.starts_with(LOCAL_PREFIX) {
+        NamedContext::Folder(directory.to_owned())
     } else {
-        return Err(refused(&format!(
+        return Err(unsupported(&format!(
             "a further context that is neither a folder nor an image ({name}={value})"
         )));
     };
-    Ok(Some((name.to_owned(), meant)))
+    Ok(Some((name.to_owned(), source)))
 }
 
 /// Some arguments speak to BuildKit and not to the Dockerfile.
 fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(), Status> {
     match name {
-        "BUILDKIT_SYNTAX" => return Err(refused(&format!("the frontend {value}"))),
+        "BUILDKIT_SYNTAX" => return Err(unsupported(&format!("the frontend {value}"))),
         "BUILDKIT_INLINE_CACHE" | "BUILDKIT_MULTI_PLATFORM" | "BUILDKIT_CONTEXT_KEEP_GIT_DIR" => {}
         name => drop(request.arguments.insert(name.to_owned(), Some(value.to_owned()))),
     }
@@ -151,7 +158,7 @@ fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(
 }
 
 /// `name=address`, with commas between them, as the engine has them.
-fn hosts(text: &str) -> Vec<String> {
+fn parse_extra_hosts(text: &str) -> Vec<String> {
     let hosts = text.split(',').filter(|host| !host.is_empty());
     hosts
         .map(|host| host.trim_matches('"').replacen('=', ":", 1))
@@ -159,7 +166,7 @@ fn hosts(text: &str) -> Vec<String> {
 }
 
 /// `name=soft:hard`, with commas between them.
-fn add_limits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
+fn add_ulimits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
     let limits = text.split(',').map(|limit| {
         let (name, values) = limit.split_once('=')?;
         let (soft, hard) = values.split_once(':').unwrap_or((values, values));
@@ -170,7 +177,7 @@ fn add_limits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
         })
     });
     let limits: Option<Vec<_>> = limits.collect();
-    config.ulimits = Some(limits.ok_or_else(|| wrong("ulimit", text))?);
+    config.ulimits = Some(limits.ok_or_else(|| invalid_value("ulimit", text))?);
     Ok(())
 }
 
@@ -185,7 +192,7 @@ pub(crate) fn architecture() -> &'static str {
 
 /// Only this host's own platform can be had.
 fn check_platform(platform: &str) -> Result<(), Status> {
-    if is_own_platform(platform) {
+    if is_host_platform(platform) {
         return Ok(());
     }
     let own = architecture();
@@ -194,15 +201,16 @@ fn check_platform(platform: &str) -> Result<(), Status> {
 }
 
 /// The patterns of a `.dockerignore`, as clients want them. `name` is that of the file.
-pub(crate) fn ignored(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
+pub(crate) fn parse_dockerignore(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
     let text = decode_text(text);
-    Ignored::parse(&text).map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
+    IgnoreRules::parse(&text)
+        .map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
     let lines = text.trim_start_matches('\u{feff}').lines();
     let lines = lines.filter(|line| !line.starts_with('#'));
-    Ok(lines.filter_map(|line| clean(line.trim())).collect())
+    Ok(lines.filter_map(|line| normalize_pattern(line.trim())).collect())
 }
 
-fn clean(line: &str) -> Option<String> {
+fn normalize_pattern(line: &str) -> Option<String> {
     let (sign, path) = match line.strip_prefix('!') {
         Some(path) => ("!", path.trim()),
         None => ("", line),
@@ -231,9 +239,9 @@ fn clean(line: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn wish(options: &[(&str, &str)]) -> Result<Wish, Status> {
+    fn parse(options: &[(&str, &str)]) -> Result<BuildSpec, Status> {
         let options = options.iter();
-        read(
+        parse_options(
             &options
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
@@ -243,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn options_of_a_build() {
-        let read = wish(&[
+    fn parses_build_options() {
+        let read = parse(&[
             ("add-hosts", "a=10.0.0.1,b=::1"),
             ("build-arg:BUILDKIT_INLINE_CACHE", "1"),
             ("build-arg:V", "2"),
@@ -262,13 +270,13 @@ mod tests {
             ("no-cache", ""),
             ("ulimit", "nofile=10:20,core=0"),
         ]);
-        let Wish {
+        let BuildSpec {
             request,
             upload,
-            folders,
+            context_dirs,
             sessions,
         } = read.unwrap();
-        assert_eq!(folders, [("0".to_owned(), "src".to_owned())].into());
+        assert_eq!(context_dirs, [("0".to_owned(), "src".to_owned())].into());
         assert_eq!(sessions, [("src".to_owned(), "abc".to_owned())].into());
         let names: Vec<&str> = request.contexts.keys().map(String::as_str).collect();
         assert_eq!(names, ["image", "made", "src"]);
@@ -288,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_named() {
-        for (name, value, words) in [
+    fn error_names_the_unsupported_option() {
+        for (name, value, expected) in [
             (
                 "context",
                 "https://host/x.git",
@@ -308,18 +316,18 @@ mod tests {
             ("platform", "plan9/mips", "not plan9/mips"),
             ("something", "1", "the option something"),
         ] {
-            let refusal = wish(&[(name, value)]).unwrap_err();
-            assert!(refusal.message().contains(words), "{refusal}");
+            let error = parse(&[(name, value)]).unwrap_err();
+            assert!(error.message().contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn patterns() {
+    fn normalizes_dockerignore_patterns() {
         let text = b"# none\n\n/a/../b/\n  !c/./d\n.\n**/*.o\n";
-        let read = ignored(".dockerignore", text).unwrap();
+        let read = parse_dockerignore(".dockerignore", text).unwrap();
         assert_eq!(read, ["b", "!c/d", ".", "**/*.o"]);
-        let refusal = ignored("a.dockerignore", b"a\n[secret.txt").unwrap_err();
-        let words = r#"a.dockerignore: line 2: "[secret.txt" is no pattern"#;
-        assert!(refusal.message().starts_with(words), "{refusal}");
+        let error = parse_dockerignore("a.dockerignore", b"a\n[secret.txt").unwrap_err();
+        let expected = r#"a.dockerignore: line 2: "[secret.txt" is no pattern"#;
+        assert!(error.message().starts_with(expected), "{error}");
     }
 }

@@ -1,89 +1,90 @@
 //! One build of a client: what it wants, the work, and what comes of it.
 
+mod events;
 mod failure;
-mod showing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_engine::{
-    BuildNeeds, BuildRequest, CONTEXTS, Credentials, Reference, Removal, decode_text, login_key,
+    BuildRequest, BuildRequirements, Credentials, NAMED_CONTEXTS_DIR, Reference, RemoveImageOptions,
+    decode_text, login_key,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::Shared;
-use crate::caller::Caller;
-use crate::context::{self, Directory, Incoming, Wanted};
-use crate::frontend::{self, Wish};
-use crate::output::{self, Files};
+use crate::caller::SessionCaller;
+use crate::context::{self, Directory, FileSelection, IncomingArchive};
+use crate::frontend::{self, BuildSpec};
+use crate::output::{self, ExportFormat};
 use crate::progress::Progress;
 use crate::proto::control::{Exporter, SolveRequest};
 use crate::proto::session::{CredentialsRequest, CredentialsResponse, GetSecretRequest, GetSecretResponse};
 use berth_grpc::{Code, Status};
+use events::forward_events;
 use failure::Source;
-use showing::show;
 
 /// The directory with the files of a build.
 const CONTEXT: &str = "context";
 
 /// What is left out of one.
-const IGNORE: &str = ".dockerignore";
+const DOCKERIGNORE: &str = ".dockerignore";
 
-const CREDENTIALS: &str = "http://client/moby.filesync.v1.Auth/Credentials";
-const SECRET: &str = "http://client/moby.buildkit.secrets.v1.Secrets/GetSecret";
+const CREDENTIALS_URL: &str = "http://client/moby.filesync.v1.Auth/Credentials";
+const GET_SECRET_URL: &str = "http://client/moby.buildkit.secrets.v1.Secrets/GetSecret";
 
 /// Events of the builder that wait for a slow client; then the build waits.
-const EVENTS: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// Files that are asked for by their names; with more of them the client is asked for all.
-const MOST_FILES: usize = 256;
+const MAX_REQUESTED_PATHS: usize = 256;
 
 /// How long a call may come before the one that begins its build: clients send both at the same time.
-const ARRIVAL: Duration = Duration::from_secs(10);
+const BUILD_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All secrets of a build together, in bytes, as for `berth build`.
-const MOST_SECRETS: usize = 64 << 10;
+const MAX_SECRETS_BYTES: usize = 64 << 10;
 
 /// What an image was made of is somebody else's.
-const KEEPING_PARENTS: Removal = Removal {
+const KEEP_PARENTS: RemoveImageOptions = RemoveImageOptions {
     force: false,
     keep_parents: true,
 };
 
 /// What has come of the steering by the client: the id of an image, if it made one.
-type Returned = Result<Option<String>, Status>;
+type GatewayResult = Result<Option<String>, Status>;
 
 /// A build from its first call to its last.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) progress: Progress,
-    plan: watch::Sender<Option<Plan>>,
-    returned: watch::Sender<Option<Returned>>,
+    plan: watch::Sender<Option<SolveOptions>>,
+    returned: watch::Sender<Option<GatewayResult>>,
     /// Why there is no image. The client returns it in words of its own.
     failure: OnceLock<Status>,
 }
 
 /// What is known when a build begins.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Plan {
+pub(crate) struct SolveOptions {
     pub(crate) session: String,
     /// Name of the image.
     pub(crate) names: Vec<String>,
     /// What the client wants instead of an image.
-    files: Option<Files>,
+    files: Option<ExportFormat>,
 }
 
-impl Plan {
+impl SolveOptions {
     pub(crate) fn new(request: &SolveRequest) -> Result<Self, Status> {
-        let older = Exporter {
+        let legacy = Exporter {
             kind: request.exporter.clone(),
             attributes: request.exporter_attributes.clone(),
         };
         let exporters = match request.exporters.as_slice() {
-            [] if older.kind.is_empty() => &[],
-            [] => std::slice::from_ref(&older),
+            [] if legacy.kind.is_empty() => &[],
+            [] => std::slice::from_ref(&legacy),
             exporters => exporters,
         };
         let (mut names, mut files) = (Vec::new(), None);
@@ -98,8 +99,8 @@ impl Plan {
                     let given = given.split(',').filter(|name| !name.is_empty());
                     names.extend(given.map(ToOwned::to_owned));
                 }
-                "tar" if exporters.len() == 1 => files = Some(Files::Archive),
-                "local" if exporters.len() == 1 => files = Some(Files::Folder),
+                "tar" if exporters.len() == 1 => files = Some(ExportFormat::Archive),
+                "local" if exporters.len() == 1 => files = Some(ExportFormat::Directory),
                 kind => {
                     let reason = format!("--output type={kind} is not supported by this engine");
                     return Err(Status::new(Code::Unimplemented, reason));
@@ -135,7 +136,7 @@ impl Job {
     }
 
     /// Lets the client steer, and waits for what it returns.
-    pub(crate) async fn steered(&self, plan: Plan) -> Returned {
+    pub(crate) async fn wait_for_gateway_result(&self, plan: SolveOptions) -> GatewayResult {
         self.plan.send_replace(Some(plan));
         let mut returned = self.returned.subscribe();
         let returned = returned.wait_for(Option::is_some).await;
@@ -150,62 +151,67 @@ impl Job {
         let _ = self.failure.set(status.clone());
     }
 
-    pub(crate) fn give_back(&self, returned: Returned) {
+    pub(crate) fn set_result(&self, returned: GatewayResult) {
         let returned = returned.map_err(|status| self.failure.get().cloned().unwrap_or(status));
         self.returned.send_replace(Some(returned));
     }
 
     /// What was wanted when the build began.
-    pub(crate) async fn plan(&self) -> Result<Plan, Status> {
+    pub(crate) async fn plan(&self) -> Result<SolveOptions, Status> {
         let mut plan = self.plan.subscribe();
-        let begun = timeout(ARRIVAL, plan.wait_for(Option::is_some)).await;
+        let begun = timeout(BUILD_START_TIMEOUT, plan.wait_for(Option::is_some)).await;
         let plan = begun.ok().and_then(Result::ok).and_then(|plan| plan.clone());
         plan.ok_or_else(|| Status::new(Code::NotFound, "no such build"))
     }
 
     /// Makes an image of a Dockerfile, and returns its id.
-    pub(crate) async fn build(&self, shared: &Shared, session: &str, wish: Wish) -> Result<String, Status> {
+    pub(crate) async fn build(
+        &self,
+        shared: &Shared,
+        session: &str,
+        spec: BuildSpec,
+    ) -> Result<String, Status> {
         let caller = shared.sessions.find(session).await?;
-        let mut directories = directories(shared, &caller, &wish).await?;
-        let definition = match wish.sessions.get("dockerfile") {
+        let mut directories = directories(shared, &caller, &spec).await?;
+        let definition = match spec.sessions.get("dockerfile") {
             Some(session) => shared.sessions.find(session).await?,
             None => caller.clone(),
         };
-        let Wish {
+        let BuildSpec {
             mut request, upload, ..
-        } = wish;
+        } = spec;
         if let [context, ..] = directories.as_mut_slice()
             && upload.is_none()
         {
-            context.wanted.exclude = self
+            context.selection.exclude = self
                 .load_definition(&definition, &context.caller, &mut request)
                 .await?;
-            let needs = request.needs();
+            let needs = request.requirements();
             let source = Source::of(&request);
             let needs = needs.map_err(|error| source.status(&error.into()))?;
-            context.wanted.paths = named_files(shared, &request, &needs).await;
-            let images = missing(shared, &request, needs.images).await;
+            context.selection.paths = required_files(shared, &request, &needs).await;
+            let images = images_to_pull(shared, &request, needs.images).await;
             request.credentials = self.credentials(&caller, images).await;
-            request.secrets = secrets(&caller, needs.secrets).await?;
+            request.secrets = fetch_secrets(&caller, needs.secrets).await?;
         }
         let source = Source::of(&request);
-        let (feed, incoming) = Incoming::new(shared.place().await?);
-        let (sender, events) = mpsc::channel(EVENTS);
+        let (feed, incoming) = IncomingArchive::new(shared.permit().await?);
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let feeding = async {
-            let mut step = self.progress.begin("[internal] load build context").await;
+            let mut step = self.progress.start_step("[internal] load build context").await;
             let fed = match &upload {
                 Some(path) => context::send_upload(&caller, path, feed, &mut step).await,
                 None => context::send_files(&directories, feed, &mut step).await,
             };
-            step.end(fed.as_ref().err().map(Status::message)).await;
+            step.finish(fed.as_ref().err().map(Status::message)).await;
             fed
         };
         let building = shared.engine.images().build(request, incoming, sender);
-        let (built, fed, shown) = tokio::join!(building, feeding, show(&self.progress, events));
+        let (built, fed, shown) = tokio::join!(building, feeding, forward_events(&self.progress, events));
         fed?;
         let failure = built.err().map(|error| source.status(&error));
         if let Some(step) = shown.open {
-            step.end(failure.as_ref().map(Status::message)).await;
+            step.finish(failure.as_ref().map(Status::message)).await;
         }
         match (failure, shown.image) {
             (None, Some(image)) => Ok(image),
@@ -215,22 +221,22 @@ impl Job {
     }
 
     /// Sends the files of the image if the client wants them instead. An image that was not there before goes again.
-    pub(crate) async fn put_out(
+    pub(crate) async fn export_files(
         &self,
         shared: &Shared,
-        plan: &Plan,
+        plan: &SolveOptions,
         (id, before): (&str, &BTreeSet<String>),
     ) -> Result<(), Status> {
         let Some(files) = plan.files else {
             return Ok(());
         };
         let caller = shared.sessions.find(&plan.session).await?;
-        let place = shared.place().await?;
-        let mut step = self.progress.begin("exporting to client").await;
-        let sent = output::send(&shared.engine, id, files, (&caller, place), &mut step).await;
-        step.end(sent.as_ref().err().map(Status::message)).await;
+        let permit = shared.permit().await?;
+        let mut step = self.progress.start_step("exporting to client").await;
+        let sent = output::send(&shared.engine, id, files, (&caller, permit), &mut step).await;
+        step.finish(sent.as_ref().err().map(Status::message)).await;
         if !before.contains(id) {
-            let removed = shared.engine.images().remove(id, KEEPING_PARENTS).await;
+            let removed = shared.engine.images().remove(id, KEEP_PARENTS).await;
             if let Err(error) = removed {
                 tracing::debug!(%error, id, "the image of a build for files stays");
             }
@@ -240,19 +246,26 @@ impl Job {
 
     /// Who asks the registries of some images, as far as the client says it. One that cannot, since the program with its passwords
     /// is gone, has not logged in: most images are there for all.
-    async fn credentials(&self, caller: &Caller, images: BTreeSet<String>) -> BTreeMap<String, Credentials> {
+    async fn credentials(
+        &self,
+        caller: &SessionCaller,
+        images: BTreeSet<String>,
+    ) -> BTreeMap<String, Credentials> {
         let images = images.iter().filter_map(|image| Reference::parse(image).ok());
         let hosts: BTreeSet<String> = images
             .map(|image| login_key(image.registry()).to_owned())
             .collect();
         let mut found = BTreeMap::new();
         for host in hosts {
-            let question = CredentialsRequest { host: host.clone() };
-            match caller.ask::<CredentialsResponse>(CREDENTIALS, &question).await {
-                Ok(answer) if !answer.secret.is_empty() => {
+            let request = CredentialsRequest { host: host.clone() };
+            match caller
+                .unary::<CredentialsResponse>(CREDENTIALS_URL, &request)
+                .await
+            {
+                Ok(response) if !response.secret.is_empty() => {
                     let credentials = Credentials {
-                        username: answer.username,
-                        password: answer.secret,
+                        username: response.username,
+                        password: response.secret,
                         ..Credentials::default()
                     };
                     found.insert(host, credentials);
@@ -260,11 +273,11 @@ impl Job {
                 Ok(_) => {}
                 Err(status) if status.is(Code::Unimplemented) => {}
                 Err(status) => {
-                    let step = self.progress.begin(format!("[auth] login to {host}")).await;
+                    let step = self.progress.start_step(format!("[auth] login to {host}")).await;
                     let reason = status.message();
-                    step.say(format!("going on without a login: {reason}\n").into_bytes())
+                    step.log(format!("going on without a login: {reason}\n").into_bytes())
                         .await;
-                    step.end(None).await;
+                    step.finish(None).await;
                 }
             }
         }
@@ -274,36 +287,36 @@ impl Job {
     /// Gets the Dockerfile, and the patterns of what is left out of the files.
     async fn load_definition(
         &self,
-        caller: &Caller,
-        files: &Caller,
+        caller: &SessionCaller,
+        files: &SessionCaller,
         request: &mut BuildRequest,
     ) -> Result<Vec<String>, Status> {
         let name = request.dockerfile.clone();
         let step = self
             .progress
-            .begin(format!("[internal] load build definition from {name}"))
+            .start_step(format!("[internal] load build definition from {name}"))
             .await;
         let own = format!("{name}.dockerignore");
         let loaded = async {
-            let definition = Wanted {
+            let definition = FileSelection {
                 directory: "dockerfile".to_owned(),
                 paths: Some(vec![name.clone(), own.clone()]),
-                ..Wanted::default()
+                ..FileSelection::default()
             };
-            let mut texts = context::texts(caller, &definition).await?;
+            let mut texts = context::small_files(caller, &definition).await?;
             let text = texts.remove(&name).ok_or_else(|| {
                 let reason = format!("failed to read dockerfile: open {name}: no such file or directory");
                 Status::new(Code::Unknown, reason)
             })?;
             // One beside the Dockerfile goes before that of the whole.
             let ignored = match texts.remove(&own) {
-                Some(text) => frontend::ignored(&own, &text)?,
-                None => left_out(files, CONTEXT).await?,
+                Some(text) => frontend::parse_dockerignore(&own, &text)?,
+                None => fetch_ignore_patterns(files, CONTEXT).await?,
             };
             Ok((text, ignored))
         };
         let loaded: Result<_, Status> = loaded.await;
-        step.end(loaded.as_ref().err().map(Status::message)).await;
+        step.finish(loaded.as_ref().err().map(Status::message)).await;
         let (text, ignored) = loaded?;
         request.text = Some(decode_text(&text));
         Ok(ignored)
@@ -311,46 +324,58 @@ impl Job {
 }
 
 /// The patterns of what a directory of the client says is to be left out of it.
-async fn left_out(caller: &Caller, directory: &str) -> Result<Vec<String>, Status> {
-    let ignored = Wanted {
+async fn fetch_ignore_patterns(caller: &SessionCaller, directory: &str) -> Result<Vec<String>, Status> {
+    let ignored = FileSelection {
         directory: directory.to_owned(),
-        paths: Some(vec![IGNORE.to_owned()]),
-        ..Wanted::default()
+        paths: Some(vec![DOCKERIGNORE.to_owned()]),
+        ..FileSelection::default()
     };
-    let text = context::texts(caller, &ignored).await?.remove(IGNORE);
-    frontend::ignored(IGNORE, &text.unwrap_or_default())
+    let text = context::small_files(caller, &ignored).await?.remove(DOCKERIGNORE);
+    frontend::parse_dockerignore(DOCKERIGNORE, &text.unwrap_or_default())
 }
 
 /// The directories of a build: its own first, then those of further contexts.
-async fn directories(shared: &Shared, caller: &Caller, wish: &Wish) -> Result<Vec<Directory>, Status> {
+async fn directories(
+    shared: &Shared,
+    caller: &SessionCaller,
+    spec: &BuildSpec,
+) -> Result<Vec<Directory>, Status> {
     let own = [(String::new(), CONTEXT.to_owned())];
-    let further = wish.folders.iter();
-    let further = further.map(|(number, directory)| (format!("{CONTEXTS}/{number}"), directory.clone()));
+    let additional = spec.context_dirs.iter();
+    let additional =
+        additional.map(|(number, directory)| (format!("{NAMED_CONTEXTS_DIR}/{number}"), directory.clone()));
     let mut found = Vec::new();
-    for (below, directory) in own.into_iter().chain(further) {
-        let caller = match wish.sessions.get(&directory) {
+    for (below, directory) in own.into_iter().chain(additional) {
+        let caller = match spec.sessions.get(&directory) {
             Some(session) => shared.sessions.find(session).await?,
             None => caller.clone(),
         };
-        let mut wanted = Wanted {
+        let mut wanted = FileSelection {
             directory,
-            ..Wanted::default()
+            ..FileSelection::default()
         };
         if !below.is_empty() {
-            wanted.exclude = left_out(&caller, &wanted.directory).await?;
+            wanted.exclude = fetch_ignore_patterns(&caller, &wanted.directory).await?;
         }
         found.push(Directory {
             caller,
-            wanted,
-            below,
+            selection: wanted,
+            prefix: below,
         });
     }
     Ok(found)
 }
 
 /// The files that are needed, if that is known: images may have instructions for those who build on them.
-async fn named_files(shared: &Shared, request: &BuildRequest, needs: &BuildNeeds) -> Option<Vec<String>> {
-    let files = needs.files.as_ref().filter(|files| files.len() <= MOST_FILES)?;
+async fn required_files(
+    shared: &Shared,
+    request: &BuildRequest,
+    needs: &BuildRequirements,
+) -> Option<Vec<String>> {
+    let files = needs
+        .files
+        .as_ref()
+        .filter(|files| files.len() <= MAX_REQUESTED_PATHS)?;
     for name in &needs.images {
         let image = shared.engine.images().find(name).await.ok();
         let image = image.filter(|_| !request.pull)?;
@@ -362,7 +387,11 @@ async fn named_files(shared: &Shared, request: &BuildRequest, needs: &BuildNeeds
 }
 
 /// Images that a registry is asked for.
-async fn missing(shared: &Shared, request: &BuildRequest, images: BTreeSet<String>) -> BTreeSet<String> {
+async fn images_to_pull(
+    shared: &Shared,
+    request: &BuildRequest,
+    images: BTreeSet<String>,
+) -> BTreeSet<String> {
     let mut missing = BTreeSet::new();
     for image in images {
         match shared.engine.images().find(&image).await {
@@ -376,22 +405,23 @@ async fn missing(shared: &Shared, request: &BuildRequest, images: BTreeSet<Strin
 }
 
 /// What the client has of the secrets that commands see.
-async fn secrets(
-    caller: &Caller,
+async fn fetch_secrets(
+    caller: &SessionCaller,
     ids: impl IntoIterator<Item = String>,
 ) -> Result<BTreeMap<String, Vec<u8>>, Status> {
     let mut found = BTreeMap::new();
     let mut length = 0;
     for id in ids {
-        let question = GetSecretRequest { id: id.clone() };
-        match caller.ask::<GetSecretResponse>(SECRET, &question).await {
-            Ok(answer) => {
-                length += answer.data.len();
-                if length > MOST_SECRETS {
-                    let reason = format!("the secrets of a build may have {MOST_SECRETS} bytes together");
+        let request = GetSecretRequest { id: id.clone() };
+        match caller.unary::<GetSecretResponse>(GET_SECRET_URL, &request).await {
+            Ok(response) => {
+                length += response.data.len();
+                if length > MAX_SECRETS_BYTES {
+                    let reason =
+                        format!("the secrets of a build may have {MAX_SECRETS_BYTES} bytes together");
                     return Err(Status::new(Code::ResourceExhausted, reason));
                 }
-                found.insert(id, answer.data);
+                found.insert(id, response.data);
             }
             // Whether one is needed is said by the Dockerfile.
             Err(status) if status.is(Code::NotFound) || status.is(Code::Unimplemented) => {}

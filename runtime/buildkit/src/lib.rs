@@ -18,7 +18,7 @@ mod tunnel;
 
 use std::sync::Arc;
 
-use berth_engine::{BuildRequest, EngineHandle, ImageSource, TransferPlaces};
+use berth_engine::{BuildRequest, EngineHandle, ImageSource, TransferSlots};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -27,13 +27,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use berth_grpc::{Code, Status};
-use frontend::Wish;
+use frontend::BuildSpec;
 use job::Job;
 use services::Connection;
 use session::Sessions;
 
 /// Under which name a client says the id of the connection on which it answers.
-pub const SESSION: &str = "x-docker-expose-session-uuid";
+pub const SESSION_ID_HEADER: &str = "x-docker-expose-session-uuid";
 
 /// Files of builds that come in at once; further builds wait. Each holds a thread that waits for its client.
 const MAX_CONTEXTS: usize = 32;
@@ -47,7 +47,7 @@ pub struct BuildKit(Arc<Shared>);
 
 /// What is told of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
+pub enum BuildUpdate {
     /// Steps that begin, go on or end: a `moby.buildkit.v1.StatusResponse`.
     Progress(Vec<u8>),
     /// It is done: the id of the image.
@@ -61,15 +61,15 @@ pub enum News {
 struct Shared {
     engine: EngineHandle,
     sessions: Sessions,
-    contexts: TransferPlaces,
+    contexts: TransferSlots,
     version: String,
 }
 
 impl Shared {
     /// A place for the files of a build, on their way in or out.
-    async fn place(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let place = self.contexts.take().await;
-        place.map_err(|failure| Status::new(Code::Unavailable, failure.to_string()))
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let permit = self.contexts.acquire().await;
+        permit.map_err(|failure| Status::new(Code::Unavailable, failure.to_string()))
     }
 }
 
@@ -77,10 +77,10 @@ impl BuildKit {
     /// Builds by this engine, and says that it has this version.
     #[must_use]
     pub fn new(engine: EngineHandle, version: String) -> Self {
-        let contexts = TransferPlaces::new(MAX_CONTEXTS);
+        let contexts = TransferSlots::new(MAX_CONTEXTS);
         Self(Arc::new(Shared {
             engine,
-            sessions: Sessions::new(contexts.patience()),
+            sessions: Sessions::new(contexts.stall_policy()),
             contexts,
             version,
         }))
@@ -92,11 +92,11 @@ impl BuildKit {
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         image_source: Option<Arc<dyn ImageSource>>,
     ) {
-        let own = Arc::new(Connection::new(Arc::clone(&self.0), image_source));
-        let answer = service_fn(move |request| services::answer(Arc::clone(&own), request));
+        let state = Arc::new(Connection::new(Arc::clone(&self.0), image_source));
+        let service = service_fn(move |request| services::handle_rpc(Arc::clone(&state), request));
         let served = http2::Builder::new(TokioExecutor::new())
             .max_concurrent_streams(MAX_CALLS)
-            .serve_connection(TokioIo::new(connection), answer)
+            .serve_connection(TokioIo::new(connection), service)
             .await;
         if let Err(error) = served {
             tracing::debug!(%error, "a client of BuildKit has gone");
@@ -105,39 +105,42 @@ impl BuildKit {
 
     /// Builds for a client that asks in the words of the first builder, and answers on the connection with this id. The build
     /// ends when this is dropped.
-    pub async fn build(&self, session: &str, request: BuildRequest, news: mpsc::Sender<News>) {
+    pub async fn build(&self, session: &str, request: BuildRequest, updates: mpsc::Sender<BuildUpdate>) {
         let job = Job::new(session);
         let building = async {
-            let wish = Wish {
+            let spec = BuildSpec {
                 request,
-                ..Wish::default()
+                ..BuildSpec::default()
             };
-            let built = job.build(&self.0, session, wish).await;
-            job.progress.end();
+            let built = job.build(&self.0, session, spec).await;
+            job.progress.close();
             built
         };
-        let telling = async {
-            let mut progress = job.progress.listen()?;
-            while let Some(told) = progress.recv().await {
-                news.send(News::Progress(told.encode_to_vec())).await.ok()?;
+        let forwarding = async {
+            let mut progress = job.progress.subscribe()?;
+            while let Some(update) = progress.recv().await {
+                updates
+                    .send(BuildUpdate::Progress(update.encode_to_vec()))
+                    .await
+                    .ok()?;
             }
             Some(())
         };
-        let (built, _) = tokio::join!(building, telling);
+        let (built, _) = tokio::join!(building, forwarding);
         let end = match built {
-            Ok(id) => News::Built(id),
-            Err(status) => News::Failed(status.message().to_owned()),
+            Ok(id) => BuildUpdate::Built(id),
+            Err(status) => BuildUpdate::Failed(status.message().to_owned()),
         };
         // Whoever has left knows it.
-        let _ = news.send(end).await;
+        let _ = updates.send(end).await;
     }
 
     /// Keeps a connection on which the client answers, under the id that its builds name, until it ends.
-    pub async fn keep_session(
+    pub async fn run_session(
         &self,
         id: String,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) {
-        self.0.sessions.keep(id, connection).await;
+        self.0.sessions.run(id, connection).await;
     }
 }

@@ -10,37 +10,37 @@ use http::HeaderMap;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 
-use crate::caller::{Caller, Talk, detail};
-use crate::context::{Feed, Incoming, go_mode};
+use crate::caller::{SessionCaller, StreamingCall, add_metadata};
+use crate::context::{ArchiveSender, IncomingArchive, go_mode};
 use crate::progress::Step;
 use crate::proto::session::{DATA, ERROR, FINISH, Packet, Piece, REQUEST, STAT, Stat};
 use berth_grpc::{Code, Status};
 
-const SEND: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
+const FILE_SEND_URL: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
 
 /// Which of a client's outputs is meant; there is only one here.
-const OUTPUT: &str = "buildkit-attachable-exporter-id";
+const EXPORTER_ID_HEADER: &str = "buildkit-attachable-exporter-id";
 
 /// Bytes of one message.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Messages between the archive and the client; then the archive waits.
-const PIECES: usize = 16;
+const CHUNK_QUEUE_CAPACITY: usize = 16;
 
-const NANOSECONDS: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// What a client gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Files {
+pub(crate) enum ExportFormat {
     Archive,
-    Folder,
+    Directory,
 }
 
 /// Writes into a channel from a thread that may block.
 #[derive(Debug)]
-struct Feeder(Feed);
+struct ChannelWriter(ArchiveSender);
 
-impl Write for Feeder {
+impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -53,13 +53,13 @@ impl Write for Feeder {
 }
 
 /// Writes the files of an image as an archive.
-fn write_archive(engine: &EngineHandle, id: &str, feed: Feed) -> Writing {
+fn write_archive(engine: &EngineHandle, id: &str, feed: ArchiveSender) -> WriterTask {
     let (engine, id) = (engine.clone(), id.to_owned());
-    let writer = io::BufWriter::with_capacity(PIECE, Feeder(feed));
+    let writer = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(feed));
     tokio::spawn(async move { engine.images().write_files(&id, writer).await })
 }
 
-async fn written(writing: Writing) -> Result<(), Status> {
+async fn join_writer(writing: WriterTask) -> Result<(), Status> {
     let result = writing.await;
     let result = result.map_err(|_| Status::new(Code::Unavailable, "the engine ends"))?;
     result.map_err(|failure| Status::new(Code::Unknown, failure.to_string()))
@@ -69,95 +69,95 @@ async fn written(writing: Writing) -> Result<(), Status> {
 pub(crate) async fn send(
     engine: &EngineHandle,
     id: &str,
-    files: Files,
-    (caller, place): (&Caller, OwnedSemaphorePermit),
+    files: ExportFormat,
+    (caller, permit): (&SessionCaller, OwnedSemaphorePermit),
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
     let mut details = HeaderMap::new();
-    detail(&mut details, OUTPUT, &["0".to_owned()]);
-    let talk = caller.talk(SEND, details);
+    add_metadata(&mut details, EXPORTER_ID_HEADER, &["0".to_owned()]);
+    let stream = caller.open_stream(FILE_SEND_URL, details);
     match files {
-        Files::Archive => send_archive(engine, id, talk, step).await,
-        Files::Folder => send_folder(engine, id, (talk, place), step).await,
+        ExportFormat::Archive => send_archive(engine, id, stream, step).await,
+        ExportFormat::Directory => send_directory(engine, id, (stream, permit), step).await,
     }
 }
 
 async fn send_archive(
     engine: &EngineHandle,
     id: &str,
-    mut talk: Talk,
+    mut stream: StreamingCall,
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
-    let (feed, mut pieces) = mpsc::channel(PIECES);
+    let (feed, mut chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let writing = write_archive(engine, id, feed);
     let mut count = 0;
-    while let Some(Ok(data)) = pieces.recv().await {
+    while let Some(Ok(data)) = chunks.recv().await {
         count += data.len() as u64;
-        talk.say(&Piece { data }).await?;
-        step.transferred("sending tarball", count, false).await;
+        stream.send(&Piece { data }).await?;
+        step.report_transfer("sending tarball", count, false).await;
     }
     // A client takes the end of the messages for that of the archive.
-    written(writing).await?;
-    talk.hush();
-    while talk.hear::<Piece>().await?.is_some() {}
-    step.transferred("sending tarball", count, true).await;
+    join_writer(writing).await?;
+    stream.close_send();
+    while stream.receive::<Piece>().await?.is_some() {}
+    step.report_transfer("sending tarball", count, true).await;
     Ok(())
 }
 
 /// What an archive has, in order.
 #[derive(Debug)]
-enum Part {
+enum ArchiveItem {
     Entry(Stat),
     Data(Bytes),
 }
 
 /// First all names go out, then the contents that the client asks for: the archive is read twice instead of kept.
-async fn send_folder(
+async fn send_directory(
     engine: &EngineHandle,
     id: &str,
-    (mut talk, place): (Talk, OwnedSemaphorePermit),
+    (mut stream, permit): (StreamingCall, OwnedSemaphorePermit),
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
-    let (mut parts, first) = read_archive(engine, id, false, place);
+    let (mut parts, first) = read_archive(engine, id, false, permit);
     while let Some(part) = parts.recv().await {
-        if let Part::Entry(stat) = part {
-            talk.say(&packet(STAT, 0, Some(stat), Bytes::new())).await?;
+        if let ArchiveItem::Entry(stat) = part {
+            stream.send(&packet(STAT, 0, Some(stat), Bytes::new())).await?;
         }
     }
-    let place = finished(first).await?;
-    talk.say(&packet(STAT, 0, None, Bytes::new())).await?;
+    let permit = join_archive_tasks(first).await?;
+    stream.send(&packet(STAT, 0, None, Bytes::new())).await?;
 
-    let (mut parts, second) = read_archive(engine, id, true, place);
-    let mut asked = BTreeSet::new();
+    let (mut parts, second) = read_archive(engine, id, true, permit);
+    let mut requested = BTreeSet::new();
     let (mut number, mut open, mut count) = (0, None, 0);
     while let Some(part) = parts.recv().await {
         match part {
-            Part::Entry(stat) => {
-                end_file(&mut talk, open.take()).await?;
+            ArchiveItem::Entry(stat) => {
+                end_file(&mut stream, open.take()).await?;
                 if stat.is_file() {
-                    wait_for(&mut talk, &mut asked, number).await?;
+                    wait_for_request(&mut stream, &mut requested, number).await?;
                     open = Some(number);
                 }
                 number += 1;
             }
-            Part::Data(data) => {
+            ArchiveItem::Data(data) => {
                 count += data.len() as u64;
-                talk.say(&packet(DATA, number - 1, None, data)).await?;
-                step.transferred("copying files", count, false).await;
+                stream.send(&packet(DATA, number - 1, None, data)).await?;
+                step.report_transfer("copying files", count, false).await;
             }
         }
     }
-    end_file(&mut talk, open).await?;
-    drop(finished(second).await?);
-    while talk
-        .hear::<Packet>()
+    end_file(&mut stream, open).await?;
+    drop(join_archive_tasks(second).await?);
+    while stream
+        .receive::<Packet>()
         .await?
         .is_some_and(|packet| packet.kind != FINISH)
     {}
-    talk.say(&packet(FINISH, 0, None, Bytes::new())).await?;
-    talk.hush();
-    while talk.hear::<Packet>().await?.is_some() {}
-    step.transferred("copying files", count, true).await;
+    stream.send(&packet(FINISH, 0, None, Bytes::new())).await?;
+    stream.close_send();
+    while stream.receive::<Packet>().await?.is_some() {}
+    step.report_transfer("copying files", count, true).await;
     Ok(())
 }
 
@@ -166,18 +166,22 @@ fn packet(kind: i32, id: u32, stat: Option<Stat>, data: Bytes) -> Packet {
 }
 
 /// A message without contents ends a file.
-async fn end_file(talk: &mut Talk, open: Option<u32>) -> Result<(), Status> {
+async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), Status> {
     match open {
-        Some(id) => talk.say(&packet(DATA, id, None, Bytes::new())).await,
+        Some(id) => stream.send(&packet(DATA, id, None, Bytes::new())).await,
         None => Ok(()),
     }
 }
 
 /// Clients ask for every file, in about the order in which they heard of them.
-async fn wait_for(talk: &mut Talk, asked: &mut BTreeSet<u32>, id: u32) -> Result<(), Status> {
-    while !asked.remove(&id) {
-        match talk.hear::<Packet>().await? {
-            Some(packet) if packet.kind == REQUEST => drop(asked.insert(packet.id)),
+async fn wait_for_request(
+    stream: &mut StreamingCall,
+    requested: &mut BTreeSet<u32>,
+    id: u32,
+) -> Result<(), Status> {
+    while !requested.remove(&id) {
+        match stream.receive::<Packet>().await? {
+            Some(packet) if packet.kind == REQUEST => drop(requested.insert(packet.id)),
             Some(packet) if packet.kind == ERROR => {
                 let reason = String::from_utf8_lossy(&packet.data).into_owned();
                 return Err(Status::new(Code::Unknown, reason));
@@ -188,26 +192,26 @@ async fn wait_for(talk: &mut Talk, asked: &mut BTreeSet<u32>, id: u32) -> Result
     Ok(())
 }
 
-type Writing = JoinHandle<Result<(), Failure>>;
-type Reading = JoinHandle<io::Result<OwnedSemaphorePermit>>;
+type WriterTask = JoinHandle<Result<(), Failure>>;
+type ReaderTask = JoinHandle<io::Result<OwnedSemaphorePermit>>;
 
 /// Reads the files of an image, with their contents or without.
 fn read_archive(
     engine: &EngineHandle,
     id: &str,
     with_contents: bool,
-    place: OwnedSemaphorePermit,
-) -> (mpsc::Receiver<Part>, (Writing, Reading)) {
-    let (feed, mut incoming) = Incoming::new(place);
+    permit: OwnedSemaphorePermit,
+) -> (mpsc::Receiver<ArchiveItem>, (WriterTask, ReaderTask)) {
+    let (feed, mut incoming) = IncomingArchive::new(permit);
     let writing = write_archive(engine, id, feed);
-    let (sender, parts) = mpsc::channel(PIECES);
+    let (sender, parts) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let reading = tokio::task::spawn_blocking(move || {
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         let mut archive = tar::Archive::new(&mut incoming);
         for entry in archive.entries()? {
             let mut entry = entry?;
             sender
-                .blocking_send(Part::Entry(stat_of(&entry)?))
+                .blocking_send(ArchiveItem::Entry(stat_of(&entry)?))
                 .map_err(gone)?;
             if with_contents {
                 send_contents(&mut entry, &sender)?;
@@ -215,31 +219,33 @@ fn read_archive(
         }
         // What is left is the padding of the archive.
         io::copy(&mut incoming, &mut io::sink())?;
-        Ok(incoming.into_place())
+        Ok(incoming.into_permit())
     });
     (parts, (writing, reading))
 }
 
 /// Cuts a file into messages.
-fn send_contents(file: &mut impl Read, sender: &mpsc::Sender<Part>) -> io::Result<()> {
+fn send_contents(file: &mut impl Read, sender: &mpsc::Sender<ArchiveItem>) -> io::Result<()> {
     loop {
-        let mut data = BytesMut::zeroed(PIECE);
+        let mut data = BytesMut::zeroed(CHUNK_BYTES);
         let count = file.read(&mut data)?;
         if count == 0 {
             return Ok(());
         }
         data.truncate(count);
-        let sent = sender.blocking_send(Part::Data(data.freeze()));
+        let sent = sender.blocking_send(ArchiveItem::Data(data.freeze()));
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
     }
 }
 
-async fn finished((writing, reading): (Writing, Reading)) -> Result<OwnedSemaphorePermit, Status> {
-    written(writing).await?;
-    let place = reading
+async fn join_archive_tasks(
+    (writing, reading): (WriterTask, ReaderTask),
+) -> Result<OwnedSemaphorePermit, Status> {
+    join_writer(writing).await?;
+    let permit = reading
         .await
         .map_err(|_| Status::new(Code::Unavailable, "the engine ends"))?;
-    place.map_err(|error| Status::new(Code::Unknown, error.to_string()))
+    permit.map_err(|error| Status::new(Code::Unknown, error.to_string()))
 }
 
 fn stat_of<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
@@ -252,7 +258,7 @@ fn stat_of<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
         path: path.components().as_path().as_os_str().as_bytes().to_vec(),
         mode: go_mode(header.entry_type(), header.mode()?),
         size: number(entry.size()),
-        modified: number(header.mtime()?.saturating_mul(NANOSECONDS)),
+        modified: number(header.mtime()?.saturating_mul(NANOS_PER_SECOND)),
         link: link
             .map(|link| link.as_os_str().as_bytes().to_vec())
             .unwrap_or_default(),

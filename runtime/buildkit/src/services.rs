@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::frontend::{self, FRONTEND, architecture};
-use crate::job::{Job, Plan};
+use crate::job::{Job, SolveOptions};
 use crate::proto::Empty;
 use crate::proto::control::{
     BuildkitVersion, Definition, DiskUsageResponse, InfoResponse, ListWorkersResponse, Platform,
@@ -18,11 +18,11 @@ use crate::proto::control::{
 };
 use crate::proto::gateway::{self, BuildResult, Capability, Made, PongResponse, Reference, ReturnRequest};
 use crate::proto::health::{HealthResponse, SERVING};
-use crate::{SESSION, Shared, tunnel};
-use berth_grpc::{Code, Messages, OutBody, Status, many, one};
+use crate::{SESSION_ID_HEADER, Shared, tunnel};
+use berth_grpc::{Code, MessageReader, OutBody, Status, streaming_response, unary_response};
 
 /// Which build a call of the gateway is about.
-const BUILD: &str = "buildkit-controlapi-buildid";
+const BUILD_ID_HEADER: &str = "buildkit-controlapi-buildid";
 
 /// What the gateway does for clients that steer their build.
 const CAPABILITIES: [&str; 6] = [
@@ -35,10 +35,10 @@ const CAPABILITIES: [&str; 6] = [
 ];
 
 /// Under which label clients find what `host-gateway` means.
-const HOST: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
+const HOST_GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
 
 /// What clients call all that builds keep.
-const CACHE: &str = "steps";
+const CACHE_RECORD_ID: &str = "steps";
 
 /// Builds of one connection that nobody has ended; further ones are refused.
 const MAX_JOBS: usize = 1024;
@@ -52,57 +52,61 @@ pub(crate) struct Connection {
 }
 
 /// Answers one call.
-pub(crate) async fn answer(
-    own: Arc<Connection>,
+pub(crate) async fn handle_rpc(
+    connection: Arc<Connection>,
     request: Request<Incoming>,
 ) -> Result<Response<OutBody>, Infallible> {
     let path = request.uri().path().to_owned();
-    let said = |name| {
+    let header = |name| {
         let value = request.headers().get(name);
         let value = value.and_then(|value| value.to_str().ok());
         value.unwrap_or_default().to_owned()
     };
-    let (build, session) = (said(BUILD), said(SESSION));
-    let mut call = Call(Messages::new(request.into_body()));
+    let (build, session) = (header(BUILD_ID_HEADER), header(SESSION_ID_HEADER));
+    let mut call = RequestStream(MessageReader::new(request.into_body()));
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Ok(match (service, method) {
-        ("grpc.health.v1.Health", "Check") => one(Ok(HealthResponse { status: SERVING })),
+        ("grpc.health.v1.Health", "Check") => unary_response(Ok(HealthResponse { status: SERVING })),
 
-        ("moby.buildkit.v1.Control", "ListWorkers") => one(Ok(own.workers().await)),
-        ("moby.buildkit.v1.Control", "Info") => one(Ok(InfoResponse {
-            version: Some(own.version()),
+        ("moby.buildkit.v1.Control", "ListWorkers") => unary_response(Ok(connection.workers().await)),
+        ("moby.buildkit.v1.Control", "Info") => unary_response(Ok(InfoResponse {
+            version: Some(connection.version()),
         })),
-        ("moby.buildkit.v1.Control", "Solve") => one(own.solve(call.read().await).await),
-        ("moby.buildkit.v1.Control", "Status") => match own.status(call.read().await) {
-            Ok(news) => many(news),
-            Err(status) => one::<StatusResponse>(Err(status)),
+        ("moby.buildkit.v1.Control", "Solve") => unary_response(connection.solve(call.read().await).await),
+        ("moby.buildkit.v1.Control", "Status") => match connection.status(call.read().await) {
+            Ok(updates) => streaming_response(updates),
+            Err(status) => unary_response::<StatusResponse>(Err(status)),
         },
 
         ("moby.buildkit.v1.Control", "Session") => {
-            many(tunnel::open(Arc::clone(&own.shared), session, call.0))
+            streaming_response(tunnel::open(Arc::clone(&connection.shared), session, call.0))
         }
 
-        ("moby.buildkit.v1.frontend.LLBBridge", "Ping") => one(own.ping(&build).await),
-        ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => one(own.build(&build, call.read().await).await),
+        ("moby.buildkit.v1.frontend.LLBBridge", "Ping") => unary_response(connection.ping(&build).await),
+        ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => {
+            unary_response(connection.build(&build, call.read().await).await)
+        }
         // What was solved is made already.
-        ("moby.buildkit.v1.frontend.LLBBridge", "Evaluate") => one(Ok(Empty {})),
-        ("moby.buildkit.v1.frontend.LLBBridge", "Return") => one(own.give_back(&build, call.read().await)),
-        ("moby.buildkit.v1.Control", "DiskUsage") => one(own.disk_usage().await),
-        ("moby.buildkit.v1.Control", "Prune") => match own.prune(call.read().await).await {
-            Ok(records) => many(records),
-            Err(status) => one::<UsageRecord>(Err(status)),
+        ("moby.buildkit.v1.frontend.LLBBridge", "Evaluate") => unary_response(Ok(Empty {})),
+        ("moby.buildkit.v1.frontend.LLBBridge", "Return") => {
+            unary_response(connection.handle_return(&build, call.read().await))
+        }
+        ("moby.buildkit.v1.Control", "DiskUsage") => unary_response(connection.disk_usage().await),
+        ("moby.buildkit.v1.Control", "Prune") => match connection.prune(call.read().await).await {
+            Ok(records) => streaming_response(records),
+            Err(status) => unary_response::<UsageRecord>(Err(status)),
         },
         _ => {
             let reason = format!("{path} is not supported by this engine");
-            one::<Empty>(Err(Status::new(Code::Unimplemented, reason)))
+            unary_response::<Empty>(Err(Status::new(Code::Unimplemented, reason)))
         }
     })
 }
 
 /// What a client sends with a call.
-struct Call(Messages<Incoming>);
+struct RequestStream(MessageReader<Incoming>);
 
-impl Call {
+impl RequestStream {
     async fn read<M: Message + Default>(&mut self) -> Result<M, Status> {
         let message = self.0.next().await?;
         message.ok_or_else(|| Status::new(Code::InvalidArgument, "a call without a message"))
@@ -110,22 +114,22 @@ impl Call {
 }
 
 /// Graphs of operations are another builder's.
-fn check(definition: Option<&Definition>, frontend: &str) -> Result<(), Status> {
-    let refused = |what: &str| {
-        let reason = format!("{what} is not supported by this engine: it builds Dockerfiles only");
+fn check_supported(definition: Option<&Definition>, frontend: &str) -> Result<(), Status> {
+    let unsupported = |feature: &str| {
+        let reason = format!("{feature} is not supported by this engine: it builds Dockerfiles only");
         Err(Status::new(Code::Unimplemented, reason))
     };
     if definition.is_some_and(|definition| !definition.operations.is_empty()) {
-        return refused("a build by LLB");
+        return unsupported("a build by LLB");
     }
     match frontend {
         "" | FRONTEND => Ok(()),
-        other => refused(&format!("the frontend {other}")),
+        other => unsupported(&format!("the frontend {other}")),
     }
 }
 
 /// What other builds have made for this one.
-fn images_of(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, String>, Status> {
+fn input_images(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, String>, Status> {
     let images = inputs.iter().map(|(name, definition)| {
         let image = definition.image().ok_or_else(|| {
             let reason = format!("the context {name} by LLB is not supported by this engine");
@@ -136,31 +140,31 @@ fn images_of(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, S
     images.collect()
 }
 
-fn failed(failure: berth_engine::Failure) -> Status {
+fn to_status(failure: berth_engine::Failure) -> Status {
     Status::new(Code::Unknown, failure.to_string())
 }
 
 /// Ends what is told of a build with the call that began it.
-struct Begun<'a> {
+struct JobGuard<'a> {
     connection: &'a Connection,
     reference: &'a str,
     job: Arc<Job>,
 }
 
-impl Drop for Begun<'_> {
+impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
-        self.job.progress.end();
+        self.job.progress.close();
         // Else it stays for a client that has yet to ask.
-        if self.job.progress.is_heard() {
-            self.connection.forget(self.reference);
+        if self.job.progress.has_subscriber() {
+            self.connection.remove_job(self.reference);
         }
     }
 }
 
 impl Connection {
-    fn with_source(&self, mut wish: crate::frontend::Wish) -> crate::frontend::Wish {
-        wish.request.image_source.clone_from(&self.image_source);
-        wish
+    fn with_source(&self, mut spec: crate::frontend::BuildSpec) -> crate::frontend::BuildSpec {
+        spec.request.image_source.clone_from(&self.image_source);
+        spec
     }
 
     pub(crate) fn new(shared: Arc<Shared>, image_source: Option<Arc<dyn berth_engine::ImageSource>>) -> Self {
@@ -186,7 +190,7 @@ impl Connection {
         Ok(job)
     }
 
-    fn forget(&self, reference: &str) {
+    fn remove_job(&self, reference: &str) {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         jobs.remove(reference);
     }
@@ -200,7 +204,7 @@ impl Connection {
 
     async fn workers(&self) -> ListWorkersResponse {
         let bridge = self.shared.engine.networks().find("bridge").await;
-        let host = bridge.map(|bridge| (HOST.to_owned(), bridge.network.gateway.to_string()));
+        let host = bridge.map(|bridge| (HOST_GATEWAY_LABEL.to_owned(), bridge.network.gateway.to_string()));
         let platform = Platform {
             architecture: architecture().to_owned(),
             os: "linux".to_owned(),
@@ -217,27 +221,27 @@ impl Connection {
 
     async fn solve(&self, request: Result<SolveRequest, Status>) -> Result<SolveResponse, Status> {
         let request = request?;
-        let begun = Begun {
+        let guard = JobGuard {
             connection: self,
             reference: &request.reference,
             job: self.job(&request.reference)?,
         };
-        check(request.definition.as_ref(), &request.frontend)?;
-        let plan = Plan::new(&request)?;
+        check_supported(request.definition.as_ref(), &request.frontend)?;
+        let plan = SolveOptions::new(&request)?;
         let before = plan.images_before(&self.shared).await?;
         let image = if request.frontend.is_empty() {
-            begun.job.steered(plan.clone()).await?
+            guard.job.wait_for_gateway_result(plan.clone()).await?
         } else {
-            let wish = frontend::read(&request.options, &plan.names, &BTreeMap::new())?;
+            let spec = frontend::parse_options(&request.options, &plan.names, &BTreeMap::new())?;
             Some(
-                begun
+                guard
                     .job
-                    .build(&self.shared, &plan.session, self.with_source(wish))
+                    .build(&self.shared, &plan.session, self.with_source(spec))
                     .await?,
             )
         };
         if let Some(id) = &image {
-            begun.job.put_out(&self.shared, &plan, (id, &before)).await?;
+            guard.job.export_files(&self.shared, &plan, (id, &before)).await?;
         }
         let exported = image.into_iter().flat_map(|id| {
             // Such an image has no manifest yet, so its id stands for both.
@@ -255,24 +259,30 @@ impl Connection {
     ) -> Result<mpsc::Receiver<StatusResponse>, Status> {
         let reference = request?.reference;
         let job = self.job(&reference)?;
-        let news = job.progress.listen();
-        if job.progress.is_ended() {
-            self.forget(&reference);
+        let updates = job.progress.subscribe();
+        if job.progress.is_closed() {
+            self.remove_job(&reference);
         }
-        news.ok_or_else(|| Status::new(Code::FailedPrecondition, "somebody else listens to this build"))
+        updates.ok_or_else(|| Status::new(Code::FailedPrecondition, "somebody else listens to this build"))
     }
 
     /// What builds keep, as one thing: its parts depend on each other.
     async fn disk_usage(&self) -> Result<DiskUsageResponse, Status> {
-        let kept = self.shared.engine.images().build_cache().await.map_err(failed)?;
+        let entries = self
+            .shared
+            .engine
+            .images()
+            .build_cache()
+            .await
+            .map_err(to_status)?;
         let record = UsageRecord {
-            id: CACHE.to_owned(),
-            size: kept.iter().map(|one| one.size).sum(),
-            description: format!("{} steps and caches of builds", kept.len()),
+            id: CACHE_RECORD_ID.to_owned(),
+            size: entries.iter().map(|entry| entry.size).sum(),
+            description: format!("{} steps and caches of builds", entries.len()),
             kind: "regular".to_owned(),
         };
         Ok(DiskUsageResponse {
-            records: Some(record).filter(|_| !kept.is_empty()).into_iter().collect(),
+            records: Some(record).filter(|_| !entries.is_empty()).into_iter().collect(),
         })
     }
 
@@ -286,12 +296,18 @@ impl Connection {
             let reason = "pruning a part of what builds keep is not supported by this engine";
             return Err(Status::new(Code::Unimplemented, reason));
         }
-        let (steps, size) = self.shared.engine.images().prune_steps().await.map_err(failed)?;
+        let (steps, size) = self
+            .shared
+            .engine
+            .images()
+            .prune_build_cache()
+            .await
+            .map_err(to_status)?;
         let (sender, records) = mpsc::channel(1);
         if !steps.is_empty() || size > 0 {
             // There is room for one.
             let _ = sender.try_send(UsageRecord {
-                id: CACHE.to_owned(),
+                id: CACHE_RECORD_ID.to_owned(),
                 size: i64::try_from(size).unwrap_or(i64::MAX),
                 description: format!("{} steps of builds", steps.len()),
                 kind: "regular".to_owned(),
@@ -320,29 +336,30 @@ impl Connection {
     ) -> Result<gateway::SolveResponse, Status> {
         let request = request?;
         let job = self.job(build)?;
-        if let Err(refusal) = check(request.definition.as_ref(), &request.frontend) {
+        if let Err(error) = check_supported(request.definition.as_ref(), &request.frontend) {
             // Nothing can come of it: also the call that has begun the build ends.
-            job.give_back(Err(refusal.clone()));
-            return Err(refusal);
+            job.set_result(Err(error.clone()));
+            return Err(error);
         }
         let plan = job.plan().await?;
         let built = async {
-            let wish = frontend::read(&request.options, &plan.names, &images_of(&request.inputs)?)?;
-            job.build(&self.shared, &plan.session, self.with_source(wish))
+            let spec =
+                frontend::parse_options(&request.options, &plan.names, &input_images(&request.inputs)?)?;
+            job.build(&self.shared, &plan.session, self.with_source(spec))
                 .await
         };
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {
             result: Some(BuildResult {
                 made: Some(Made::Reference(Reference {
-                    definition: Some(Definition::of_image(&id)),
+                    definition: Some(Definition::from_image(&id)),
                     id,
                 })),
             }),
         })
     }
 
-    fn give_back(&self, build: &str, request: Result<ReturnRequest, Status>) -> Result<Empty, Status> {
+    fn handle_return(&self, build: &str, request: Result<ReturnRequest, Status>) -> Result<Empty, Status> {
         let request = request?;
         let made = request.result.and_then(|result| result.made);
         let id = made.map(|made| match made {
@@ -352,7 +369,7 @@ impl Connection {
             Some(error) => Err(error.into()),
             None => Ok(id.filter(|id| !id.is_empty())),
         };
-        self.job(build)?.give_back(returned);
+        self.job(build)?.set_result(returned);
         Ok(Empty {})
     }
 }

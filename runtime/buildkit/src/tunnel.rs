@@ -10,21 +10,21 @@ use tokio::sync::mpsc;
 
 use crate::Shared;
 use crate::proto::session::Piece;
-use berth_grpc::Messages;
+use berth_grpc::MessageReader;
 
 /// Bytes that may be on their way in each direction.
-const BUFFER: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Answers the client in the session with this id until either side ends it.
 pub(crate) fn open(
     shared: Arc<Shared>,
     id: String,
-    mut messages: Messages<Incoming>,
+    mut messages: MessageReader<Incoming>,
 ) -> mpsc::Receiver<Piece> {
-    let (sender, pieces) = mpsc::channel(1);
-    let (ours, theirs) = duplex(BUFFER);
+    let (sender, chunks) = mpsc::channel(1);
+    let (ours, theirs) = duplex(BUFFER_BYTES);
     let (mut from, mut to) = split(ours);
-    let hearing = async move {
+    let inbound = async move {
         while let Ok(Some(Piece { data })) = messages.next().await {
             if to.write_all(&data).await.is_err() {
                 break;
@@ -33,9 +33,9 @@ pub(crate) fn open(
         // The session ends by that.
         let _ = to.shutdown().await;
     };
-    let saying = async move {
+    let outbound = async move {
         loop {
-            let mut data = BytesMut::with_capacity(BUFFER);
+            let mut data = BytesMut::with_capacity(BUFFER_BYTES);
             let is_end = from.read_buf(&mut data).await.map_or(true, |count| count == 0);
             let data = data.freeze();
             if is_end || sender.send(Piece { data }).await.is_err() {
@@ -44,7 +44,7 @@ pub(crate) fn open(
         }
     };
     tokio::spawn(async move {
-        tokio::join!(shared.sessions.keep(id, theirs), hearing, saying);
+        tokio::join!(shared.sessions.run(id, theirs), inbound, outbound);
     });
-    pieces
+    chunks
 }

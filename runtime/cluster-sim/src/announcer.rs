@@ -4,21 +4,21 @@ use berth_scheduler::{Placement, fence, is_superseded, keys};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 
 use crate::keyspace::SERVICES;
-use crate::network::{Body, Purpose, Response};
-use crate::process::{plainly, set_for};
+use crate::network::{Body, RequestOrigin, Response};
+use crate::process::{set_with_ttl, unconditional_txn};
 use crate::world::{Wake, World};
 
 /// Seconds of its lease.
-const LEASE: u64 = 30;
+const LEASE_TTL_SECS: u64 = 30;
 /// Milliseconds between two renewals.
-const RENEWAL: u64 = 10_000;
+const RENEWAL_INTERVAL_MS: u64 = 10_000;
 /// Milliseconds for which it waits after a rejected write.
 const RETRY_INTERVAL: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
     /// Its pending requests, other than renewals.
-    open: usize,
+    pending: usize,
     pub(crate) paused_until: u64,
 }
 
@@ -26,7 +26,7 @@ fn lease_key(host: usize) -> String {
     format!("/_berth/leases/h{host}")
 }
 
-fn hang(key: String, value: String, host: usize) -> Write {
+fn set_with_lease(key: String, value: String, host: usize) -> Write {
     Write::Set(SetWrite {
         key,
         value,
@@ -36,38 +36,38 @@ fn hang(key: String, value: String, host: usize) -> Write {
 }
 
 impl World {
-    pub(crate) fn take_announcer_lease(&mut self, host: usize) {
-        let note = keys::of("registrations", &self.hosts[host].document.id);
+    pub(crate) fn acquire_announcer_lease(&mut self, host: usize) {
+        let marker_key = keys::of("registrations", &self.hosts[host].document.id);
         let process = self.process(host);
-        process.announcer.open += 1;
+        process.announcer.pending += 1;
         let writes = vec![
-            set_for(lease_key(host), &process.lease, LEASE),
-            hang(note, lease_key(host), host),
+            set_with_ttl(lease_key(host), &process.lease, LEASE_TTL_SECS),
+            set_with_lease(marker_key, lease_key(host), host),
         ];
-        self.write(host, Purpose::AnnouncerLease, plainly(writes));
+        self.write(host, RequestOrigin::AnnouncerLease, unconditional_txn(writes));
     }
 
     pub(crate) fn renew_announcer_lease(&mut self, host: usize) {
         self.check_announcer_lease(host);
-        self.wake(host, RENEWAL, Wake::RenewAnnouncer);
+        self.wake(host, RENEWAL_INTERVAL_MS, Wake::RenewAnnouncer);
     }
 
     fn check_announcer_lease(&mut self, host: usize) {
-        let body = Body::Renewal(lease_key(host), self.process(host).lease.clone(), LEASE);
-        self.send(host, Purpose::AnnouncerRenewal, body);
+        let body = Body::Renewal(lease_key(host), self.process(host).lease.clone(), LEASE_TTL_SECS);
+        self.send(host, RequestOrigin::AnnouncerRenewal, body);
     }
 
-    pub(crate) fn receive_as_announcer(&mut self, host: usize, purpose: &Purpose, response: Response) {
-        if *purpose == Purpose::AnnouncerRenewal {
+    pub(crate) fn receive_as_announcer(&mut self, host: usize, purpose: &RequestOrigin, response: Response) {
+        if *purpose == RequestOrigin::AnnouncerRenewal {
             if response == Response::Rejected {
-                self.take_announcer_lease(host);
+                self.acquire_announcer_lease(host);
             }
             return;
         }
-        self.process(host).announcer.open -= 1;
+        self.process(host).announcer.pending -= 1;
         if !matches!(response, Response::Applied(..)) {
             self.process(host).announcer.paused_until = self.now + RETRY_INTERVAL;
-            self.reconsider_after(host, RETRY_INTERVAL);
+            self.schedule_poll(host, RETRY_INTERVAL);
             self.check_announcer_lease(host);
         }
         self.announce(host);
@@ -77,7 +77,7 @@ impl World {
     pub(crate) fn announce(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");
-        if process.announcer.open > 0 || self.now < process.announcer.paused_until {
+        if process.announcer.pending > 0 || self.now < process.announcer.paused_until {
             return;
         }
         let name = &machine.document.id;
@@ -116,14 +116,14 @@ impl World {
             }];
             conditions.extend(placement.as_ref().map(|placement| fence(id, placement)));
             let writes = vec![match placement {
-                Some(placement) => hang(key, placement.generation.to_string(), host),
+                Some(placement) => set_with_lease(key, placement.generation.to_string(), host),
                 None => Write::delete(key),
             }];
             transactions.push(Transaction { conditions, writes });
         }
-        self.process(host).announcer.open = transactions.len();
+        self.process(host).announcer.pending = transactions.len();
         for transaction in transactions {
-            self.write(host, Purpose::Announcer, transaction);
+            self.write(host, RequestOrigin::Announcer, transaction);
         }
     }
 }

@@ -3,14 +3,15 @@
 use std::rc::Rc;
 
 use berth_scheduler::{
-    Pin, Request, Reschedule, Rule, State, Tie, keys, order, rebalance, retire, submit, withdraw,
+    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, keys, move_order, rebalance, retire, submit,
+    withdraw,
 };
 use berth_wire::cluster::{Availability, HostSettings};
 use berth_wire::transaction::Write;
 
-use crate::network::Purpose;
-use crate::process::plainly;
-use crate::world::{Event, GIB, World, number_of};
+use crate::network::RequestOrigin;
+use crate::process::unconditional_txn;
+use crate::world::{Event, GIB, World, host_index};
 
 /// Milliseconds after which a client takes its request back.
 const CLIENT_TIMEOUT: u64 = 5_000;
@@ -20,11 +21,11 @@ const CLIENT_TIMEOUT: u64 = 5_000;
 pub(crate) struct Expectation {
     pub(crate) restarts: bool,
     /// It must never run twice.
-    pub(crate) is_single: bool,
+    pub(crate) is_at_most_once: bool,
     /// The value of the label `disk` that its host must have.
     pub(crate) disk: Option<&'static str>,
     /// No other container with this mark may be on its host.
-    pub(crate) is_apart: bool,
+    pub(crate) has_anti_affinity: bool,
     /// The store has taken the request.
     pub(crate) is_accepted: bool,
     /// The store has heard that it runs, and nothing that may end it has happened since.
@@ -33,7 +34,7 @@ pub(crate) struct Expectation {
     pub(crate) is_stopped: bool,
     /// A client has removed it, or it may have gone with its host or with a backup.
     pub(crate) may_be_gone: bool,
-    asked: usize,
+    origin_host: usize,
     since: u64,
 }
 
@@ -43,7 +44,7 @@ fn rule(text: &str) -> Rule {
 
 impl World {
     /// A host that a client can talk to.
-    pub(crate) fn some_host(&mut self) -> Option<usize> {
+    pub(crate) fn random_live_host(&mut self) -> Option<usize> {
         let host = self.rng.usize(..self.hosts.len());
         self.is_up(host).then_some(host)
     }
@@ -52,65 +53,65 @@ impl World {
         self.hosts[host].process.is_some() && self.now >= self.hosts[host].paused_until
     }
 
-    pub(crate) fn load(&mut self) {
+    pub(crate) fn generate_load(&mut self) {
         let is_first = self.expectations.is_empty();
-        if is_first && self.conditions.has_backups {
+        if is_first && self.scenario.has_backups {
             let delay = self.rng.u64(..1_000);
-            self.after(delay, Event::Backup);
+            self.schedule_event(delay, Event::Backup);
         }
         let actions = if is_first {
-            self.conditions.first_containers
+            self.scenario.initial_containers
         } else {
-            self.conditions.burst
+            self.scenario.burst
         };
         for _ in 0..actions {
-            let Some(host) = self.some_host() else {
+            let Some(host) = self.random_live_host() else {
                 continue;
             };
             let state = Rc::clone(&self.process(host).state);
             match self.rng.u32(..100) {
-                _ if is_first => self.ask(host, &state, false),
-                0..45 => self.ask(host, &state, false),
-                45..70 => self.end_one(host, &state),
-                70..90 if self.conditions.has_operator => self.set_availability(host, &state),
-                90.. if self.conditions.has_operator => self.order_move(host, &state),
+                _ if is_first => self.request_container(host, &state, false),
+                0..45 => self.request_container(host, &state, false),
+                45..70 => self.stop_or_remove_container(host, &state),
+                70..90 if self.scenario.has_operator => self.set_availability(host, &state),
+                90.. if self.scenario.has_operator => self.request_move(host, &state),
                 _ => {}
             }
         }
-        if let Some(host) = self.some_host().filter(|_| is_first) {
+        if let Some(host) = self.random_live_host().filter(|_| is_first) {
             let state = Rc::clone(&self.process(host).state);
-            (0..self.conditions.large_group).for_each(|_| self.ask(host, &state, true));
+            (0..self.scenario.large_group_size).for_each(|_| self.request_container(host, &state, true));
         }
-        let longest = if self.percent(self.conditions.haste) {
+        let max_delay = if self.chance(self.scenario.rapid_action_percent) {
             60
         } else {
             4_000
         };
-        let delay = self.rng.u64(1..longest);
-        if self.now + delay < self.conditions.calm_at {
-            self.after(delay, Event::Load);
+        let delay = self.rng.u64(1..max_delay);
+        if self.now + delay < self.scenario.faults_end_at {
+            self.schedule_event(delay, Event::Load);
         }
     }
 
     /// A client whose host has not seen a move yet asks for a container.
-    pub(crate) fn join_in(&mut self, host: usize) {
+    pub(crate) fn request_during_move(&mut self, host: usize) {
         if self.is_up(host) {
             let state = Rc::clone(&self.process(host).state);
-            self.ask(host, &state, false);
+            self.request_container(host, &state, false);
         }
     }
 
-    fn ask(&mut self, host: usize, state: &State, is_of_large_group: bool) {
+    fn request_container(&mut self, host: usize, state: &State, in_large_group: bool) {
         let number = self.expectations.len();
         let id = format!("c{number}");
         let mut expectation = Expectation {
-            restarts: self.percent(80),
-            is_single: number % 3 == 1,
-            asked: host,
+            restarts: self.chance(80),
+            is_at_most_once: number % 3 == 1,
+            origin_host: host,
             since: self.now,
             ..Expectation::default()
         };
-        let name = if self.percent(12) {
+        let name = if self.chance(12) {
             self.rng.usize(..=number)
         } else {
             number
@@ -123,11 +124,11 @@ impl World {
         };
         request.image.id = format!("i{}", self.rng.u32(..2));
         self.add_image(host, &request.image.id);
-        if is_of_large_group {
-            tie(&mut request, state, Tie::Network("large".to_owned()));
+        if in_large_group {
+            colocation(&mut request, state, LocalResource::Network("large".to_owned()));
         } else {
-            self.draw_requirements(&mut request, &mut expectation);
-            self.draw_ties(&mut request, &mut expectation, state);
+            self.randomize_requirements(&mut request, &mut expectation);
+            self.randomize_colocation(&mut request, &mut expectation, state);
         }
         self.record(
             "requests",
@@ -137,23 +138,23 @@ impl World {
             ),
         );
         self.expectations.insert(id.clone(), expectation);
-        self.write(host, Purpose::Other, submit(&id, &request));
-        self.after(100, Event::Poll(id));
+        self.write(host, RequestOrigin::Other, submit(&id, &request));
+        self.schedule_event(100, Event::Poll(id));
     }
 
-    fn draw_requirements(&mut self, request: &mut Request, expectation: &mut Expectation) {
+    fn randomize_requirements(&mut self, request: &mut Request, expectation: &mut Expectation) {
         let reserved = &mut request.requirements.reserved;
         reserved.memory = [0, 0, 1, 2][self.rng.usize(..4)] * GIB;
         reserved.nano_cpus = [0, 0, 0, 1_500_000_000][self.rng.usize(..4)];
-        if self.percent(25) {
+        if self.chance(25) {
             reserved.ports.insert(format!("{}/tcp", self.rng.u32(80..82)));
         }
         match self.rng.u32(..20) {
             0..3 => expectation.disk = Some(["ssd", "hdd"][self.rng.usize(..2)]),
             3 => request.constraints.push(rule("disk==~ssd")),
             4 => request.affinities.push(rule("container==n0")),
-            5 => request.reschedule = Reschedule::Always,
-            6 => request.reschedule = Reschedule::Never,
+            5 => request.reschedule = ReschedulePolicy::Always,
+            6 => request.reschedule = ReschedulePolicy::Never,
             _ => {}
         }
         request
@@ -161,27 +162,30 @@ impl World {
             .extend(expectation.disk.map(|disk| rule(&format!("disk=={disk}"))));
     }
 
-    fn draw_ties(&mut self, request: &mut Request, expectation: &mut Expectation, state: &State) {
-        let networks = if self.conditions.is_large { 60 } else { 2 };
+    fn randomize_colocation(&mut self, request: &mut Request, expectation: &mut Expectation, state: &State) {
+        let networks = if self.scenario.is_large { 60 } else { 2 };
         let kind = self.rng.u32(..20);
         if kind < 6 {
-            tie(
+            colocation(
                 request,
                 state,
-                Tie::Network(format!("net{}", self.rng.u32(..networks))),
+                LocalResource::Network(format!("net{}", self.rng.u32(..networks))),
             );
         } else if kind < 8 {
             let id = format!("c{}", self.rng.usize(..=self.expectations.len()));
-            let is_created = state.containers.get(&id).is_some_and(|one| one.is_settled());
-            if is_created && !self.expectations[&id].is_apart {
-                tie(request, state, Tie::Container(id));
+            let is_created = state
+                .containers
+                .get(&id)
+                .is_some_and(|container| container.is_settled());
+            if is_created && !self.expectations[&id].has_anti_affinity {
+                colocation(request, state, LocalResource::Container(id));
             }
         } else if kind < 10 {
-            expectation.is_apart = true;
+            expectation.has_anti_affinity = true;
             request.create = serde_json::json!({"Labels": {"apart": "yes"}});
             request.affinities.push(rule("apart!=yes"));
         }
-        if self.percent(8) {
+        if self.chance(8) {
             request.requirements.bound = Some("volume data".to_owned());
         }
     }
@@ -189,19 +193,22 @@ impl World {
     /// The client of `docker run` waits until its container is made, and starts it.
     pub(crate) fn poll(&mut self, id: &str) {
         let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
-        let (asked, waited) = (expectation.asked, self.now - expectation.since);
-        let made = state.containers.get(id).filter(|one| one.is_settled());
-        if let Some(host) = made.and_then(|one| one.host()).map(number_of) {
+        let (origin_host, waited) = (expectation.origin_host, self.now - expectation.since);
+        let created = state
+            .containers
+            .get(id)
+            .filter(|container| container.is_settled());
+        if let Some(host) = created.and_then(|container| container.host()).map(host_index) {
             if self.is_up(host) && !self.expectations[id].is_stopped && self.start(host, id) {
                 self.record("starts", id);
-                self.reconsider_after(host, 1);
+                self.schedule_poll(host, 1);
             }
         } else if waited > CLIENT_TIMEOUT {
             self.record("withdrawals", id);
             self.expectation(id).may_be_gone = true;
-            self.write(asked, Purpose::Other, withdraw(id));
+            self.write(origin_host, RequestOrigin::Other, withdraw(id));
         } else if !state.rejections.contains_key(id) {
-            self.after(100 + waited / 2, Event::Poll(id.to_owned()));
+            self.schedule_event(100 + waited / 2, Event::Poll(id.to_owned()));
         }
     }
 
@@ -210,24 +217,25 @@ impl World {
     }
 
     /// `docker stop` or `docker rm -f`.
-    fn end_one(&mut self, asked: usize, state: &State) {
+    fn stop_or_remove_container(&mut self, origin_host: usize, state: &State) {
         let id = format!("c{}", self.rng.usize(..self.expectations.len()));
         let Some(container) = state.containers.get(&id).filter(|one| one.observed().is_some()) else {
             return;
         };
-        let Some(host) = container.host().map(number_of) else {
+        let Some(host) = container.host().map(host_index) else {
             return;
         };
-        let is_silent = !self.is_up(host) || host != asked && self.now < self.hosts[host].cut_until;
-        let removes = is_silent || self.percent(60);
+        let is_unreachable =
+            !self.is_up(host) || host != origin_host && self.now < self.hosts[host].partitioned_until;
+        let removes = is_unreachable || self.chance(60);
         let expectation = self.expectation(&id);
         (expectation.must_run, expectation.is_stopped) = (false, true);
         expectation.may_be_gone |= removes;
-        if is_silent {
+        if is_unreachable {
             self.record("removals from silent hosts", &id);
             return self.write(
-                asked,
-                Purpose::Other,
+                origin_host,
+                RequestOrigin::Other,
                 retire(state, &id, false).expect("a container"),
             );
         }
@@ -239,65 +247,65 @@ impl World {
         if let Some(instance) = self.hosts[host].local.instances.get_mut(&id).filter(|_| removes) {
             instance.observed = None;
         }
-        self.reconsider_after(host, 1);
+        self.schedule_poll(host, 1);
     }
 
-    fn set_availability(&mut self, asked: usize, state: &State) {
+    fn set_availability(&mut self, origin_host: usize, state: &State) {
         let mut settings = state.settings.iter();
         let closed = settings.find(|(_, settings)| settings.host.availability != Availability::Active);
         let (host, availability) = match closed {
-            Some((host, _)) if self.percent(50) => (host.clone(), Availability::Active),
+            Some((host, _)) if self.chance(50) => (host.clone(), Availability::Active),
             Some(_) | None => (
                 format!("h{}", self.busy_host()),
-                if self.percent(80) {
+                if self.chance(80) {
                     Availability::Drain
                 } else {
                     Availability::Pause
                 },
             ),
         };
-        self.say(asked, &host, availability);
+        self.write_availability(origin_host, &host, availability);
     }
 
-    pub(crate) fn say(&mut self, asked: usize, host: &str, availability: Availability) {
+    pub(crate) fn write_availability(&mut self, origin_host: usize, host: &str, availability: Availability) {
         let settings = HostSettings {
             availability,
             ..HostSettings::default()
         };
         let text = serde_json::to_string(&settings).expect("settings");
         self.write(
-            asked,
-            Purpose::Other,
-            plainly(vec![Write::set(keys::of("settings", host), text)]),
+            origin_host,
+            RequestOrigin::Other,
+            unconditional_txn(vec![Write::set(keys::of("settings", host), text)]),
         );
     }
 
-    fn order_move(&mut self, asked: usize, state: &State) {
-        if self.conditions.is_large && !self.percent(10) {
+    fn request_move(&mut self, origin_host: usize, state: &State) {
+        if self.scenario.is_large && !self.chance(10) {
             return;
         }
         if let Some(row) = rebalance(state).first() {
             self.record("orders", &row.id);
             self.write(
-                asked,
-                Purpose::Other,
-                order(&row.id, &state.containers[&row.id], &row.to),
+                origin_host,
+                RequestOrigin::Other,
+                move_order(&row.id, &state.containers[&row.id], &row.to),
             );
         }
     }
 }
 
 /// Makes a request share something, and notes where the asked host sees that.
-fn tie(request: &mut Request, state: &State, tie: Tie) {
-    let users = state.containers.iter().filter(|(id, one)| {
-        let is_named = matches!(&tie, Tie::Container(named) if named == *id);
+fn colocation(request: &mut Request, state: &State, tie: LocalResource) {
+    let users = state.containers.iter().filter(|(id, container)| {
+        let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);
         is_named
-            || one
+            || container
                 .observed()
                 .is_some_and(|observed| observed.requirements.ties.contains(&tie))
     });
     let mut hosts: Vec<String> = users
-        .filter_map(|(_, one)| one.host())
+        .filter_map(|(_, container)| container.host())
         .take(1)
         .map(str::to_owned)
         .collect();

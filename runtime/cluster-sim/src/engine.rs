@@ -4,10 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::{
-    Agent, Container, ContainerStatus, Failure, Instance, RunState, Step, bound_on, may_run,
+    Agent, Container, ContainerStatus, Failure, Instance, ReconcileStep, RunState, may_run,
+    pinned_containers_on,
 };
 
-use crate::network::{Purpose, Response};
+use crate::network::{RequestOrigin, Response};
 use crate::process::RETRY_INTERVAL;
 use crate::world::{Host, Wake, World};
 
@@ -15,7 +16,7 @@ use crate::world::{Host, Wake, World};
 #[derive(Debug)]
 pub(crate) struct Task {
     /// None for a write, which the store carries out.
-    step: Option<Step>,
+    step: Option<ReconcileStep>,
     container: Container,
 }
 
@@ -35,8 +36,9 @@ impl World {
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
             // An eviction is confirmed when the announcer has taken the instance out, and not before.
-            let is_confirmation = matches!(step, Step::Write(_)) && state.eviction(agent.host, id).is_some();
-            let is_early = (is_confirmation || matches!(step, Step::Release(_)))
+            let is_confirmation =
+                matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
+            let is_early = (is_confirmation || matches!(step, ReconcileStep::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));
             !process.tasks.contains_key(id) && !is_early
         });
@@ -45,56 +47,66 @@ impl World {
         }
         for (id, step) in steps {
             let container = state.containers.get(&id).cloned().unwrap_or_default();
-            let step = self.begin(host, &id, step);
+            let step = self.start_step(host, &id, step);
             self.process(host).tasks.insert(id, Task { step, container });
         }
     }
 
-    fn begin(&mut self, host: usize, id: &str, step: Step) -> Option<Step> {
-        if let Step::Write(transaction) | Step::Release(transaction) | Step::Confirm(transaction) = step {
-            self.write(host, Purpose::Agent(id.to_owned()), transaction);
+    fn start_step(&mut self, host: usize, id: &str, step: ReconcileStep) -> Option<ReconcileStep> {
+        if let ReconcileStep::Write(transaction)
+        | ReconcileStep::Release(transaction)
+        | ReconcileStep::Confirm(transaction) = step
+        {
+            self.write(host, RequestOrigin::Agent(id.to_owned()), transaction);
             return None;
         }
-        self.note(|| format!("begins: h{host} {id} {step:?}"));
+        self.trace_line(|| format!("begins: h{host} {id} {step:?}"));
         self.check_step(host, id, &step);
         let mut delay = match step {
-            Step::Fetch | Step::Prefetch(_) => self.rng.u64(50..600),
-            Step::Write(_) | Step::Release(_) | Step::Confirm(_) | Step::Fail(_) | Step::Adopt => 1,
-            Step::Create | Step::Start | Step::Stop | Step::Remove => self.rng.u64(5..80),
+            ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.rng.u64(50..600),
+            ReconcileStep::Write(_)
+            | ReconcileStep::Release(_)
+            | ReconcileStep::Confirm(_)
+            | ReconcileStep::Fail(_)
+            | ReconcileStep::Adopt => 1,
+            ReconcileStep::Create | ReconcileStep::Start | ReconcileStep::Stop | ReconcileStep::Remove => {
+                self.rng.u64(5..80)
+            }
         };
-        if self.fails(self.conditions.flaky) {
-            delay += self.span(1..10_000);
+        if self.fails(self.scenario.message_fault_percent) {
+            delay += self.fault_duration(1..10_000);
         }
         self.wake(host, delay, Wake::Done(id.to_owned()));
         Some(step)
     }
 
     pub(crate) fn receive_as_agent(&mut self, host: usize, id: String, response: Response) {
-        let longest = if response == Response::Rejected {
+        let max_delay = if response == Response::Rejected {
             RETRY_INTERVAL
         } else {
             20
         };
-        let delay = self.rng.u64(longest / 2..longest);
+        let delay = self.rng.u64(max_delay / 2..max_delay);
         self.wake(host, delay, Wake::Done(id));
     }
 
     pub(crate) fn finish_task(&mut self, host: usize, id: &str) {
         if let Some(task) = self.process(host).tasks.remove(id) {
-            self.carry_out_task(host, id, &task);
+            self.execute_task(host, id, &task);
         }
-        self.reconsider(host);
+        self.run_control_loops(host);
     }
 
-    pub(crate) fn carry_out_task(&mut self, host: usize, id: &str, task: &Task) {
+    pub(crate) fn execute_task(&mut self, host: usize, id: &str, task: &Task) {
         let (container, Some(step)) = (&task.container, &task.step) else {
             return;
         };
-        let works = self.now >= self.hosts[host].broken_until && !self.fails(self.conditions.failing);
+        let works =
+            self.now >= self.hosts[host].broken_until && !self.fails(self.scenario.step_failure_percent);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
-            Step::Write(_) | Step::Release(_) | Step::Confirm(_) => true,
-            Step::Fail(failure) => {
+            ReconcileStep::Write(_) | ReconcileStep::Release(_) | ReconcileStep::Confirm(_) => true,
+            ReconcileStep::Fail(failure) => {
                 return drop(
                     self.hosts[host]
                         .local
@@ -102,11 +114,11 @@ impl World {
                         .insert(id.to_owned(), failure.clone()),
                 );
             }
-            Step::Adopt => {
+            ReconcileStep::Adopt => {
                 let instance = self.hosts[host].local.instances.get_mut(id);
                 return instance.into_iter().for_each(|instance| instance.staged = None);
             }
-            Step::Stop => {
+            ReconcileStep::Stop => {
                 if let Some(process) = &mut self.hosts[host].process {
                     process.lease_clock.release(id);
                 }
@@ -116,10 +128,10 @@ impl World {
                 self.stop(host, id);
                 true
             }
-            Step::Fetch | Step::Prefetch(_) => works && self.fetch(host, image),
-            Step::Create => works && self.fetch(host, image) && self.create(host, id, container),
-            Step::Start => works && self.start(host, id),
-            Step::Remove => {
+            ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => works && self.fetch(host, image),
+            ReconcileStep::Create => works && self.fetch(host, image) && self.create(host, id, container),
+            ReconcileStep::Start => works && self.start(host, id),
+            ReconcileStep::Remove => {
                 self.stop(host, id);
                 self.hosts[host].local.instances.remove(id);
                 true
@@ -128,19 +140,19 @@ impl World {
         if let Some(placement) = container
             .placement
             .as_ref()
-            .filter(|_| is_done && matches!(step, Step::Start | Step::Stop))
+            .filter(|_| is_done && matches!(step, ReconcileStep::Start | ReconcileStep::Stop))
         {
             self.hosts[host]
                 .local
                 .completed
                 .insert(id.to_owned(), placement.index);
         }
-        let has_failed = !is_done && !matches!(step, Step::Prefetch(_));
+        let has_failed = !is_done && !matches!(step, ReconcileStep::Prefetch(_));
         if let Some(placement) = container.placement.as_ref().filter(|_| has_failed) {
             self.record("steps failed", format_args!("h{host} {id} {step:?}"));
             let failure = Failure {
                 placement: placement.index,
-                status: if self.percent(20) { 400 } else { 500 },
+                status: if self.chance(20) { 400 } else { 500 },
                 message: "the engine fails".to_owned(),
                 is_soft: false,
             };
@@ -150,15 +162,15 @@ impl World {
 
     /// Images come from hosts that are up. In the calm a registry has them too: else one that only a lost host had would never heal.
     fn fetch(&mut self, host: usize, image: &str) -> bool {
-        let is_up = |host: &&Host| host.process.is_some() && self.now >= host.cut_until;
+        let is_up = |host: &&Host| host.process.is_some() && self.now >= host.partitioned_until;
         let mut others = self.hosts.iter().filter(is_up);
-        let is_there = self.hosts[host].local.images.contains(image)
-            || self.now >= self.conditions.calm_at
+        let is_available = self.hosts[host].local.images.contains(image)
+            || self.now >= self.scenario.faults_end_at
             || is_up(&&self.hosts[host]) && others.any(|other| other.local.images.contains(image));
-        if is_there {
+        if is_available {
             self.add_image(host, image);
         }
-        is_there
+        is_available
     }
 
     pub(crate) fn add_image(&mut self, host: usize, image: &str) {
@@ -190,7 +202,7 @@ impl World {
             staged: container.is_handing_over().then_some(placement.index),
             stopped_for: None,
         };
-        self.judge(self.check_create(host, id, &request.name));
+        self.record_check(self.check_create(host, id, &request.name));
         self.hosts[host].local.instances.insert(id.to_owned(), instance);
         true
     }
@@ -204,7 +216,7 @@ impl World {
             return false;
         }
         self.observed(host, id).expect("a copy").run_state = RunState::Running;
-        self.judge(self.check_ports(host, id));
+        self.record_check(self.check_ports(host, id));
         true
     }
 
@@ -220,7 +232,7 @@ impl World {
     }
 
     /// The program of a container is killed. With a restart policy it is about to be started again.
-    pub(crate) fn end_program(&mut self, host: usize, id: String) {
+    pub(crate) fn kill_container(&mut self, host: usize, id: String) {
         if self.expectations[&id].restarts {
             self.hosts[host].running.remove(&id);
             self.hosts[host].waiting.insert(id);
@@ -231,20 +243,20 @@ impl World {
 
     /// All containers of a host end.
     pub(crate) fn power_off(&mut self, host: usize) {
-        self.end_process(host);
+        self.kill_process(host);
         for id in std::mem::take(&mut self.hosts[host].running) {
-            self.end_program(host, id);
+            self.kill_container(host, id);
         }
     }
 
     /// A container that is bound to its host starts without the cluster's confirmation.
-    pub(crate) fn start_bound(&mut self, host: usize) {
+    pub(crate) fn start_pinned(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         if machine.waiting.is_empty() {
             return;
         }
-        for id in bound_on(&machine.remembered, &machine.document.id) {
-            if !self.expectations[id].is_single {
+        for id in pinned_containers_on(&machine.last_state, &machine.document.id) {
+            if !self.expectations[id].is_at_most_once {
                 machine.running.extend(machine.waiting.take(id));
             }
         }

@@ -3,8 +3,8 @@
 use berth_scheduler::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
 
-use crate::invariants::{Checked, group_of, is_bound, require};
-use crate::world::{World, number_of};
+use crate::invariants::{CheckResult, group_of, is_pinned, require};
+use crate::world::{World, host_index};
 
 impl World {
     /// A state that was followed event by event and one that was read at once give the same decisions.
@@ -17,8 +17,8 @@ impl World {
             let mut scheduler = Scheduler::new(&role.host, &role.lease);
             [0, 5_000].map(|now| scheduler.decide(state, now))
         };
-        let are_equal = decide(followed) == decide(&self.keyspace.listed());
-        self.judge(require(are_equal, 5, || {
+        let are_equal = decide(followed) == decide(&self.keyspace.read_full_state());
+        self.record_check(require(are_equal, 5, || {
             "equal states give other decisions".to_owned()
         }));
     }
@@ -32,10 +32,10 @@ impl World {
             .keys()
             .try_for_each(|id| self.check_container(id));
         let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host(host));
-        self.judge(containers.and(hosts));
+        self.record_check(containers.and(hosts));
     }
 
-    fn check_container(&self, id: &str) -> Checked {
+    fn check_container(&self, id: &str) -> CheckResult {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let Some(container) = state.containers.get(id) else {
             require(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
@@ -44,14 +44,14 @@ impl World {
             return require(is_explained, 6, || format!("{id} is gone without a rejection"));
         };
         let group = group_of(state, id);
-        let mut hosts = group.iter().filter_map(|(_, one)| one.host());
-        let reports = group.iter().filter_map(|(_, one)| one.report.as_ref());
+        let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
+        let reports = group.iter().filter_map(|(_, entry)| entry.report.as_ref());
         // A backup may hold the lease of a host that said that it would be back, which lasts a minute. A hand-over from that
         // host waits too, since its instance may still run.
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
-            .any(|host| self.hosts[number_of(host)].is_gone && !state.is_lost(host))
+            .any(|host| self.hosts[host_index(host)].is_gone && !state.is_lost(host))
         {
             return Ok(());
         }
@@ -61,10 +61,10 @@ impl World {
                 format!("{id} is not made, and has no reasons")
             });
         };
-        let bound = group.iter().filter(|(_, one)| is_bound(one));
+        let bound = group.iter().filter(|(_, entry)| is_pinned(entry));
         let is_held = bound.count() > 0;
-        let is_torn = hosts.any(|other| other != host);
-        require(!is_torn || !waits.is_empty(), 4, || {
+        let is_split = hosts.any(|other| other != host);
+        require(!is_split || !waits.is_empty(), 4, || {
             format!("the group of {id} is torn apart")
         })?;
         if state.is_lost(host) {
@@ -74,48 +74,48 @@ impl World {
                 format!("{id} stays on the lost {host}: {waits:?}")
             });
         }
-        require(is_torn || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
-        self.check_instance(id, container, host, is_torn)
+        require(is_split || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
+        self.check_instance(id, container, host, is_split)
     }
 
     /// A container whose host is there.
-    fn check_instance(&self, id: &str, container: &Container, host: &str, is_torn: bool) -> Checked {
-        let (state, machine) = (&self.keyspace.head, &self.hosts[number_of(host)]);
-        let wrong = |what: &str| format!("{id} on {host} {what}");
+    fn check_instance(&self, id: &str, container: &Container, host: &str, is_split: bool) -> CheckResult {
+        let (state, machine) = (&self.keyspace.head, &self.hosts[host_index(host)]);
+        let describe = |label: &str| format!("{id} on {host} {label}");
         let instance = machine
             .local
             .instances
             .get(id)
             .and_then(|instance| instance.observed.as_ref());
         require(container.is_settled() && instance.is_some(), 8, || {
-            wrong("is not made")
+            describe("is not made")
         })?;
         let runs = machine.running.contains(id);
         require(runs || !self.expectations[id].must_run, 8, || {
-            wrong("does not run")
+            describe("does not run")
         })?;
         require(runs == (container.run_state() == RunState::Running), 8, || {
-            wrong("has a wrong report")
+            describe("has a wrong report")
         })?;
         let instances = self.keyspace.registered.get(id);
         require(
             runs == instances.is_some_and(|instances| instances.contains_key(host)),
             8,
-            || wrong("is wrongly registered"),
+            || describe("is wrongly registered"),
         )?;
-        require(is_torn || container.order.is_none(), 8, || {
-            wrong("still has an order")
+        require(is_split || container.order.is_none(), 8, || {
+            describe("still has an order")
         })?;
-        let is_explained = is_torn || container.plan.as_ref().is_some_and(|plan| !plan.stays.is_empty());
+        let is_explained = is_split || container.plan.as_ref().is_some_and(|plan| !plan.stays.is_empty());
         require(
             is_explained || state.availability(host) != Availability::Drain,
             8,
-            || wrong("is not drained"),
+            || describe("is not drained"),
         )
     }
 
     /// A host that is there has the instances that the store has placed on it, and no other.
-    fn check_host(&self, host: usize) -> Checked {
+    fn check_host(&self, host: usize) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();
         if machine.is_gone {
@@ -135,7 +135,10 @@ impl World {
             .keys()
             .chain(registered)
             .try_for_each(|id| {
-                let placement = state.containers.get(id).and_then(|one| one.placement.as_deref());
+                let placement = state
+                    .containers
+                    .get(id)
+                    .and_then(|entry| entry.placement.as_deref());
                 let generation = machine
                     .local
                     .instances

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
-use berth_scheduler::{Container, Reschedule, RunState, State, Step, Tie};
+use berth_scheduler::{Container, LocalResource, ReconcileStep, ReschedulePolicy, RunState, State};
 use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::transaction::Transaction;
 
 use crate::keyspace::SERVICES;
-use crate::network::{Message, Purpose};
+use crate::network::{Message, RequestOrigin};
 use crate::process::lease_value;
-use crate::world::{World, number_of};
+use crate::world::{World, host_index};
 
 /// The conditions and writes of one transaction that the store takes.
-const MAX_PARTS: usize = 100;
+const MAX_TXN_OPS: usize = 100;
 
 /// An invariant that broke.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,9 +38,9 @@ impl fmt::Display for Violation {
 }
 
 /// The number of an invariant that broke, and words.
-pub(crate) type Checked = Result<(), (u8, String)>;
+pub(crate) type CheckResult = Result<(), (u8, String)>;
 
-pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> Checked {
+pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> CheckResult {
     if holds {
         Ok(())
     } else {
@@ -48,10 +48,10 @@ pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> 
     }
 }
 
-pub(crate) fn is_bound(container: &Container) -> bool {
+pub(crate) fn is_pinned(container: &Container) -> bool {
     let request = container.request.as_ref();
     request.is_some_and(|request| {
-        request.requirements.bound.is_some() || request.reschedule == Reschedule::Never
+        request.requirements.bound.is_some() || request.reschedule == ReschedulePolicy::Never
     })
 }
 
@@ -60,30 +60,31 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
     let mut group: Vec<_> = state
         .containers
         .get(id)
-        .map(|one| (id, one))
+        .map(|entry| (id, entry))
         .into_iter()
         .collect();
     let (mut ties, mut next) = (BTreeSet::new(), 0);
     while next < group.len() {
-        for (id, one) in &group[next..] {
-            ties.insert(Tie::Container((*id).to_owned()));
+        for (id, entry) in &group[next..] {
+            ties.insert(LocalResource::Container((*id).to_owned()));
             ties.extend(
-                one.requirements()
+                entry
+                    .requirements()
                     .into_iter()
                     .flat_map(|requirements| requirements.ties.iter().cloned()),
             );
         }
         next = group.len();
-        for (id, one) in &state.containers {
+        for (id, entry) in &state.containers {
             let is_named = || {
                 ties.iter()
-                    .any(|tie| matches!(tie, Tie::Container(named) if named == id))
+                    .any(|tie| matches!(tie, LocalResource::Container(named) if named == id))
             };
-            let is_tied = one
+            let is_tied = entry
                 .observed()
                 .is_some_and(|observed| is_named() || !observed.requirements.ties.is_disjoint(&ties));
             if is_tied && group.iter().all(|(known, _)| known != id) {
-                group.push((id, one));
+                group.push((id, entry));
             }
         }
     }
@@ -91,8 +92,8 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
 }
 
 impl World {
-    pub(crate) fn violate(&mut self, invariant: u8, description: String) {
-        self.note(|| format!("invariant {invariant} breaks: {description}"));
+    pub(crate) fn record_violation(&mut self, invariant: u8, description: String) {
+        self.trace_line(|| format!("invariant {invariant} breaks: {description}"));
         let time = self.now;
         self.violation.get_or_insert(Violation {
             invariant,
@@ -101,9 +102,9 @@ impl World {
         });
     }
 
-    pub(crate) fn judge(&mut self, checked: Checked) {
+    pub(crate) fn record_check(&mut self, checked: CheckResult) {
         if let Err((invariant, description)) = checked {
-            self.violate(invariant, description);
+            self.record_violation(invariant, description);
         }
     }
 
@@ -112,25 +113,25 @@ impl World {
         self.keyspace.epoch > 0
     }
 
-    pub(crate) fn check_sent(&mut self, purpose: &Purpose, transaction: &Transaction) {
+    pub(crate) fn check_sent(&mut self, purpose: &RequestOrigin, transaction: &Transaction) {
         let parts = transaction.conditions.len() + transaction.writes.len();
-        if parts > MAX_PARTS || transaction.writes.is_empty() {
-            self.violate(6, format!("the store takes no transaction of {parts} parts"));
+        if parts > MAX_TXN_OPS || transaction.writes.is_empty() {
+            self.record_violation(6, format!("the store takes no transaction of {parts} parts"));
         }
         if self.is_quiet {
-            self.violate(
+            self.record_violation(
                 5,
                 format!("{purpose:?} writes in a settled state: {:?}", transaction.writes),
             );
         }
     }
 
-    pub(crate) fn check_step(&mut self, host: usize, id: &str, step: &Step) {
+    pub(crate) fn check_step(&mut self, host: usize, id: &str, step: &ReconcileStep) {
         if self.is_quiet {
-            self.violate(5, format!("h{host} does {step:?} for {id} in a settled state"));
+            self.record_violation(5, format!("h{host} does {step:?} for {id} in a settled state"));
         }
         let machine = &self.hosts[host];
-        if *step != Step::Remove || !machine.running.contains(id) {
+        if *step != ReconcileStep::Remove || !machine.running.contains(id) {
             return;
         }
         let state = &machine.process.as_ref().expect("a process").state;
@@ -144,16 +145,16 @@ impl World {
         let later = state
             .containers
             .get(id)
-            .filter(|one| one.run_state() != RunState::Created);
+            .filter(|entry| entry.run_state() != RunState::Created);
         let is_replaced = self.is_restored() && later.is_some();
-        if !is_evicted && !is_replaced || self.conditions.is_only_quorum && !self.expectations[id].may_be_gone
+        if !is_evicted && !is_replaced || self.scenario.quorum_loss_only && !self.expectations[id].may_be_gone
         {
-            self.violate(7, format!("h{host} stops {id} for no reason"));
+            self.record_violation(7, format!("h{host} stops {id} for no reason"));
         }
     }
 
     /// An engine refuses an id or a name that it has already.
-    pub(crate) fn check_create(&self, host: usize, id: &str, name: &str) -> Checked {
+    pub(crate) fn check_create(&self, host: usize, id: &str, name: &str) -> CheckResult {
         let instances = &self.hosts[host].local.instances;
         let mut names = instances
             .values()
@@ -165,7 +166,7 @@ impl World {
     }
 
     /// An engine cannot start a container whose port another one has.
-    pub(crate) fn check_ports(&self, host: usize, id: &str) -> Checked {
+    pub(crate) fn check_ports(&self, host: usize, id: &str) -> CheckResult {
         let machine = &self.hosts[host];
         let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
         let mut others = machine.running.iter().filter(|other| *other != id);
@@ -185,42 +186,42 @@ impl World {
             } else if let Some(rest) = path.strip_prefix("/evictions/") {
                 ids.extend(rest.split('.').nth(1));
             } else if let Some(host) = path.strip_prefix("/registrations/") {
-                self.ambush_registrations(message, number_of(host));
+                self.inject_announcer_race(message, host_index(host));
             }
         }
         if !self.is_restored() {
-            self.judge(check_writer(message, before, changed));
+            self.record_check(check_writer(message, before, changed));
         }
         for id in ids {
             if !self.is_restored() {
-                self.judge(self.check_registrations(id));
+                self.record_check(self.check_registrations(id));
             }
             match (before.containers.get(id), head.containers.get(id)) {
-                (Some(old), None) => self.see_removal(message, before, id, old),
+                (Some(old), None) => self.on_removal(message, before, id, old),
                 (Some(old), Some(new))
-                    if old.host() != new.host() && message.purpose == Purpose::Scheduler =>
+                    if old.host() != new.host() && message.purpose == RequestOrigin::Scheduler =>
                 {
-                    self.see_placement(message, before, id, new);
+                    self.on_placement(message, before, id, new);
                 }
-                (_, Some(new)) => self.see_documents(message, id, new),
+                (_, Some(new)) => self.on_container_update(message, id, new),
                 (None, None) => {}
             }
         }
     }
 
     /// What the client may expect grows with what the store has heard.
-    fn see_documents(&mut self, message: &Message, id: &str, container: &Container) {
+    fn on_container_update(&mut self, message: &Message, id: &str, container: &Container) {
         let is_restored = self.is_restored();
         let expectation = self.expectation(id);
         expectation.is_accepted = true;
         let is_reported =
-            container.run_state() == RunState::Running && matches!(message.purpose, Purpose::Agent(_));
+            container.run_state() == RunState::Running && matches!(message.purpose, RequestOrigin::Agent(_));
         let is_certain = !expectation.is_stopped && (!is_restored || !expectation.may_be_gone);
         expectation.must_run |= is_reported && expectation.restarts && is_certain;
     }
 
-    fn see_removal(&mut self, message: &Message, before: &State, id: &str, old: &Container) {
-        if message.purpose != Purpose::Scheduler {
+    fn on_removal(&mut self, message: &Message, before: &State, id: &str, old: &Container) {
+        if message.purpose != RequestOrigin::Scheduler {
             return;
         }
         if old.observed().is_none() {
@@ -230,57 +231,60 @@ impl World {
         let group = group_of(&message.view, id);
         let is_left = group
             .iter()
-            .any(|(_, one)| one.host().is_some_and(|host| !before.hosts.contains_key(host)));
-        let is_own = old.host().is_some_and(|host| self.hosts[number_of(host)].is_gone);
-        self.judge(require(is_left && is_own, 7, || {
+            .any(|(_, entry)| entry.host().is_some_and(|host| !before.hosts.contains_key(host)));
+        let is_own = old
+            .host()
+            .is_some_and(|host| self.hosts[host_index(host)].is_gone);
+        self.record_check(require(is_left && is_own, 7, || {
             format!("the scheduler removes {id}, whose host is there")
         }));
-        let stays = group.iter().any(|(_, one)| is_bound(one));
+        let stays = group.iter().any(|(_, entry)| is_pinned(entry));
         let expectation = self.expectation(id);
         expectation.may_be_gone = true;
         expectation.must_run &= !stays;
     }
 
-    fn see_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
+    fn on_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
         let old = &before.containers[id];
         if !self.is_restored() && !old.is_handing_over() {
-            self.judge(self.check_fit(before, id, new));
+            self.record_check(self.check_fit(before, id, new));
         }
         let (Some(from), Some(to)) = (old.host(), new.host()) else {
             return self.count("placements");
         };
         if old.observed().is_some() {
-            let what = if old.is_handing_over() {
+            let label = if old.is_handing_over() {
                 "aborted hand-overs"
-            } else if new.is_taken() {
+            } else if new.is_claimed() {
                 "returns"
             } else if before.is_lost(from) {
                 "fail-overs"
             } else {
                 "hand-overs"
             };
-            self.count(what);
-            self.judge(require(!is_bound(old), 4, || {
+            self.count(label);
+            self.record_check(require(!is_pinned(old), 4, || {
                 format!("{id} is bound to {from}, and moves")
             }));
-            self.judge(require(!self.conditions.is_only_quorum, 7, || {
+            self.record_check(require(!self.scenario.quorum_loss_only, 7, || {
                 format!("{id} moves for a lost quorum")
             }));
             let is_gone = !before.is_lost(from)
                 || !before.registrations.contains_key(from)
                 || !message.view.is_lost(from);
-            self.judge(require(is_gone, 1, || {
+            self.record_check(require(is_gone, 1, || {
                 format!("{id} leaves the lost {from}, whose announcer is there")
             }));
-            let has_cause = new.is_taken() || before.is_lost(from) || has_cause(&message.view, id, from);
-            self.judge(require(has_cause, 5, || {
+            let has_cause =
+                new.is_claimed() || before.is_lost(from) || has_move_reason(&message.view, id, from);
+            self.record_check(require(has_cause, 5, || {
                 format!("{id} leaves {from} for no reason")
             }));
         }
-        self.ambush(number_of(from), number_of(to));
+        self.inject_move_fault(host_index(from), host_index(to));
     }
 
-    fn check_registrations(&self, id: &str) -> Checked {
+    fn check_registrations(&self, id: &str) -> CheckResult {
         let state = &self.keyspace.head;
         let Some(instances) = self.keyspace.registered.get(id) else {
             return Ok(());
@@ -288,17 +292,20 @@ impl World {
         require(instances.len() <= 1, 1, || {
             format!("{id} is registered as {instances:?}")
         })?;
-        let placement = state.containers.get(id).and_then(|one| one.placement.as_deref());
+        let placement = state
+            .containers
+            .get(id)
+            .and_then(|entry| entry.placement.as_deref());
         instances.iter().try_for_each(|(host, generation)| {
             let is_placed = placement
                 .is_some_and(|placement| placement.host == *host && placement.generation == *generation);
             // A client's removal and the announcer's word of it cross.
             let is_removed =
-                self.expectations[id].may_be_gone && !self.hosts[number_of(host)].running.contains(id);
+                self.expectations[id].may_be_gone && !self.hosts[host_index(host)].running.contains(id);
             let is_old = state
                 .containers
                 .get(id)
-                .is_some_and(|one| one.is_handing_over() && one.holder() == Some(host));
+                .is_some_and(|entry| entry.is_handing_over() && entry.instance_host() == Some(host));
             require(
                 is_placed || is_old || is_removed || state.eviction(host, id).is_some(),
                 1,
@@ -308,66 +315,73 @@ impl World {
     }
 
     /// The hard conditions, counted without the scheduler's ledger.
-    fn check_fit(&self, before: &State, id: &str, new: &Container) -> Checked {
+    fn check_fit(&self, before: &State, id: &str, new: &Container) -> CheckResult {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let host = new.host().expect("a place");
-        let machine = &self.hosts[number_of(host)];
-        let wrong = |what: &str| format!("{id} is placed on {host}: {what}");
-        require(before.is_ready(host), 3, || wrong("it has no lease"))?;
-        let is_open = new.is_taken() || before.availability(host) == Availability::Active;
-        require(is_open, 3, || wrong("it is drained or paused"))?;
+        let machine = &self.hosts[host_index(host)];
+        let describe = |label: &str| format!("{id} is placed on {host}: {label}");
+        require(before.is_ready(host), 3, || describe("it has no lease"))?;
+        let is_open = new.is_claimed() || before.availability(host) == Availability::Active;
+        require(is_open, 3, || describe("it is drained or paused"))?;
         let disk = &machine.document.labels["disk"];
         require(expectation.disk.is_none_or(|wanted| wanted == disk), 3, || {
-            wrong("a constraint fails")
+            describe("a constraint fails")
         })?;
         let (mut memory, mut cpus, mut ports) = (0, 0, BTreeSet::new());
-        for (other, one) in &state.containers {
-            let is_other = other != id && one.host().is_some();
-            require(!is_other || one.name() != new.name(), 3, || {
-                wrong("its name is taken")
+        for (other, entry) in &state.containers {
+            let is_other = other != id && entry.host().is_some();
+            require(!is_other || entry.name() != new.name(), 3, || {
+                describe("its name is taken")
             })?;
-            if one.host() != Some(host) {
+            if entry.host() != Some(host) {
                 continue;
             }
-            let is_too_near = is_other && expectation.is_apart && self.expectations[other].is_apart;
-            require(!is_too_near, 3, || wrong("an affinity fails"))?;
-            let Some(requirements) = one.requirements().filter(|_| one.run_state() != RunState::Ended) else {
+            let violates_anti_affinity =
+                is_other && expectation.has_anti_affinity && self.expectations[other].has_anti_affinity;
+            require(!violates_anti_affinity, 3, || describe("an affinity fails"))?;
+            let Some(requirements) = entry
+                .requirements()
+                .filter(|_| entry.run_state() != RunState::Ended)
+            else {
                 continue;
             };
             memory += requirements.reserved.memory;
             cpus += requirements.reserved.nano_cpus;
             let are_free = requirements.reserved.ports.iter().all(|port| ports.insert(port));
-            require(are_free, 3, || wrong("a port is given twice"))?;
+            require(are_free, 3, || describe("a port is given twice"))?;
         }
-        require(machine.own_memory + memory <= machine.document.memory, 3, || {
-            wrong("too little memory")
-        })?;
+        require(
+            machine.local_reserved_memory + memory <= machine.document.memory,
+            3,
+            || describe("too little memory"),
+        )?;
         require(
             cpus <= u64::from(machine.document.cpus) * 1_000_000_000,
             3,
-            || wrong("too few processors"),
+            || describe("too few processors"),
         )
     }
 }
 
 /// Whether the scheduler has seen a reason for a container to leave a host that has its lease.
-fn has_cause(view: &State, id: &str, from: &str) -> bool {
+fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
     let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
     let mut group = group_of(view, id).into_iter();
     is_drained
-        || group.any(|(_, one)| one.order.is_some() || one.failed().is_some() || one.host() != Some(from))
+        || group
+            .any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
 }
 
 /// Nothing is applied under a term, a lease or a place that is over.
-fn check_writer(message: &Message, before: &State, changed: &[String]) -> Checked {
+fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckResult {
     let host = format!("h{}", message.host);
-    if message.purpose == Purpose::Scheduler {
+    if message.purpose == RequestOrigin::Scheduler {
         let term = |state: &State| state.scheduler.as_ref().map(|role| role.index);
         return require(term(before) == term(&message.view), 2, || {
             format!("{host} schedules in a term that is over")
         });
     }
-    let Purpose::Agent(id) = &message.purpose else {
+    let RequestOrigin::Agent(id) = &message.purpose else {
         return Ok(());
     };
     if changed.iter().all(|key| key.contains("/evictions/")) {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use berth_scheduler::{Agent, LeaseWrite};
 
-use crate::invariants::{Checked, require};
-use crate::plant::Plant;
-use crate::process::LEASE;
+use crate::injected_bug::InjectedBug;
+use crate::invariants::{CheckResult, require};
+use crate::process::LEASE_TTL_SECS;
 use crate::world::{Event, World};
 
 /// Milliseconds between two looks of a keeper.
-const TICK: u64 = 50;
+const POLL_INTERVAL_MS: u64 = 50;
 
 impl World {
     /// The clock of a host. That of every other one is 1 % slower than the store's.
@@ -18,10 +18,10 @@ impl World {
         Duration::from_micros(self.now * if host.is_multiple_of(2) { 990 } else { 1_000 })
     }
 
-    fn is_single(&self, id: &str) -> bool {
+    fn is_at_most_once(&self, id: &str) -> bool {
         self.expectations
             .get(id)
-            .is_some_and(|expectation| expectation.is_single)
+            .is_some_and(|expectation| expectation.is_at_most_once)
     }
 
     /// What the process of a host knows of a container's deadline.
@@ -41,13 +41,13 @@ impl World {
 
     /// Runs the program of a container, unless its deadline has passed.
     pub(crate) fn launch(&mut self, host: usize, id: &str) -> bool {
-        if self.is_single(id) {
+        if self.is_at_most_once(id) {
             let deadline = self.deadline(host, id);
             if deadline <= self.clock(host) {
                 return false;
             }
             self.set_deadline(host, id, deadline);
-            self.judge(self.check_single(host, id));
+            self.record_check(self.check_at_most_once(host, id));
         }
         self.hosts[host].waiting.remove(id);
         self.hosts[host].running.insert(id.to_owned());
@@ -58,31 +58,31 @@ impl World {
         let rest = deadline.saturating_sub(self.clock(host)).as_millis();
         let known = self.hosts[host].deadlines.entry(id.to_owned()).or_default();
         *known = deadline.max(*known);
-        let delay = u64::try_from(rest * 100 / 99).expect("a few seconds") + TICK;
-        self.after(delay, Event::Deadline(host));
+        let delay = u64::try_from(rest * 100 / 99).expect("a few seconds") + POLL_INTERVAL_MS;
+        self.schedule_event(delay, Event::Deadline(host));
     }
 
     pub(crate) fn confirm_lease(&mut self, host: usize, write: LeaseWrite, index: u64) {
-        let index = if self.plant == Some(Plant::LeaseClock) {
+        let index = if self.injected_bug == Some(InjectedBug::LeaseClock) {
             0
         } else {
             index
         };
-        let (now, lease) = (self.clock(host), Duration::from_secs(LEASE));
+        let (now, lease) = (self.clock(host), Duration::from_secs(LEASE_TTL_SECS));
         self.process(host).lease_clock.confirm(write, lease, index, now);
         let running = self.hosts[host].running.iter();
-        let singles: Vec<String> = running.filter(|id| self.is_single(id)).cloned().collect();
+        let singles: Vec<String> = running.filter(|id| self.is_at_most_once(id)).cloned().collect();
         for id in singles {
             let deadline = self.deadline(host, &id);
             self.set_deadline(host, &id, deadline);
         }
         if !self.hosts[host].waiting.is_empty() {
-            self.reconsider(host);
+            self.run_control_loops(host);
         }
     }
 
     pub(crate) fn kill_overdue(&mut self, host: usize) {
-        if self.plant == Some(Plant::Keeper) {
+        if self.injected_bug == Some(InjectedBug::Keeper) {
             return;
         }
         let (now, machine) = (self.clock(host), &self.hosts[host]);
@@ -90,12 +90,12 @@ impl World {
         let overdue: Vec<String> = machine.running.iter().filter(is_overdue).cloned().collect();
         for id in overdue {
             self.record("kills at a deadline", format_args!("h{host} {id}"));
-            self.end_program(host, id);
-            self.reconsider_after(host, 1);
+            self.kill_container(host, id);
+            self.schedule_poll(host, 1);
         }
     }
 
-    fn check_single(&self, host: usize, id: &str) -> Checked {
+    fn check_at_most_once(&self, host: usize, id: &str) -> CheckResult {
         let other =
             (0..self.hosts.len()).find(|other| *other != host && self.hosts[*other].running.contains(id));
         require(self.is_restored() || other.is_none(), 9, || {

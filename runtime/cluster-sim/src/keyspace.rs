@@ -46,10 +46,10 @@ fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
 
 /// The command that the store's HTTP side makes of a transaction.
 pub(crate) fn command(transaction: &Transaction) -> Kind {
-    let conditions = transaction.conditions.iter().map(|one| Requirement {
-        key: key(&one.key),
-        exists: one.prev_exist,
-        condition: condition(one.prev_value.as_ref(), one.prev_index),
+    let conditions = transaction.conditions.iter().map(|entry| Requirement {
+        key: key(&entry.key),
+        exists: entry.prev_exist,
+        condition: condition(entry.prev_value.as_ref(), entry.prev_index),
     });
     let writes = transaction.writes.iter().map(|write| match write {
         Write::Set(set) => Kind::Set(Put {
@@ -148,7 +148,7 @@ impl Keyspace {
     }
 
     /// The state as a read of the whole directory gives it.
-    pub(crate) fn listed(&self) -> State {
+    pub(crate) fn read_full_state(&self) -> State {
         let mut state = State::default();
         if let Ok(directory) = self.store.view().get(&key(DIRECTORY), true) {
             list(&directory, &mut state);

@@ -9,16 +9,16 @@ mod announcer;
 mod clients;
 mod engine;
 mod final_checks;
+mod injected_bug;
 mod invariants;
 mod keeper;
 mod keyspace;
 mod nemesis;
 mod network;
-mod plant;
 mod process;
 mod run;
 mod world;
 
+pub use injected_bug::InjectedBug;
 pub use invariants::Violation;
-pub use plant::Plant;
 pub use run::{Options, Outcome, run};

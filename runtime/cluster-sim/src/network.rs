@@ -8,14 +8,14 @@ use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
 use crate::keyspace::{SERVICES, command, renewal};
-use crate::world::{Event, Wake, World, number_of};
+use crate::world::{Event, Wake, World, host_index};
 
 /// Milliseconds after which a sender gives up waiting.
 const TIMEOUT: u64 = 2_000;
 
 /// Who in a process has sent something.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum RequestOrigin {
     Scheduler,
     /// The agent, about this container.
     Agent(String),
@@ -49,7 +49,7 @@ pub(crate) enum Body {
 pub(crate) struct Message {
     pub(crate) host: usize,
     pub(crate) process: u64,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: RequestOrigin,
     pub(crate) body: Body,
     pub(crate) view: Rc<State>,
     epoch: u64,
@@ -65,12 +65,12 @@ fn describe(transaction: &Transaction) -> String {
 }
 
 impl World {
-    pub(crate) fn write(&mut self, host: usize, purpose: Purpose, transaction: Transaction) {
+    pub(crate) fn write(&mut self, host: usize, purpose: RequestOrigin, transaction: Transaction) {
         self.check_sent(&purpose, &transaction);
         self.send(host, purpose, Body::Transaction(transaction));
     }
 
-    pub(crate) fn send(&mut self, host: usize, purpose: Purpose, body: Body) {
+    pub(crate) fn send(&mut self, host: usize, purpose: RequestOrigin, body: Body) {
         let Some(process) = &self.hosts[host].process else {
             return;
         };
@@ -82,75 +82,77 @@ impl World {
             view: Rc::clone(&process.state),
             epoch: self.keyspace.epoch,
         });
-        let flaky = self.conditions.flaky;
-        if self.now < self.hosts[host].cut_until || self.fails(flaky) {
+        let flaky = self.scenario.message_fault_percent;
+        if self.now < self.hosts[host].partitioned_until || self.fails(flaky) {
             self.count("requests lost");
             return self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
         }
         if self.fails(flaky) {
             self.count("requests doubled");
-            let delay = self.span(1..12_000);
-            self.after(delay, Event::Arrive(Rc::clone(&message), false));
+            let delay = self.fault_duration(1..12_000);
+            self.schedule_event(delay, Event::Arrive(Rc::clone(&message), false));
         }
         let mut delay = self.rng.u64(1..8);
         if self.fails(flaky) {
             self.count("requests late");
-            let longest = [300, 3_000, 14_000][self.rng.usize(..3)];
-            delay += self.span(1..longest);
+            let max_delay = [300, 3_000, 14_000][self.rng.usize(..3)];
+            delay += self.fault_duration(1..max_delay);
         }
         if delay >= TIMEOUT {
             self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
         }
-        self.after(delay, Event::Arrive(message, delay < TIMEOUT));
+        self.schedule_event(delay, Event::Arrive(message, delay < TIMEOUT));
     }
 
-    pub(crate) fn arrive(&mut self, message: &Message, is_answered: bool) {
-        let is_reported = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
-        let mut response = if is_reported {
-            self.carry_out(message)
+    pub(crate) fn handle_request(&mut self, message: &Message, sends_response: bool) {
+        let is_accepted = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
+        let mut response = if is_accepted {
+            self.apply_request(message)
         } else {
             Response::Unknown
         };
-        if !is_answered {
+        if !sends_response {
             return;
         }
         let mut delay = self.rng.u64(1..8);
-        if !is_reported || self.now < self.hosts[message.host].cut_until || self.fails(self.conditions.flaky)
+        if !is_accepted
+            || self.now < self.hosts[message.host].partitioned_until
+            || self.fails(self.scenario.message_fault_percent)
         {
             self.count("responses lost");
             (response, delay) = (Response::Unknown, TIMEOUT);
-        } else if self.fails(self.conditions.flaky) {
-            delay += self.span(1..TIMEOUT);
+        } else if self.fails(self.scenario.message_fault_percent) {
+            delay += self.fault_duration(1..TIMEOUT);
         }
         let wake = Wake::Response(message.purpose.clone(), response);
-        self.after(delay, Event::Wake(message.host, message.process, wake));
+        self.schedule_event(delay, Event::Wake(message.host, message.process, wake));
     }
 
-    fn carry_out(&mut self, message: &Message) -> Response {
+    fn apply_request(&mut self, message: &Message) -> Response {
         let before = Rc::clone(&self.keyspace.head);
-        let kind = match (&message.body, self.plant) {
+        let kind = match (&message.body, self.injected_bug) {
             (Body::Renewal(key, value, seconds), _) => renewal(key, value, *seconds),
             (Body::Transaction(transaction), None) => command(transaction),
-            (Body::Transaction(transaction), Some(plant)) => {
-                command(&plant.strip(&message.purpose, transaction))
+            (Body::Transaction(transaction), Some(injected_bug)) => {
+                command(&injected_bug.strip_conditions(&message.purpose, transaction))
             }
         };
         let changed = self.keyspace.apply(kind);
         if let Body::Transaction(transaction) = &message.body {
-            let word = if changed.is_some() {
+            let label = if changed.is_some() {
                 "writes applied"
             } else {
                 "writes refused"
             };
-            self.count(word);
+            self.count(label);
             let (host, purpose) = (message.host, &message.purpose);
-            self.note(|| format!("{word}: h{host} {purpose:?} {}", describe(transaction)));
+            self.trace_line(|| format!("{label}: h{host} {purpose:?} {}", describe(transaction)));
         }
         let Some(changed) = changed else {
             return Response::Rejected;
         };
         let response = Response::Applied(self.keyspace.index(), self.keyspace.epoch);
-        self.spread(&before, &changed);
+        self.notify_watchers(&before, &changed);
         self.expire();
         self.check_applied(message, &before, &changed);
         response
@@ -161,38 +163,40 @@ impl World {
         while self.keyspace.is_due() {
             let before = Rc::clone(&self.keyspace.head);
             let changed = self.keyspace.apply(Kind::Tick).unwrap_or_default();
-            self.note(|| format!("expired: {}", changed.join(" ")));
-            self.spread(&before, &changed);
+            self.trace_line(|| format!("expired: {}", changed.join(" ")));
+            self.notify_watchers(&before, &changed);
         }
     }
 
     /// Tells the watchers. Of 1,000 hosts only those hear at once whom a change concerns; the others when they renew their leases.
-    fn spread(&mut self, before: &State, changed: &[String]) {
+    fn notify_watchers(&mut self, before: &State, changed: &[String]) {
         let head = Rc::clone(&self.keyspace.head);
         for key in changed {
             if let Some((_, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
-                self.reconsider_after(number_of(host), 5);
+                self.schedule_poll(host_index(host), 5);
             }
             let Some(path) = key.strip_prefix(DIRECTORY) else {
                 continue;
             };
-            if !self.conditions.is_large {
+            if !self.scenario.is_large {
                 (0..self.hosts.len()).for_each(|host| self.notify(host));
                 continue;
             }
             for state in [before, &head] {
-                concerned(state, path).for_each(|host| self.notify(number_of(host)));
+                affected_hosts(state, path).for_each(|host| self.notify(host_index(host)));
             }
         }
     }
 }
 
-fn concerned<'a>(state: &'a State, path: &'a str) -> impl Iterator<Item = &'a str> {
+fn affected_hosts<'a>(state: &'a State, path: &'a str) -> impl Iterator<Item = &'a str> {
     let parts = path.split(['/', '.']).skip(2).take(2);
     let containers = parts.clone().filter_map(|id| state.containers.get(id));
-    let hosts = containers.flat_map(|one| {
-        let standby = one.plan.as_ref().map(|plan| plan.standby.as_str());
-        [one.host(), one.holder(), standby].into_iter().flatten()
+    let hosts = containers.flat_map(|entry| {
+        let standby = entry.plan.as_ref().map(|plan| plan.standby.as_str());
+        [entry.host(), entry.instance_host(), standby]
+            .into_iter()
+            .flatten()
     });
     let scheduler = state.scheduler.as_ref().map(|role| role.host.as_str());
     parts

@@ -10,14 +10,14 @@ use berth_wire::transaction::{SetWrite, Transaction, Write};
 use crate::announcer::Announcer;
 use crate::engine::Task;
 use crate::keyspace::command;
-use crate::network::{Body, Purpose, Response};
+use crate::network::{Body, RequestOrigin, Response};
 use crate::world::{Wake, World};
 
 /// Seconds of a lease, and of one that says [`AWAY`].
-pub(crate) const LEASE: u64 = 9;
-const AWAY_LEASE: u64 = 60;
+pub(crate) const LEASE_TTL_SECS: u64 = 9;
+const AWAY_LEASE_TTL_SECS: u64 = 60;
 /// Milliseconds between two renewals.
-const RENEWAL: u64 = 3_000;
+const RENEWAL_INTERVAL_MS: u64 = 3_000;
 /// Milliseconds for which a refused writer waits, unless the state changes.
 pub(crate) const RETRY_INTERVAL: u64 = 100;
 
@@ -27,16 +27,16 @@ pub(crate) struct Process {
     pub(crate) lease: String,
     pub(crate) state: Rc<State>,
     /// The position and the epoch of its state; none before the first read.
-    seen: Option<(usize, u64)>,
+    watch_position: Option<(usize, u64)>,
     is_notified: bool,
     /// The times at which it will look anyway.
     polls: BTreeSet<u64>,
     scheduler: Scheduler,
     pub(crate) lease_clock: LeaseClock,
     /// The scheduler's pending transactions.
-    open: usize,
+    pending: usize,
     /// The index that the state must have before the next round.
-    awaited: u64,
+    awaited_index: u64,
     /// After a rejected write: the version of the state then, and when the pause ends.
     pause: Option<(u64, u64)>,
     /// The step that is under way for each container.
@@ -48,7 +48,7 @@ pub(crate) fn lease_value(process: u64) -> String {
     format!("lease{process}")
 }
 
-pub(crate) fn set_for(key: String, value: &str, seconds: u64) -> Write {
+pub(crate) fn set_with_ttl(key: String, value: &str, seconds: u64) -> Write {
     Write::Set(SetWrite {
         key,
         value: value.to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn set_for(key: String, value: &str, seconds: u64) -> Write {
     })
 }
 
-pub(crate) fn plainly(writes: Vec<Write>) -> Transaction {
+pub(crate) fn unconditional_txn(writes: Vec<Write>) -> Transaction {
     let conditions = Vec::new();
     Transaction { conditions, writes }
 }
@@ -72,12 +72,12 @@ impl World {
         let text = serde_json::to_string(document).expect("a document");
         let write = Write::set(keys::of("hosts", &document.id), text);
         self.keyspace
-            .apply(command(&plainly(vec![write, self.status(host)])));
+            .apply(command(&unconditional_txn(vec![write, self.status(host)])));
         self.start_process(host);
     }
 
     pub(crate) fn start_process(&mut self, host: usize) {
-        let number = self.fresh();
+        let number = self.next_serial();
         let machine = &mut self.hosts[host];
         if machine.is_gone || machine.process.is_some() {
             return;
@@ -95,38 +95,38 @@ impl World {
             lease,
             lease_clock: LeaseClock::default(),
             state: Rc::default(),
-            seen: None,
+            watch_position: None,
             is_notified: false,
             polls: BTreeSet::new(),
-            open: 0,
-            awaited: 0,
+            pending: 0,
+            awaited_index: 0,
             pause: None,
             tasks: BTreeMap::new(),
             announcer: Announcer::default(),
         });
-        self.note(|| format!("starts: h{host}"));
-        self.start_bound(host);
+        self.trace_line(|| format!("starts: h{host}"));
+        self.start_pinned(host);
         self.notify(host);
         self.set_lease(host, false);
-        self.take_announcer_lease(host);
-        let delay = self.rng.u64(1_000..RENEWAL);
+        self.acquire_announcer_lease(host);
+        let delay = self.rng.u64(1_000..RENEWAL_INTERVAL_MS);
         self.wake(host, delay, Wake::Renew);
         self.wake(host, delay * 3, Wake::RenewAnnouncer);
     }
 
     /// Ends the process of a host. Each of its steps was carried out or was not.
-    pub(crate) fn end_process(&mut self, host: usize) {
+    pub(crate) fn kill_process(&mut self, host: usize) {
         let Some(process) = self.hosts[host].process.take() else {
             return;
         };
         for (id, task) in &process.tasks {
-            if self.percent(50) {
-                self.carry_out_task(host, id, task);
+            if self.chance(50) {
+                self.execute_task(host, id, task);
             }
         }
         self.hosts[host].paused_until = 0;
-        if process.seen.is_some() {
-            self.hosts[host].remembered = process.state;
+        if process.watch_position.is_some() {
+            self.hosts[host].last_state = process.state;
         }
     }
 
@@ -135,16 +135,16 @@ impl World {
         if is_away {
             return self.write(
                 host,
-                Purpose::Other,
-                plainly(vec![set_for(key, AWAY, AWAY_LEASE)]),
+                RequestOrigin::Other,
+                unconditional_txn(vec![set_with_ttl(key, AWAY, AWAY_LEASE_TTL_SECS)]),
             );
         }
         let now = self.clock(host);
         let process = self.process(host);
-        process.lease_clock.lose();
-        let purpose = Purpose::Lease(process.lease_clock.begin(&process.state, now));
-        let write = set_for(key, &process.lease, LEASE);
-        self.write(host, purpose, plainly(vec![write]));
+        process.lease_clock.mark_lost();
+        let purpose = RequestOrigin::Lease(process.lease_clock.start_write(&process.state, now));
+        let write = set_with_ttl(key, &process.lease, LEASE_TTL_SECS);
+        self.write(host, purpose, unconditional_txn(vec![write]));
     }
 
     fn renew_lease(&mut self, host: usize) {
@@ -154,21 +154,21 @@ impl World {
         );
         let process = self.process(host);
         let (write, lease) = (
-            process.lease_clock.begin(&process.state, now),
+            process.lease_clock.start_write(&process.state, now),
             process.lease.clone(),
         );
         let body = if write.is_visible {
-            Body::Transaction(plainly(vec![Write::Set(SetWrite {
+            Body::Transaction(unconditional_txn(vec![Write::Set(SetWrite {
                 key,
                 value: lease.clone(),
-                ttl: Some(LEASE),
+                ttl: Some(LEASE_TTL_SECS),
                 prev_value: Some(lease),
                 ..SetWrite::default()
             })]))
         } else {
-            Body::Renewal(key, lease, LEASE)
+            Body::Renewal(key, lease, LEASE_TTL_SECS)
         };
-        self.send(host, Purpose::Lease(write), body);
+        self.send(host, RequestOrigin::Lease(write), body);
     }
 
     pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: Wake) {
@@ -186,33 +186,33 @@ impl World {
         match wake {
             Wake::Renew => {
                 self.renew_lease(host);
-                self.wake(host, RENEWAL, Wake::Renew);
+                self.wake(host, RENEWAL_INTERVAL_MS, Wake::Renew);
                 self.publish(host);
                 self.notify(host);
             }
-            Wake::Retake => self.set_lease(host, false),
+            Wake::ReacquireLease => self.set_lease(host, false),
             Wake::RenewAnnouncer => self.renew_announcer_lease(host),
-            Wake::Follow => self.follow(host),
-            Wake::Poll => self.reconsider(host),
+            Wake::AdvanceWatch => self.advance_watch(host),
+            Wake::Poll => self.run_control_loops(host),
             Wake::Publish => self.publish(host),
             Wake::Done(id) => self.finish_task(host, &id),
             Wake::Response(purpose, response) => self.receive(host, purpose, response),
         }
     }
 
-    fn receive(&mut self, host: usize, purpose: Purpose, response: Response) {
+    fn receive(&mut self, host: usize, purpose: RequestOrigin, response: Response) {
         match purpose {
-            Purpose::Scheduler => self.receive_as_scheduler(host, response),
-            Purpose::Agent(id) => self.receive_as_agent(host, id, response),
-            Purpose::Lease(write) => match response {
+            RequestOrigin::Scheduler => self.receive_as_scheduler(host, response),
+            RequestOrigin::Agent(id) => self.receive_as_agent(host, id, response),
+            RequestOrigin::Lease(write) => match response {
                 Response::Applied(index, _) => self.confirm_lease(host, write, index),
                 Response::Rejected => self.set_lease(host, false),
                 Response::Unknown => {}
             },
-            Purpose::AnnouncerRenewal | Purpose::AnnouncerLease | Purpose::Announcer => {
+            RequestOrigin::AnnouncerRenewal | RequestOrigin::AnnouncerLease | RequestOrigin::Announcer => {
                 self.receive_as_announcer(host, &purpose, response);
             }
-            Purpose::Other => {}
+            RequestOrigin::Other => {}
         }
     }
 
@@ -221,7 +221,7 @@ impl World {
         let mut status = HostStatus::default();
         let images = machine.local.images.iter();
         status.inventory.images = images.map(|id| (id.clone(), Vec::new())).collect();
-        status.inventory.reserved.memory = machine.own_memory;
+        status.inventory.reserved.memory = machine.local_reserved_memory;
         let text = serde_json::to_string(&status).expect("a status");
         Write::set(keys::of("status", &machine.document.id), text)
     }
@@ -232,7 +232,11 @@ impl World {
         let process = machine.process.as_ref().expect("a process");
         let status = process.state.status.get(&machine.document.id);
         if status.is_some_and(|status| status.inventory.images.len() != machine.local.images.len()) {
-            self.write(host, Purpose::Other, plainly(vec![self.status(host)]));
+            self.write(
+                host,
+                RequestOrigin::Other,
+                unconditional_txn(vec![self.status(host)]),
+            );
         }
     }
 
@@ -242,45 +246,49 @@ impl World {
         let Some(process) = &mut self.hosts[host].process else {
             return;
         };
-        if process.seen == head || std::mem::replace(&mut process.is_notified, true) {
+        if process.watch_position == head || std::mem::replace(&mut process.is_notified, true) {
             return;
         }
-        let mut delay = self.rng.u64(1..self.conditions.lag);
-        if self.fails(self.conditions.flaky) {
-            delay += self.span(1..1_500);
+        let mut delay = self.rng.u64(1..self.scenario.max_watch_lag_ms);
+        if self.fails(self.scenario.message_fault_percent) {
+            delay += self.fault_duration(1..1_500);
         }
-        self.wake(host, delay, Wake::Follow);
+        self.wake(host, delay, Wake::AdvanceWatch);
     }
 
     /// Takes some of the next events, which may end inside a transaction; or reads everything, at first and after a gap.
-    fn follow(&mut self, host: usize) {
+    fn advance_watch(&mut self, host: usize) {
         let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
-        let seen = self.process(host).seen;
+        let seen = self.process(host).watch_position;
         let next = seen
             .filter(|seen| seen.1 == epoch)
             .map(|(position, _)| position + 1);
         let next = next.filter(|next| self.keyspace.version(*next).is_some());
         let machine = &self.hosts[host];
         let quorum = if next.is_none() { self.quorum_at } else { 0 };
-        let possible = machine.cut_until.max(machine.deaf_until).max(quorum);
+        let possible = machine
+            .partitioned_until
+            .max(machine.watch_stalled_until)
+            .max(quorum);
         if self.now < possible {
-            return self.wake(host, possible - self.now, Wake::Follow);
+            return self.wake(host, possible - self.now, Wake::AdvanceWatch);
         }
         let position = match next {
-            Some(next) if self.percent(self.conditions.halting) => self.rng.usize(next..=head),
+            Some(next) if self.chance(self.scenario.partial_read_percent) => self.rng.usize(next..=head),
             Some(_) | None => head,
         };
         let state = Rc::clone(self.keyspace.version(position).expect("a version"));
         let process = self.process(host);
         if next.is_none() {
-            process.awaited = 0;
+            process.awaited_index = 0;
         }
-        (process.state, process.seen, process.is_notified) = (state, Some((position, epoch)), false);
+        (process.state, process.watch_position, process.is_notified) =
+            (state, Some((position, epoch)), false);
         self.notify(host);
-        self.reconsider(host);
+        self.run_control_loops(host);
     }
 
-    pub(crate) fn reconsider_after(&mut self, host: usize, delay: u64) {
+    pub(crate) fn schedule_poll(&mut self, host: usize, delay: u64) {
         let time = self.now + delay;
         let process = self.hosts[host].process.as_mut();
         if process.is_some_and(|process| process.polls.insert(time)) {
@@ -288,11 +296,11 @@ impl World {
         }
     }
 
-    pub(crate) fn reconsider(&mut self, host: usize) {
+    pub(crate) fn run_control_loops(&mut self, host: usize) {
         let now = self.now;
         let process = self.process(host);
         process.polls.retain(|time| *time > now);
-        if process.seen.is_some() {
+        if process.watch_position.is_some() {
             self.schedule(host);
             self.reconcile(host);
         }
@@ -305,34 +313,34 @@ impl World {
         let is_paused = process
             .pause
             .is_some_and(|(version, end)| version == process.state.version && now < end);
-        if process.open > 0 || process.state.index < process.awaited || is_paused {
+        if process.pending > 0 || process.state.index < process.awaited_index || is_paused {
             return;
         }
         let transactions = process.scheduler.decide(&process.state, now);
-        process.open = transactions.len();
+        process.pending = transactions.len();
         if let Some(due) = process.scheduler.next_wakeup() {
-            self.reconsider_after(host, due - now);
+            self.schedule_poll(host, due - now);
         }
         for transaction in transactions {
-            self.write(host, Purpose::Scheduler, transaction);
+            self.write(host, RequestOrigin::Scheduler, transaction);
         }
     }
 
     fn receive_as_scheduler(&mut self, host: usize, response: Response) {
         let (now, present) = (self.now, self.keyspace.epoch);
         let process = self.process(host);
-        process.open -= 1;
+        process.pending -= 1;
         match response {
             Response::Applied(index, epoch) if epoch == present => {
-                process.awaited = process.awaited.max(index)
+                process.awaited_index = process.awaited_index.max(index)
             }
-            Response::Applied(..) | Response::Unknown => process.scheduler.doubt(),
+            Response::Applied(..) | Response::Unknown => process.scheduler.mark_outcome_unknown(),
             Response::Rejected => {
                 process.pause = Some((process.state.version, now + RETRY_INTERVAL));
-                self.reconsider_after(host, RETRY_INTERVAL);
+                self.schedule_poll(host, RETRY_INTERVAL);
             }
         }
-        if self.process(host).open == 0 {
+        if self.process(host).pending == 0 {
             self.schedule(host);
         }
     }

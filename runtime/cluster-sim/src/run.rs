@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::injected_bug::InjectedBug;
 use crate::invariants::Violation;
-use crate::plant::Plant;
 use crate::world::{Event, World};
 
 /// Milliseconds after the last fault by which all has to be as asked.
-const HEALING: u64 = 20_000;
+const CONVERGENCE_TIMEOUT_MS: u64 = 20_000;
 /// Milliseconds after that in which no write is allowed. They are longer than the pause before a failed host tries again.
-const QUIET: u64 = 7_000;
+const QUIET_PERIOD_MS: u64 = 7_000;
 
 /// What to play.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,7 +19,7 @@ pub struct Options {
     /// 1,000 hosts, and not 3 to 12.
     pub is_large: bool,
     /// A planted fault.
-    pub plant: Option<Plant>,
+    pub injected_bug: Option<InjectedBug>,
     /// Whether [`Outcome::trace`] is written.
     pub is_traced: bool,
 }
@@ -42,15 +42,15 @@ pub fn run(options: Options) -> Outcome {
     for host in 0..world.hosts.len() {
         world.join(host);
     }
-    world.after(500, Event::Load);
-    world.after(2_500, Event::Fault);
-    let calm = world.conditions.calm_at;
-    world.play_until(calm);
+    world.schedule_event(500, Event::Load);
+    world.schedule_event(2_500, Event::Fault);
+    let faults_end_at = world.scenario.faults_end_at;
+    world.run_until(faults_end_at);
     world.check_equal_decisions();
-    world.play_until(calm + HEALING);
+    world.run_until(faults_end_at + CONVERGENCE_TIMEOUT_MS);
     world.check_outcome();
     world.is_quiet = true;
-    world.play_until(calm + HEALING + QUIET);
+    world.run_until(faults_end_at + CONVERGENCE_TIMEOUT_MS + QUIET_PERIOD_MS);
     Outcome {
         violation: world.violation,
         counts: world.counts,

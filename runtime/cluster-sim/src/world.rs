@@ -5,16 +5,16 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use berth_scheduler::{Local, State};
+use berth_scheduler::{LocalState, State};
 use berth_wire::cluster::HostDocument;
 use fastrand::Rng;
 
 use crate::clients::Expectation;
+use crate::injected_bug::InjectedBug;
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
-use crate::nemesis::Conditions;
-use crate::network::{Message, Purpose, Response};
-use crate::plant::Plant;
+use crate::nemesis::Scenario;
+use crate::network::{Message, RequestOrigin, Response};
 use crate::process::Process;
 use crate::run::Options;
 
@@ -26,10 +26,10 @@ pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) struct Host {
     pub(crate) document: HostDocument,
     /// Bytes that the containers of its own socket have reserved.
-    pub(crate) own_memory: u64,
+    pub(crate) local_reserved_memory: u64,
     pub(crate) process: Option<Process>,
     /// Its records and images; a process clears the failures when it starts.
-    pub(crate) local: Local,
+    pub(crate) local: LocalState,
     /// The containers whose programs run.
     pub(crate) running: BTreeSet<String>,
     /// Those that start again after a reboot, when the cluster agrees.
@@ -37,14 +37,14 @@ pub(crate) struct Host {
     /// When its keeper kills the containers that must never run twice, by its own clock.
     pub(crate) deadlines: BTreeMap<String, Duration>,
     /// The state that its last process had, for what is bound.
-    pub(crate) remembered: Rc<State>,
+    pub(crate) last_state: Rc<State>,
     /// It never comes back.
     pub(crate) is_gone: bool,
     pub(crate) paused_until: u64,
     /// Nothing passes between it and the store.
-    pub(crate) cut_until: u64,
+    pub(crate) partitioned_until: u64,
     /// Its watch stalls, while its requests pass.
-    pub(crate) deaf_until: u64,
+    pub(crate) watch_stalled_until: u64,
     /// Its engine fails to fetch, create and start.
     pub(crate) broken_until: u64,
 }
@@ -54,13 +54,13 @@ pub(crate) struct Host {
 pub(crate) enum Wake {
     Renew,
     /// It finds out at once that its lease is missing.
-    Retake,
+    ReacquireLease,
     RenewAnnouncer,
-    Follow,
+    AdvanceWatch,
     Poll,
     Publish,
     Done(String),
-    Response(Purpose, Response),
+    Response(RequestOrigin, Response),
 }
 
 #[derive(Debug)]
@@ -76,15 +76,15 @@ pub(crate) enum Event {
     Fault,
     /// A backup is made, or the last one is restored.
     Backup,
-    Strike(usize),
+    HostFault(usize),
 }
 
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) rng: Rng,
-    pub(crate) conditions: Conditions,
-    pub(crate) plant: Option<Plant>,
+    pub(crate) scenario: Scenario,
+    pub(crate) injected_bug: Option<InjectedBug>,
     pub(crate) keyspace: Keyspace,
     pub(crate) backup: Option<Keyspace>,
     /// The store has no quorum before this time.
@@ -102,7 +102,7 @@ pub(crate) struct World {
 }
 
 /// The position of a host, from its id.
-pub(crate) fn number_of(host: &str) -> usize {
+pub(crate) fn host_index(host: &str) -> usize {
     let digits = host.trim_start_matches('h');
     digits.parse().expect("the id of a host")
 }
@@ -117,7 +117,7 @@ impl World {
         };
         // In a third of the runs the hosts are of a version without handovers.
         let fact =
-            (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_FACT.to_owned(), "1".to_owned()));
+            (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
         let hosts = (0..count).map(|number| Host {
             document: HostDocument {
                 id: format!("h{number}"),
@@ -130,15 +130,15 @@ impl World {
                 facts: fact.clone().into_iter().collect(),
                 ..HostDocument::default()
             },
-            own_memory: rng.u64(..2) * GIB,
+            local_reserved_memory: rng.u64(..2) * GIB,
             ..Host::default()
         });
         Self {
             hosts: hosts.collect(),
             now: 0,
-            conditions: Conditions::new(&mut rng, options.is_large),
+            scenario: Scenario::new(&mut rng, options.is_large),
             rng,
-            plant: options.plant,
+            injected_bug: options.injected_bug,
             keyspace: Keyspace::default(),
             backup: None,
             quorum_at: 0,
@@ -153,78 +153,78 @@ impl World {
     }
 
     /// A number that was not given before.
-    pub(crate) fn fresh(&mut self) -> u64 {
+    pub(crate) fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
-    pub(crate) fn after(&mut self, delay: u64, event: Event) {
-        let key = (self.now + delay, self.fresh());
+    pub(crate) fn schedule_event(&mut self, delay: u64, event: Event) {
+        let key = (self.now + delay, self.next_serial());
         self.queue.insert(key, event);
     }
 
     /// Wakes the present process of a host, and no later one.
     pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: Wake) {
         if let Some(process) = &self.hosts[host].process {
-            self.after(delay, Event::Wake(host, process.number, wake));
+            self.schedule_event(delay, Event::Wake(host, process.number, wake));
         }
     }
 
-    pub(crate) fn percent(&mut self, percent: u32) -> bool {
+    pub(crate) fn chance(&mut self, percent: u32) -> bool {
         self.rng.u32(..100) < percent
     }
 
     /// Whether a fault of this likelihood happens; none does in the calm.
     pub(crate) fn fails(&mut self, percent: u32) -> bool {
-        self.now < self.conditions.calm_at && self.percent(percent)
+        self.now < self.scenario.faults_end_at && self.chance(percent)
     }
 
     /// The length of a fault, which ends with the calm at the latest.
-    pub(crate) fn span(&mut self, range: Range<u64>) -> u64 {
+    pub(crate) fn fault_duration(&mut self, range: Range<u64>) -> u64 {
         self.rng
             .u64(range)
-            .min(self.conditions.calm_at.saturating_sub(self.now))
+            .min(self.scenario.faults_end_at.saturating_sub(self.now))
     }
 
-    pub(crate) fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub(crate) fn count(&mut self, label: &'static str) {
+        *self.counts.entry(label).or_default() += 1;
     }
 
-    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{:>6} {}", self.now, line()));
         }
     }
 
     /// Counts and traces something that happens to a host or a container.
-    pub(crate) fn record(&mut self, what: &'static str, whom: impl std::fmt::Display) {
-        self.count(what);
-        self.note(|| format!("{what}: {whom}"));
+    pub(crate) fn record(&mut self, label: &'static str, subject: impl std::fmt::Display) {
+        self.count(label);
+        self.trace_line(|| format!("{label}: {subject}"));
     }
 
-    pub(crate) fn play_until(&mut self, end: u64) {
+    pub(crate) fn run_until(&mut self, end: u64) {
         while self.violation.is_none() {
             let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) else {
-                return self.pass_time(end);
+                return self.advance_time(end);
             };
             let ((time, _), event) = entry.remove_entry();
-            self.pass_time(time);
+            self.advance_time(time);
             match event {
                 Event::Wake(host, number, wake) => self.deliver(host, number, wake),
-                Event::Arrive(message, is_answered) => self.arrive(&message, is_answered),
+                Event::Arrive(message, sends_response) => self.handle_request(&message, sends_response),
                 Event::Boot(host) => self.start_process(host),
                 Event::Deadline(host) => self.kill_overdue(host),
-                Event::Load => self.load(),
+                Event::Load => self.generate_load(),
                 Event::Poll(id) => self.poll(&id),
                 Event::Backup => self.back_up_or_restore(),
-                Event::Fault => self.fault(),
-                Event::Strike(host) => self.strike(host),
+                Event::Fault => self.inject_fault(),
+                Event::HostFault(host) => self.inject_host_fault(host),
             }
         }
     }
 
     /// Cluster time passes only while there is a quorum.
-    fn pass_time(&mut self, time: u64) {
+    fn advance_time(&mut self, time: u64) {
         self.keyspace.time += time.saturating_sub(self.now.max(self.quorum_at));
         self.now = time;
         if self.now >= self.quorum_at {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_cluster_sim::{Options, Plant, run};
+use berth_cluster_sim::{InjectedBug, Options, run};
 
 /// Seeds within which each planted fault has to show.
 const MAX_SEEDS_PER_FAULT: u64 = 3_000;
@@ -13,13 +13,13 @@ fn is_full() -> bool {
     std::env::var("BERTH_TEST_FULL").is_ok_and(|value| value == "1")
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().expect("a number"))
 }
 
 /// Plays the seeds on two threads, prints what happened in all of them, and returns that.
 #[expect(clippy::print_stdout, reason = "the summary is for who runs the test")]
-fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
+fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
@@ -44,13 +44,13 @@ fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
                 .violation
                 .map(|violation| format!("seed {seed}: {violation}")),
         );
-        for (what, count) in outcome.counts {
-            *counts.entry(what).or_default() += count;
+        for (label, count) in outcome.counts {
+            *counts.entry(label).or_default() += count;
         }
     }
     let description: Vec<String> = counts
         .iter()
-        .map(|(what, count)| format!("{count} {what}"))
+        .map(|(label, count)| format!("{count} {label}"))
         .collect();
     let hosts = if is_large { "1,000" } else { "3 to 12" };
     let all = seeds.end - seeds.start;
@@ -65,10 +65,10 @@ fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
 
 #[test]
 fn small_clusters_keep_the_invariants() {
-    let first = number("BERTH_SIM_FIRST").unwrap_or(0);
-    let count = number("BERTH_SIM_COUNT").unwrap_or(if is_full() { 10_000 } else { 200 });
-    let counts = play(first..first + count, false);
-    for what in [
+    let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
+    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full() { 10_000 } else { 200 });
+    let counts = run_seeds(first..first + count, false);
+    for label in [
         "fail-overs",
         "hand-overs",
         "aborted hand-overs",
@@ -79,7 +79,7 @@ fn small_clusters_keep_the_invariants() {
         "hosts removed",
         "kills at a deadline",
     ] {
-        assert!(counts.contains_key(what), "the seeds had no {what}");
+        assert!(counts.contains_key(label), "the seeds had no {label}");
     }
 }
 
@@ -88,47 +88,47 @@ fn small_clusters_keep_the_invariants() {
 #[test]
 fn rare_seeds_keep_the_invariants() {
     for seed in [5_162, 9_701, 2_107, 2_784, 4_107] {
-        play(seed..seed + 1, false);
+        run_seeds(seed..seed + 1, false);
     }
 }
 
 #[test]
 fn large_clusters_keep_the_invariants() {
-    let counts = play(0..if is_full() { 20 } else { 1 }, true);
+    let counts = run_seeds(0..if is_full() { 20 } else { 1 }, true);
     assert!(counts["fail-overs"] > 0);
 }
 
 /// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
-const KNOWN_SEEDS: [(Plant, u64); 6] = [
-    (Plant::OwnLease, 75),
-    (Plant::Leases, 317),
-    (Plant::Registrations, 55),
-    (Plant::Report, 61),
-    (Plant::Eviction, 188),
-    (Plant::Settings, 330),
+const KNOWN_SEEDS: [(InjectedBug, u64); 6] = [
+    (InjectedBug::OwnLease, 75),
+    (InjectedBug::Leases, 317),
+    (InjectedBug::Registrations, 55),
+    (InjectedBug::Report, 61),
+    (InjectedBug::Eviction, 188),
+    (InjectedBug::Settings, 330),
 ];
 
 #[test]
-fn each_planted_fault_is_found() {
+fn each_injected_bug_is_detected() {
     let mut missed = Vec::new();
-    for plant in Plant::ALL {
-        let known = KNOWN_SEEDS.iter().filter(|(fault, _)| *fault == plant);
+    for injected_bug in InjectedBug::ALL {
+        let known = KNOWN_SEEDS.iter().filter(|(fault, _)| *fault == injected_bug);
         let mut seeds = known.map(|(_, seed)| *seed).chain(0..MAX_SEEDS_PER_FAULT);
         let found = seeds.find_map(|seed| {
-            let sound = Options {
+            let baseline = Options {
                 seed,
                 ..Options::default()
             };
             let violation = run(Options {
-                plant: Some(plant),
-                ..sound
+                injected_bug: Some(injected_bug),
+                ..baseline
             })
             .violation?;
-            run(sound).violation.is_none().then_some((seed, violation))
+            run(baseline).violation.is_none().then_some((seed, violation))
         });
         match found {
-            Some((seed, violation)) => println!("planted {plant:?}: seed {seed}, {violation}"),
-            None => missed.push(plant),
+            Some((seed, violation)) => println!("planted {injected_bug:?}: seed {seed}, {violation}"),
+            None => missed.push(injected_bug),
         }
     }
     assert_eq!(missed, []);
@@ -137,17 +137,19 @@ fn each_planted_fault_is_found() {
 /// With `BERTH_SIM_SEED` it plays that seed and prints the trace.
 #[test]
 fn a_seed_is_replayed_with_the_same_trace() {
-    let asked = number("BERTH_SIM_SEED");
-    let plant = std::env::var("BERTH_SIM_PLANT").unwrap_or_default();
-    for seed in asked.map_or(0..5, |seed| seed..seed + 1) {
+    let requested_seed = env_number("BERTH_SIM_SEED");
+    let injected_bug = std::env::var("BERTH_SIM_PLANT").unwrap_or_default();
+    for seed in requested_seed.map_or(0..5, |seed| seed..seed + 1) {
         let options = Options {
             seed,
-            is_large: asked.is_some() && number("BERTH_SIM_LARGE") == Some(1),
-            plant: Plant::ALL.into_iter().find(|one| format!("{one:?}") == plant),
+            is_large: requested_seed.is_some() && env_number("BERTH_SIM_LARGE") == Some(1),
+            injected_bug: InjectedBug::ALL
+                .into_iter()
+                .find(|bug| format!("{bug:?}") == injected_bug),
             is_traced: true,
         };
         let trace = run(options).trace;
-        if asked.is_some() {
+        if requested_seed.is_some() {
             println!("{}", trace.join("\n"));
         }
         assert!(

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID;
-use berth_scheduler::{Container, Failure, State, Step};
+use berth_scheduler::{Container, Failure, ReconcileStep, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -23,20 +23,20 @@ use crate::transport::engines::Engines;
 use documents::is_volume_reported;
 use events::EngineEvents;
 use fencing::{Deadlines, Fencing};
-use images::Fetching;
+use images::ImageFetches;
 use observer::Observer;
 use records::Records;
 
 pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod fencing;
-mod gate;
 pub(crate) mod images;
 mod observer;
 mod ports;
-mod recipe;
 pub(crate) mod records;
+mod recreate;
 pub(crate) mod references;
+mod start_gate;
 pub(crate) mod status;
 pub(crate) mod steps;
 
@@ -45,7 +45,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest pause after the store has refused a write: the change that caused it is on its way.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Containers that are worked on at a time; the others wait.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_STEPS: usize = 256;
 
 /// The agent's state, which the router and the heartbeat read too.
 #[derive(Debug)]
@@ -55,11 +55,11 @@ pub(crate) struct AgentState {
     pub(crate) engines: Arc<Engines>,
     pub(crate) records: Records,
     pub(crate) fencing: Fencing,
-    interrupted: gate::Interrupted,
+    interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
     /// The short ids of the containers that are registered in the store; none until that is known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
-    pub(crate) fetching: Fetching,
+    pub(crate) fetching: ImageFetches,
     /// See [`berth_scheduler::HostFaults::strays`].
     pub(crate) strays: watch::Sender<BTreeSet<String>>,
     /// Containers of one group need the same network at the same moment.
@@ -75,9 +75,11 @@ impl AgentState {
         engines: Arc<Engines>,
         deadlines: watch::Sender<Deadlines>,
     ) -> Result<Self, ClusterError> {
-        let records = Records::open(&identity.folder, &identity.id)?;
+        let records = Records::open(&identity.dir, &identity.id)?;
         Ok(Self {
-            interrupted: gate::Interrupted::open(&identity.folder, |id| records.get(id).is_some()),
+            interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| {
+                records.get(id).is_some()
+            }),
             records,
             identity,
             store,
@@ -85,7 +87,7 @@ impl AgentState {
             fencing: Fencing::new(deadlines),
             events: EngineEvents::default(),
             registered: watch::Sender::default(),
-            fetching: Fetching::default(),
+            fetching: ImageFetches::default(),
             strays: watch::Sender::default(),
             network_lock: tokio::sync::Mutex::default(),
             reserved: Mutex::default(),
@@ -107,7 +109,7 @@ impl AgentState {
 
 /// How a step has ended.
 #[derive(Debug, Default)]
-struct Outcome {
+struct StepOutcome {
     /// The engine may have changed the container.
     is_touched: bool,
     failure: Option<Failure>,
@@ -120,7 +122,7 @@ struct Outcome {
 pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
     let mut observer = Observer::default();
-    let mut working: JoinSet<Outcome> = JoinSet::new();
+    let mut working: JoinSet<StepOutcome> = JoinSet::new();
     // By task: the container, or the image that is fetched in advance.
     let mut busy: HashMap<tokio::task::Id, String> = HashMap::new();
     let mut version = None;
@@ -138,30 +140,30 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             agent.records.publish(&view);
             if agent.identity.as_agent().is_current(&view) {
                 for id in agent.records.update(&view) {
-                    agent.events.of_container(&id);
+                    agent.events.mark_container_changed(&id);
                 }
             }
             if view.restored.contains_key(&agent.identity.id) {
-                agent.events.is_status_in_doubt.store(true, Ordering::Relaxed);
+                agent.events.status_may_be_stale.store(true, Ordering::Relaxed);
                 agent.events.for_status.notify_one();
             }
-            observer.follow(&agent, &view);
+            observer.sync_with_cluster(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
             taken.extend(recover_records(&agent, &view).await);
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
-                let name = if let Step::Prefetch(image) = &step {
+                let name = if let ReconcileStep::Prefetch(image) = &step {
                     image.id.clone()
                 } else {
                     id.clone()
                 };
-                if busy.len() < AT_ONCE && taken.insert(name.clone()) {
+                if busy.len() < MAX_CONCURRENT_STEPS && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
                     warn_if_missing(&agent, &id, &container);
                     // After a partition the view catches up through placements that are long outdated.
-                    let task = if step == Step::Start && !agent.fencing.is_certain(&view) {
+                    let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
                         working.spawn(postpone())
                     } else {
-                        working.spawn(carry_out(Arc::clone(&agent), id, container, step))
+                        working.spawn(execute_step(Arc::clone(&agent), id, container, step))
                     };
                     busy.insert(task.id(), name);
                 }
@@ -170,10 +172,10 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         drop(view);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
-            () = agent.events.arrived() => {}
+            () = agent.events.wait_for_change() => {}
             Some(ended) = working.join_next_with_id() => {
-                let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), Outcome::default()));
-                observer.learn(&agent, &busy.remove(&task).unwrap_or_default(), outcome);
+                let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), StepOutcome::default()));
+                observer.record_outcome(&agent, &busy.remove(&task).unwrap_or_default(), outcome);
                 version = None;
             }
         }
@@ -196,7 +198,7 @@ async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
                 .add(&id, container, Arc::clone(&request.value))
                 .await
             {
-                Ok(()) => agent.events.of_container(&id),
+                Ok(()) => agent.events.mark_container_changed(&id),
                 Err(error) => {
                     tracing::warn!(container = id, reason = %error, "cannot recover the record of a container")
                 }
@@ -207,53 +209,60 @@ async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
     recovered
 }
 
-async fn postpone() -> Outcome {
+async fn postpone() -> StepOutcome {
     sleep(RETRY_INTERVAL).await;
-    Outcome::default()
+    StepOutcome::default()
 }
 
-async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, step: Step) -> Outcome {
+async fn execute_step(
+    agent: Arc<AgentState>,
+    id: String,
+    container: Container,
+    step: ReconcileStep,
+) -> StepOutcome {
     let placement = container
         .placement
         .as_ref()
         .map_or(0, |placement| placement.index);
-    let mut outcome = Outcome {
+    let mut outcome = StepOutcome {
         is_touched: true,
-        ..Outcome::default()
+        ..StepOutcome::default()
     };
     let done = match step {
-        Step::Write(transaction) => return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await,
-        Step::Release(transaction) => return write(&agent, &id, &transaction, true).await,
-        Step::Confirm(transaction) => return confirm(&agent, &transaction).await,
-        Step::Prefetch(image) => {
-            images::prefetch(&agent, &image, &container).await;
-            return Outcome::default();
+        ReconcileStep::Write(transaction) => {
+            return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
         }
-        Step::Fail(failure) => {
-            return Outcome {
+        ReconcileStep::Release(transaction) => return write(&agent, &id, &transaction, true).await,
+        ReconcileStep::Confirm(transaction) => return confirm_restore(&agent, &transaction).await,
+        ReconcileStep::Prefetch(image) => {
+            images::prefetch(&agent, &image, &container).await;
+            return StepOutcome::default();
+        }
+        ReconcileStep::Fail(failure) => {
+            return StepOutcome {
                 failure: Some(failure),
                 ..outcome
             };
         }
-        Step::Stop => {
+        ReconcileStep::Stop => {
             agent.records.mark_stopped(&id, placement).await;
-            agent.events.of_container(&id);
-            let is_stopped = persist(&id, steps::stop(&agent, &id)).await;
-            return Outcome {
+            agent.events.mark_container_changed(&id);
+            let is_stopped = try_step(&id, steps::stop(&agent, &id)).await;
+            return StepOutcome {
                 completed: is_stopped.then_some(placement),
                 ..outcome
             };
         }
-        Step::Remove => {
-            persist(&id, steps::remove(&agent, &id)).await;
+        ReconcileStep::Remove => {
+            try_step(&id, steps::remove(&agent, &id)).await;
             return outcome;
         }
-        Step::Adopt => {
-            persist(&id, agent.records.adopt(&id)).await;
+        ReconcileStep::Adopt => {
+            try_step(&id, agent.records.adopt(&id)).await;
             return outcome;
         }
-        Step::Fetch => steps::fetch(&agent, &container).await,
-        Step::Create => {
+        ReconcileStep::Fetch => steps::fetch(&agent, &container).await,
+        ReconcileStep::Create => {
             if let Some(message) = ports::conflict(&agent, &container).await {
                 let failure = Failure {
                     placement,
@@ -261,7 +270,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
                     message,
                     is_soft: true,
                 };
-                return Outcome {
+                return StepOutcome {
                     failure: Some(failure),
                     ..outcome
                 };
@@ -270,7 +279,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
                 .await
                 .map(|warnings| outcome.warnings = warnings)
         }
-        Step::Start => steps::start(&agent, &id, &container)
+        ReconcileStep::Start => steps::start(&agent, &id, &container)
             .await
             .map(|()| outcome.completed = Some(placement)),
     };
@@ -297,7 +306,7 @@ fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
 }
 
 /// Once the mark of a restore is gone, other hosts trust this one's list of volumes while it is down.
-async fn confirm(agent: &AgentState, transaction: &Transaction) -> Outcome {
+async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepOutcome {
     let names = agent.engines.local().volume_names().await;
     let view = agent.store.snapshot();
     if names.is_ok_and(|names| {
@@ -312,7 +321,7 @@ async fn confirm(agent: &AgentState, transaction: &Transaction) -> Outcome {
 }
 
 /// Runs a step that is repeated until it succeeds; true if it has.
-async fn persist(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
+async fn try_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
     let Err(error) = step.await else { return true };
     tracing::warn!(container = id, reason = %error, "cannot finish the move of a container");
     sleep(RETRY_INTERVAL).await;
@@ -325,13 +334,13 @@ fn is_evicted(agent: &AgentState, id: &str) -> bool {
 }
 
 /// With `releases` the write lets another host register the container, so this host's registration has to be gone first.
-async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> Outcome {
+async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
     // A container of the host's own socket can have the same id, and stays registered.
     let is_stray = agent.strays.borrow().contains(id);
     if releases && !is_stray && timeout(RETRY_INTERVAL, gone).await.is_err() {
-        return Outcome::default();
+        return StepOutcome::default();
     }
     let mut views = agent.store.view.clone();
     views.mark_unchanged();
@@ -340,7 +349,7 @@ async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases
         CommitOutcome::Rejected => drop(timeout(CONFLICT_TIMEOUT, views.changed()).await),
         CommitOutcome::Unknown => sleep(RETRY_INTERVAL).await,
     }
-    Outcome::default()
+    StepOutcome::default()
 }
 
 /// Warnings of the engine, by container.

@@ -4,9 +4,9 @@ mod hosts;
 mod machines;
 mod node_filters;
 mod nodes;
-mod page;
 mod placement;
 mod swarm;
+mod web_ui;
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use tower_service::Service as _;
 
-use crate::cluster::{Cluster, Joined};
+use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
 
@@ -51,12 +51,9 @@ impl Api {
             .route("/berth/placements/{name}", get(placement::list))
             .route(
                 "/berth/moves",
-                get(placement::plan_moves).post(placement::order_move),
+                get(placement::plan_moves).post(placement::request_move),
             )
-            .route(
-                "/berth/authority",
-                get(swarm::authority_problem).post(swarm::replace_authority),
-            )
+            .route("/berth/authority", get(swarm::ca_problem).post(swarm::rotate_ca))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove));
@@ -127,7 +124,7 @@ struct ForceQuery {
 
 /// Extracts the host's parts for a route that needs a cluster. A machine with a copied disk may only read.
 #[derive(Debug)]
-struct InCluster(Arc<Joined>);
+struct InCluster(Arc<JoinedHost>);
 
 impl FromRequestParts<Arc<Cluster>> for InCluster {
     type Rejection = ClusterError;

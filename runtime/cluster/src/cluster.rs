@@ -28,13 +28,13 @@ use tokio::task::JoinSet;
 use crate::agent::fencing::Deadlines;
 use crate::agent::{self, AgentState};
 use crate::error::ClusterError;
-use crate::identity::own_host::{Folder, OwnHost};
-use crate::identity::{Description, Identity};
+use crate::identity::local_host::{ClusterDir, LocalHostConfig};
+use crate::identity::{HostAttributes, Identity};
 use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
 use crate::membership::peer_server::PeerServer;
-use crate::membership::roles::{Advertised, FailedPromotion, StoreHalf};
+use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreControl};
 use crate::membership::rotation::{Rotation, key_header};
 use crate::router::Router;
 use crate::state::ClusterStore;
@@ -43,14 +43,14 @@ use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::PeerTransport;
 
 mod addresses;
-mod change;
+mod ca_rotation;
 mod duplicate;
+mod init_join;
 mod leave;
+mod local_keys;
+mod maintenance;
 mod member;
-mod new_authority;
-mod own_keys;
 mod renewal;
-mod upkeep;
 
 pub use duplicate::is_duplicate;
 pub use member::role_of;
@@ -80,7 +80,7 @@ pub struct ClusterSettings {
 
 /// The parts of a host that belongs to a cluster. Each loop gets only those that it uses.
 #[derive(Debug)]
-pub(crate) struct Joined {
+pub(crate) struct JoinedHost {
     /// The last attempt of this gateway to become a member, if that has failed.
     promotion: watch::Sender<Option<FailedPromotion>>,
     pub(crate) identity: Arc<Identity>,
@@ -94,13 +94,13 @@ pub(crate) struct Joined {
     upstreams: Arc<Upstreams>,
 }
 
-impl Joined {
-    fn advertised(&self) -> Advertised {
-        Advertised {
+impl JoinedHost {
+    fn advertised(&self) -> ClusterRegistration {
+        ClusterRegistration {
             address: self.identity.own().address,
             store: self.store.client.clone(),
             fencing: Fencing {
-                note: keys::of("registrations", &self.identity.id),
+                lease_pointer_key: keys::of("registrations", &self.identity.id),
                 fences: self.agent.records.fences(),
                 registered: self.agent.registered.clone(),
             },
@@ -110,27 +110,27 @@ impl Joined {
 
 /// Everything that ends when the host leaves.
 #[derive(Debug)]
-struct Running {
-    joined: Arc<Joined>,
+struct ClusterTasks {
+    joined: Arc<JoinedHost>,
     _tasks: JoinSet<()>,
     /// Those that tell the others of this host.
     agents: JoinSet<()>,
     relay: Option<Relay>,
     /// Where the store of this host serves clients, if it is a member.
-    store_at: watch::Sender<Option<SocketAddr>>,
+    member_address: watch::Sender<Option<SocketAddr>>,
 }
 
 /// The cluster of this process, if there is one.
 #[derive(Debug)]
 pub struct Cluster {
     settings: ClusterSettings,
-    folder: Folder,
-    half: Arc<dyn StoreHalf>,
+    dir: ClusterDir,
+    store_control: Arc<dyn StoreControl>,
     /// A client of the store at this host's own address, served by a member or a gateway.
     store: EtcdClient,
     /// One change at a time.
-    changing: tokio::sync::Mutex<()>,
-    running: Mutex<Option<Running>>,
+    change_lock: tokio::sync::Mutex<()>,
+    running: Mutex<Option<ClusterTasks>>,
     /// See [`crate::MemberSettings::odd_voters`].
     odd_voters: Arc<AtomicBool>,
     deadlines: watch::Sender<Deadlines>,
@@ -142,16 +142,16 @@ impl Cluster {
     #[must_use]
     pub fn new(
         settings: ClusterSettings,
-        half: Arc<dyn StoreHalf>,
+        store_control: Arc<dyn StoreControl>,
         store: EtcdClient,
         odd_voters: Arc<AtomicBool>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            folder: Folder::of(&settings.data_dir),
+            dir: ClusterDir::of(&settings.data_dir),
             settings,
-            half,
+            store_control,
             store,
-            changing: tokio::sync::Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
             running: Mutex::default(),
             odd_voters,
             deadlines: watch::Sender::default(),
@@ -166,7 +166,7 @@ impl Cluster {
 
     /// The engine is about to end, and changes of its containers are no longer reported. If they keep running, the lease is
     /// stretched, so that nothing moves during an upgrade.
-    pub async fn engine_ends(&self, keeps_containers: bool) {
+    pub async fn on_engine_shutdown(&self, keeps_containers: bool) {
         let Some(joined) = self.joined() else { return };
         self.stop_agents().await;
         if !keeps_containers {
@@ -178,22 +178,22 @@ impl Cluster {
 
     /// How containers are to be registered; none without a cluster.
     #[must_use]
-    pub fn advertised(&self) -> Option<Advertised> {
+    pub fn advertised(&self) -> Option<ClusterRegistration> {
         let joined = self.joined().filter(|joined| !joined.identity.is_duplicate());
         joined.map(|joined| joined.advertised())
     }
 
     /// The engine wants to start a container after its own start. None lets it; otherwise the future resolves when the cluster has said
     /// whether the container is still this host's.
-    pub fn hold(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
-        self.joined()?.agent.hold(id)
+    pub fn delay_start(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
+        self.joined()?.agent.delay_start(id)
     }
 
     /// Whether a container that an outage has ended starts with the engine, whatever its restart policy says.
     #[must_use]
-    pub fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+    pub fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         self.joined()
-            .is_some_and(|joined| joined.agent.resumes(id, was_interrupted, has_policy))
+            .is_some_and(|joined| joined.agent.should_resume(id, was_interrupted, has_policy))
     }
 
     /// Whether the cluster has placed one of this host's containers.
@@ -216,16 +216,16 @@ impl Cluster {
     }
 
     /// The settings or the state of one of this host's containers have changed.
-    pub fn changed(&self, id: &str) {
+    pub fn on_container_changed(&self, id: &str) {
         if let Some(joined) = self.joined() {
-            joined.agent.events.of_container(id);
+            joined.agent.events.mark_container_changed(id);
         }
     }
 
     /// The engine has started that container, or will not.
-    pub fn passed(&self, id: &str) {
+    pub fn finish_delayed_start(&self, id: &str) {
         if let Some(joined) = self.joined() {
-            joined.agent.passed(id);
+            joined.agent.finish_delayed_start(id);
         }
     }
 
@@ -245,21 +245,21 @@ impl Cluster {
     ///
     /// # Errors
     /// When a port is taken or a file is missing.
-    pub async fn resume(&self, own: OwnHost, is_duplicate: bool) -> Result<(), ClusterError> {
-        let _changing = self.changing.lock().await;
+    pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
+        let _guard = self.change_lock.lock().await;
         let listener = if is_duplicate {
             None
         } else {
             Some(listen(&own).await?)
         };
-        self.begin(own, listener).await
+        self.start(own, listener).await
     }
 
-    fn running(&self) -> MutexGuard<'_, Option<Running>> {
+    fn running(&self) -> MutexGuard<'_, Option<ClusterTasks>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn joined(&self) -> Option<Arc<Joined>> {
+    pub(crate) fn joined(&self) -> Option<Arc<JoinedHost>> {
         self.running().as_ref().map(|running| Arc::clone(&running.joined))
     }
 
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     /// Starts the tasks that speak for this host in the store.
-    fn start_agents(&self, joined: &Arc<Joined>) -> JoinSet<()> {
+    fn start_agents(&self, joined: &Arc<JoinedHost>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
         if joined.identity.is_duplicate() {
             return agents;
@@ -306,8 +306,8 @@ impl Cluster {
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
         ));
-        agents.spawn(new_authority::watch_authority(Arc::clone(joined)));
-        agents.spawn(upkeep::run(self.this.clone(), Arc::clone(joined)));
+        agents.spawn(ca_rotation::watch_ca_mismatch(Arc::clone(joined)));
+        agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
         agents
     }
 
@@ -320,18 +320,18 @@ impl Cluster {
     }
 
     /// Starts everything of a host that belongs to a cluster. A duplicate has no port for other hosts, and only follows the state.
-    async fn begin(&self, own: OwnHost, listener: Option<TcpListener>) -> Result<(), ClusterError> {
-        let transport = Arc::new(PeerTransport::open(self.folder.clone())?);
-        self.half.accept_hosts_keys(own.accepted_keys(), false);
+    async fn start(&self, own: LocalHostConfig, listener: Option<TcpListener>) -> Result<(), ClusterError> {
+        let transport = Arc::new(PeerTransport::open(self.dir.clone())?);
+        self.store_control.accept_hosts_keys(own.accepted_keys(), false);
         let key = Arc::new(RwLock::new(key_header(&own.key)?));
         let upstreams = Arc::new(Upstreams::new(
             Arc::clone(&transport),
             own.peers.clone(),
             Arc::clone(&key),
-            self.half.host_filter()?,
+            self.store_control.host_filter()?,
         )?);
-        let addresses = self.half.addresses();
-        let has_member = own.is_member && !self.half.is_data_missing();
+        let addresses = self.store_control.addresses();
+        let has_member = own.is_member && !self.store_control.is_data_missing();
         let (relay, store) = if listener.is_none() {
             duplicate::private_relay(&own, &upstreams).await?
         } else if has_member {
@@ -342,13 +342,13 @@ impl Cluster {
                 self.store.clone(),
             )
         };
-        let (store, following) =
+        let (store, watch_task) =
             ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
-        let store_at = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
+        let member_address = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
         let joined = Arc::new(self.assemble(own, store, transport, upstreams)?);
-        let socket = self.half.open_socket().await?;
+        let socket = self.store_control.open_socket().await?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(following);
+        tasks.spawn(watch_task);
         match listener {
             Some(listener) => {
                 let server = PeerServer {
@@ -358,7 +358,7 @@ impl Cluster {
                     upstreams: Arc::clone(&joined.upstreams),
                     rotation: Arc::clone(&joined.rotation),
                     engine: self.settings.engine.clone(),
-                    member: store_at.subscribe(),
+                    member: member_address.subscribe(),
                 };
                 tasks.spawn(Arc::new(server).serve(listener));
             }
@@ -367,29 +367,29 @@ impl Cluster {
         tasks.spawn(keep_warm(Arc::clone(&joined.engines)));
         tasks.spawn(Arc::clone(&joined.router).serve(socket));
         let agents = self.start_agents(&joined);
-        *self.running() = Some(Running {
+        *self.running() = Some(ClusterTasks {
             joined,
             _tasks: tasks,
             agents,
             relay,
-            store_at,
+            member_address,
         });
         Ok(())
     }
 
     fn assemble(
         &self,
-        own: OwnHost,
+        own: LocalHostConfig,
         store: ClusterStore,
         transport: Arc<PeerTransport>,
         upstreams: Arc<Upstreams>,
-    ) -> Result<Joined, ClusterError> {
-        let description = Description {
+    ) -> Result<JoinedHost, ClusterError> {
+        let description = HostAttributes {
             version: self.settings.version.clone(),
             labels: self.settings.labels.clone(),
             facts: self.settings.facts.clone(),
         };
-        let identity = Arc::new(Identity::new(own, self.folder.clone(), description)?);
+        let identity = Arc::new(Identity::new(own, self.dir.clone(), description)?);
         let store = Arc::new(store);
         let engines = Arc::new(Engines::new(
             &identity.id,
@@ -404,12 +404,12 @@ impl Cluster {
             self.deadlines.clone(),
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
-        Ok(Joined {
+        Ok(JoinedHost {
             rotation: Arc::new(Rotation {
                 identity: Arc::clone(&identity),
                 store: Arc::clone(&store),
                 transport: Arc::clone(&transport),
-                half: Arc::clone(&self.half),
+                store_control: Arc::clone(&self.store_control),
                 header: Arc::clone(&upstreams.hosts_key),
                 revoked: watch::Sender::default(),
             }),
@@ -427,7 +427,7 @@ impl Cluster {
 }
 
 /// Opens the port for other hosts.
-async fn listen(own: &OwnHost) -> Result<TcpListener, ClusterError> {
+async fn listen(own: &LocalHostConfig) -> Result<TcpListener, ClusterError> {
     let address = own.listen;
     crate::transport::relay::bind(address).await.map_err(|error| {
         ClusterError::internal(

@@ -1,27 +1,27 @@
 //! Who this host is: its id, its document, and the files and certificates that prove it.
 
-pub(crate) mod authority;
+pub(crate) mod ca;
+pub(crate) mod local_host;
 pub(crate) mod machine;
-pub(crate) mod own_host;
 pub(crate) mod token;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::{Agent, HANDOVER_FACT};
+use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE};
 use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 
 use crate::error::ClusterError;
-use own_host::{Folder, OwnHost};
+use local_host::{ClusterDir, LocalHostConfig};
 
 /// What a duplicate logs, and responds to commands that it refuses.
-pub(crate) const DUPLICATE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
+pub(crate) const DUPLICATE_HOST_MESSAGE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
     part in it and serves no keys. Run berth leave here, and then berth join";
 
 /// The part of a host's document that its process is started with.
 #[derive(Debug)]
-pub(crate) struct Description {
+pub(crate) struct HostAttributes {
     pub(crate) version: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) facts: BTreeMap<String, String>,
@@ -34,27 +34,31 @@ pub(crate) struct Identity {
     pub(crate) credentials: tokio::sync::Mutex<()>,
     /// The value of the host's lease, another one after each start.
     pub(crate) lease: String,
-    pub(crate) folder: Folder,
-    description: Description,
-    own: Mutex<OwnHost>,
+    pub(crate) dir: ClusterDir,
+    description: HostAttributes,
+    own: Mutex<LocalHostConfig>,
     /// Another machine is this host.
     duplicate: AtomicBool,
 }
 
 impl Identity {
-    pub(crate) fn new(own: OwnHost, folder: Folder, description: Description) -> Result<Self, ClusterError> {
+    pub(crate) fn new(
+        own: LocalHostConfig,
+        dir: ClusterDir,
+        description: HostAttributes,
+    ) -> Result<Self, ClusterError> {
         Ok(Self {
             id: own.id.clone(),
             credentials: tokio::sync::Mutex::default(),
             lease: random_id()?,
-            folder,
+            dir,
             description,
             own: Mutex::new(own),
             duplicate: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn own(&self) -> OwnHost {
+    pub(crate) fn own(&self) -> LocalHostConfig {
         self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -74,12 +78,15 @@ impl Identity {
     }
 
     /// Changes `host.json`, and then its copy in memory.
-    pub(crate) fn change_own(&self, change: impl FnOnce(&mut OwnHost)) -> Result<OwnHost, ClusterError> {
+    pub(crate) fn update_config(
+        &self,
+        change: impl FnOnce(&mut LocalHostConfig),
+    ) -> Result<LocalHostConfig, ClusterError> {
         let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
         let mut changed = own.clone();
         change(&mut changed);
         if changed != *own {
-            self.folder.set_host(&changed)?;
+            self.dir.set_host(&changed)?;
             own.clone_from(&changed);
         }
         Ok(changed)
@@ -99,7 +106,7 @@ impl Identity {
                 .facts
                 .clone()
                 .into_iter()
-                .chain([HANDOVER_FACT, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
+                .chain([HANDOVER_ATTRIBUTE, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
                 .collect(),
             takes_containers: true,
             ..machine::describe(
@@ -123,7 +130,7 @@ impl Identity {
     /// An error on a duplicate.
     pub(crate) fn reject_on_duplicate(&self) -> Result<(), ClusterError> {
         if self.is_duplicate() {
-            return Err(ClusterError::unavailable(DUPLICATE));
+            return Err(ClusterError::unavailable(DUPLICATE_HOST_MESSAGE));
         }
         Ok(())
     }

@@ -43,6 +43,6 @@ pub use api::{Api, check_label};
 pub use berth_scheduler::writes_after_restore;
 pub use cluster::{Cluster, ClusterSettings, is_duplicate, role_of};
 pub use error::ClusterError;
-pub use identity::own_host::{AUTHORITY_KEY, OwnHost, own_host};
-pub use membership::roles::{Advertised, MemberSettings, StoreHalf, StoreRole, Working};
+pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
+pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
 pub use transport::relay::HostFilter;

@@ -32,24 +32,24 @@ use crate::transport::engines::Engines;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::BufferedResponse;
 use crate::transport::tls::CONNECT_TIMEOUT;
-use head::Head;
+use request_head::RequestHead;
 
 mod age_filters;
 mod commands;
 mod create;
+mod duplicate_names;
 mod events;
 pub(crate) mod filters;
 mod find;
 mod forward;
-mod head;
 mod images;
 mod lists;
 mod merge;
 mod names;
-mod namesakes;
 mod networks;
 mod pins;
 mod request;
+mod request_head;
 mod short_ids;
 mod uploads;
 mod volumes;
@@ -77,7 +77,7 @@ pub(crate) struct Router {
     /// Names of `volume create` that no container has used yet.
     requested_volumes: Mutex<HashSet<String>>,
     /// When lost hosts last failed to respond about a volume.
-    silent_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
+    unresponsive_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
 }
 
 /// Whose a request is.
@@ -105,7 +105,7 @@ impl Router {
             agent,
             execs: Mutex::default(),
             requested_volumes: Mutex::default(),
-            silent_hosts: Mutex::default(),
+            unresponsive_hosts: Mutex::default(),
         }
     }
 
@@ -116,7 +116,7 @@ impl Router {
             while clients.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((client, _)) => {
-                    self.engines.kept.wanted.notify_one();
+                    self.engines.pool.client_connected.notify_one();
                     let router = Arc::clone(&self);
                     clients.spawn(async move {
                         if let Err(error) = router.serve_connection(client).await {
@@ -134,7 +134,7 @@ impl Router {
 
     async fn serve_connection(self: &Arc<Self>, mut client: UnixStream) -> io::Result<()> {
         let mut pipelined = BytesMut::new();
-        while let Ok(head) = timeout(IDLE_TIMEOUT, Head::read(&mut client, pipelined)).await {
+        while let Ok(head) = timeout(IDLE_TIMEOUT, RequestHead::read(&mut client, pipelined)).await {
             if head
                 .as_ref()
                 .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
@@ -148,7 +148,7 @@ impl Router {
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
                 );
-                tokio::spawn(async move { router.carry_out(&head, &mut client, Ok(route)).await });
+                tokio::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
                 break;
             }
             pipelined = head.prepare_reuse(&mut client).await?;
@@ -160,7 +160,11 @@ impl Router {
     }
 
     /// True if the connection can take another request.
-    async fn serve_request(self: &Arc<Self>, mut head: Head, client: &mut UnixStream) -> io::Result<bool> {
+    async fn serve_request(
+        self: &Arc<Self>,
+        mut head: RequestHead,
+        client: &mut UnixStream,
+    ) -> io::Result<bool> {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         if let ("DELETE", ["containers", reference])
@@ -174,7 +178,7 @@ impl Router {
         ) = (head.method.as_str(), &segments[..])
             && let Err(error) = find::require_unshared_id(&self.store.snapshot(), reference)
         {
-            return self.carry_out(&head, client, Err(error)).await;
+            return self.dispatch(&head, client, Err(error)).await;
         }
         let outcome = match (head.method.as_str(), &segments[..]) {
             (method, _) if self.identity.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
@@ -199,16 +203,16 @@ impl Router {
             }
             ("POST", ["networks", network, "connect" | "disconnect"]) => {
                 let body = head.read_body(client).await?;
-                self.of_network_change(&head, network, &body).await
+                self.change_network_membership(&head, network, &body).await
             }
-            _ => self.plan(&head, &segments).await,
+            _ => self.route(&head, &segments).await,
         };
-        self.carry_out(&head, client, outcome).await
+        self.dispatch(&head, client, outcome).await
     }
 
-    async fn carry_out(
+    async fn dispatch(
         &self,
-        head: &Head,
+        head: &RequestHead,
         client: &mut UnixStream,
         route: Result<Route, ClusterError>,
     ) -> io::Result<bool> {
@@ -239,11 +243,11 @@ impl Router {
     }
 
     /// The status line and the headers that every response of an engine has.
-    fn response_head(&self, status: StatusCode) -> String {
+    fn response_headers(&self, status: StatusCode) -> String {
         format!(
             "HTTP/1.1 {status}\r\nApi-Version: {}\r\nDocker-Experimental: false\r\nOstype: linux\r\nServer: Berth/{} (linux)\r\n\
              Content-Type: application/json\r\n",
-            head::API_VERSION,
+            request_head::API_VERSION,
             self.identity.version()
         )
     }
@@ -251,7 +255,7 @@ impl Router {
     /// Responds without an engine; true if the connection can take another request.
     async fn respond(
         &self,
-        head: &Head,
+        head: &RequestHead,
         client: &mut UnixStream,
         status: StatusCode,
         document: &serde_json::Value,
@@ -271,7 +275,7 @@ impl Router {
         };
         let response = format!(
             "{}Content-Length: {}\r\n{close}\r\n{body}",
-            self.response_head(status),
+            self.response_headers(status),
             body.len()
         );
         client.write_all(response.as_bytes()).await?;
@@ -279,16 +283,16 @@ impl Router {
     }
 
     /// Whose a request is.
-    async fn plan(self: &Arc<Self>, head: &Head, segments: &[&str]) -> Result<Route, ClusterError> {
-        let own = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+    async fn route(self: &Arc<Self>, head: &RequestHead, segments: &[&str]) -> Result<Route, ClusterError> {
+        let local = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         match (head.method.as_str(), segments) {
             ("GET", ["containers", "json"]) => self.containers(head).await,
             ("GET", ["info"]) => self.info(head).await,
             ("GET", ["images", "json"]) => self.images(head).await,
             ("GET", ["networks"]) => self.networks(head).await,
             ("GET", ["volumes"]) => self.volumes(head).await,
-            ("GET", ["system", "df"]) => self.disk_use(head).await,
-            ("POST", [kind, "prune"]) if *kind != "build" || lists::names_node(head) => self.prune(head),
+            ("GET", ["system", "df"]) => self.disk_usage(head).await,
+            ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head),
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
             ("POST", ["containers", reference, "start" | "restart"]) => self.start(head, reference).await,
@@ -313,7 +317,7 @@ impl Router {
                     let (host, id) = self.find_container(&reference).await?;
                     Ok(Route::Forward(host, head.with_parameter("container", &id)))
                 }
-                None => own(),
+                None => local(),
             },
             ("GET", ["images", "get"]) => self.save_images(head).await,
             ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
@@ -341,13 +345,13 @@ impl Router {
                     head.with_segment(1, &name),
                 ))
             }
-            _ => own(),
+            _ => local(),
         }
     }
 
     /// Whether this host has held its lease ever since the state that its view has.
     fn had_lease(&self) -> bool {
-        self.agent.fencing.is_certain(&self.store.snapshot())
+        self.agent.fencing.rules_out_failover(&self.store.snapshot())
     }
 
     async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
@@ -364,16 +368,16 @@ impl Router {
     }
 
     /// Asks all engines at once, for a list. A host that is silent costs a second.
-    async fn ask_all(self: &Arc<Self>, target: &str) -> Responses {
-        self.ask_some(target, |_| true, CONNECT_TIMEOUT + Duration::from_millis(50))
+    async fn query_all_hosts(self: &Arc<Self>, target: &str) -> Responses {
+        self.query_hosts(target, |_| true, CONNECT_TIMEOUT + Duration::from_millis(50))
             .await
     }
 
     /// Asks the other hosts for something that one of them may have: those with a lease, and the rest only if none of these has it.
-    async fn ask_others(self: &Arc<Self>, target: &str) -> Responses {
+    async fn query_other_hosts(self: &Arc<Self>, target: &str) -> Responses {
         let view = self.store.snapshot();
-        let is_there = |host: &str| host != self.identity.id && !view.is_lost(host);
-        let responses = self.ask_some(target, is_there, RESPONSE_TIMEOUT).await;
+        let is_live = |host: &str| host != self.identity.id && !view.is_lost(host);
+        let responses = self.query_hosts(target, is_live, RESPONSE_TIMEOUT).await;
         if responses.iter().any(|(_, response)| {
             response
                 .as_ref()
@@ -381,7 +385,7 @@ impl Router {
         }) {
             return responses;
         }
-        self.ask_some(
+        self.query_hosts(
             target,
             |host| host != self.identity.id && view.is_lost(host),
             CONNECT_TIMEOUT,
@@ -389,16 +393,16 @@ impl Router {
         .await
     }
 
-    async fn ask_some(
+    async fn query_hosts(
         self: &Arc<Self>,
         target: &str,
-        is_asked: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool,
         limit: Duration,
     ) -> Responses {
-        let mut asking = JoinSet::new();
-        for host in self.hosts().into_iter().filter(|host| is_asked(&host.id)) {
+        let mut requests = JoinSet::new();
+        for host in self.hosts().into_iter().filter(|host| is_selected(&host.id)) {
             let (router, target) = (Arc::clone(self), target.to_owned());
-            asking.spawn(async move {
+            requests.spawn(async move {
                 let response = router.engines.get(&host.id, &target, limit);
                 let limit = if host.id == router.identity.id {
                     LOCAL_TIMEOUT
@@ -411,7 +415,7 @@ impl Router {
                 (host, response)
             });
         }
-        let mut responses = asking.join_all().await;
+        let mut responses = requests.join_all().await;
         // This host first, and the others always in the same order.
         responses.sort_by_key(|(host, _)| (host.id != self.identity.id, host.name.clone()));
         responses

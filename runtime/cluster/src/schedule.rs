@@ -13,7 +13,7 @@ use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 
 /// Transactions on their way at a time; together they share the store's flushes.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_WRITES: usize = 64;
 /// Longest pause after a rejected write: the change that caused it is on its way.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -21,25 +21,25 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
     let mut scheduler = Scheduler::new(&identity.id, &identity.lease);
     let mut views = store.view.clone();
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let now = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let transactions = scheduler.decide(&view, now);
         drop(view);
         if transactions.is_empty() {
             let due = scheduler
                 .next_wakeup()
-                .map(|due| begun + Duration::from_millis(due));
+                .map(|due| started + Duration::from_millis(due));
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
-                () = sleep_until(due.unwrap_or(begun)), if due.is_some() => {}
+                () = sleep_until(due.unwrap_or(started)), if due.is_some() => {}
             }
             continue;
         }
         let outcomes = write_all(&store, transactions).await;
         if outcomes.contains(&CommitOutcome::Unknown) {
-            scheduler.doubt();
+            scheduler.mark_outcome_unknown();
         }
         if !outcomes.contains(&CommitOutcome::Applied) {
             drop(timeout(CONFLICT_TIMEOUT, views.changed()).await);
@@ -50,7 +50,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
 async fn write_all(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) -> Vec<CommitOutcome> {
     let (mut sending, mut outcomes) = (JoinSet::new(), Vec::new());
     for transaction in transactions {
-        if sending.len() >= AT_ONCE {
+        if sending.len() >= MAX_CONCURRENT_WRITES {
             outcomes.extend(
                 sending
                     .join_next()

@@ -6,7 +6,7 @@ pub(crate) mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::missing_at;
+use berth_discovery::follow::not_found_index;
 use berth_scheduler::keys;
 use berth_sdk::{EtcdClient, KeysCall};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for a quorum read; an election fits in.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A host whose quorum read takes longer may have been cut off.
-const PROMPT_RESPONSE: Duration = Duration::from_millis(250);
+const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -37,9 +37,9 @@ impl ClusterStore {
     /// Also returns the task that keeps the view current.
     pub(crate) fn new(client: EtcdClient) -> (Self, impl Future<Output = ()> + Send + use<>) {
         let (views, view) = watch::channel(Arc::default());
-        let following = view::follow(client.clone().keeping_connections(), views);
+        let watch_task = view::watch_cluster(client.clone().keeping_connections(), views);
         let writer = client.clone().keeping_connections().with_limit(WRITE_TIMEOUT);
-        (Self { client, writer, view }, following)
+        (Self { client, writer, view }, watch_task)
     }
 
     /// The view as it is now.
@@ -49,12 +49,13 @@ impl ClusterStore {
 
     /// Gives a host that has just started a moment to read the state.
     pub(crate) async fn until_synced(&self) {
-        self.until(SYNC_TIMEOUT, |view| view.is_known.then_some(())).await;
+        self.wait_for_view(SYNC_TIMEOUT, |view| view.is_synced.then_some(()))
+            .await;
     }
 
     /// An error until the state has been read from a majority: an empty view does not mean that the cluster has nothing.
     pub(crate) fn require_synced(&self) -> Result<(), ClusterError> {
-        if self.view.borrow().is_known {
+        if self.view.borrow().is_synced {
             return Ok(());
         }
         Err(ClusterError::unavailable(
@@ -66,9 +67,9 @@ impl ClusterStore {
     /// Whether a quorum read returns at once.
     pub(crate) async fn has_majority_now(&self) -> bool {
         let call = KeysCall::get(&keys::membership(), false, false, true);
-        match tokio::time::timeout(PROMPT_RESPONSE, self.writer.send(&call)).await {
+        match tokio::time::timeout(QUORUM_PROBE_TIMEOUT, self.writer.send(&call)).await {
             Ok(Ok(_)) => true,
-            Ok(Err(failures)) => missing_at(&failures).is_some(),
+            Ok(Err(failures)) => not_found_index(&failures).is_some(),
             Err(_) => false,
         }
     }
@@ -106,7 +107,7 @@ impl ClusterStore {
         let key = keys::of("hosts", id);
         match self.writer.send(&KeysCall::get(&key, false, false, true)).await {
             Ok(_) => Ok(true),
-            Err(failures) if missing_at(&failures).is_some() => Ok(false),
+            Err(failures) if not_found_index(&failures).is_some() => Ok(false),
             Err(failures) => Err(ClusterError::unavailable(format!(
                 "the hosts of the cluster cannot be read: {}",
                 failures.into_error().chain()
@@ -115,7 +116,7 @@ impl ClusterStore {
     }
 
     /// The same by the state of one member, however old that is.
-    pub(crate) async fn had_host(&self, id: &str) -> bool {
+    pub(crate) async fn has_host_stale(&self, id: &str) -> bool {
         self.writer
             .send(&KeysCall::get(&keys::of("hosts", id), false, false, false))
             .await
@@ -123,10 +124,10 @@ impl ClusterStore {
     }
 
     /// Returns when a host that was let in no longer belongs to the cluster.
-    pub(crate) async fn removed(&self, id: &str) {
+    pub(crate) async fn wait_for_removal(&self, id: &str) {
         let mut view = self.view.clone();
         while view
-            .wait_for(|view| view.is_known && !view.hosts.contains_key(id))
+            .wait_for(|view| view.is_synced && !view.hosts.contains_key(id))
             .await
             .is_ok()
             && self.has_host(id).await.unwrap_or(false)
@@ -148,7 +149,7 @@ impl ClusterStore {
                     .iter()
                     .map(|node| node.modified_index)
                     .max(),
-                Err(failures) if missing_at(&failures).is_some() => None,
+                Err(failures) if not_found_index(&failures).is_some() => None,
                 Err(_) => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
@@ -157,7 +158,7 @@ impl ClusterStore {
             let is_current =
                 |view: &View| latest.map_or(!view.containers.contains_key(id), |index| view.index >= index);
             if self
-                .until(WRITE_TIMEOUT, |view| is_current(view).then_some(()))
+                .wait_for_view(WRITE_TIMEOUT, |view| is_current(view).then_some(()))
                 .await
                 .is_some()
             {
@@ -171,7 +172,7 @@ impl ClusterStore {
         loop {
             if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_write(&self.client)).await
                 && self
-                    .until(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .wait_for_view(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
                     .await
                     .is_some()
             {
@@ -182,7 +183,7 @@ impl ClusterStore {
     }
 
     /// Waits until something is found in the view; none after `limit`, or when the host has left.
-    pub(crate) async fn until<T>(
+    pub(crate) async fn wait_for_view<T>(
         &self,
         limit: Duration,
         mut find: impl FnMut(&View) -> Option<T>,
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_majority_says_that_a_host_does_not_belong_to_the_cluster() {
+    async fn unknown_host_is_rejected_only_after_a_quorum_read() {
         let found =
             r#"{"action":"get","node":{"key":"/new","value":"{}","modifiedIndex":2,"createdIndex":2}}"#;
         assert_eq!(has_host_with(200, found).await, Some(true));

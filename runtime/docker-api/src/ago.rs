@@ -1,7 +1,7 @@
 //! How long ago something was, in Docker's words.
 
 /// A span in words: `5 minutes`, `About an hour`.
-pub(crate) fn span(seconds: i64) -> String {
+pub(crate) fn human_duration(seconds: i64) -> String {
     let minutes = seconds / 60;
     // Hours round to the nearest as Docker's do.
     let hours = (seconds + 1800) / 3600;
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans() {
+    fn formats_durations_like_docker() {
         const DAY: i64 = 86_400;
         let table = [
             (0, "Less than a second"),
@@ -43,7 +43,7 @@ mod tests {
             (800 * DAY, "2 years"),
         ];
         for (seconds, wanted) in table {
-            assert_eq!(span(seconds), wanted, "{seconds} s");
+            assert_eq!(human_duration(seconds), wanted, "{seconds} s");
         }
     }
 }

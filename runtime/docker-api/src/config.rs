@@ -27,28 +27,28 @@ pub struct ApiConfig {
     /// The commit to announce, or an empty string.
     pub git_commit: String,
     /// Answers what is about other hosts; without it there are none.
-    pub hosts: Option<Arc<dyn Hosts>>,
+    pub hosts: Option<Arc<dyn ClusterBackend>>,
 }
 
 /// An answer about other hosts; `None` for a request that is nobody's.
-pub type HostsAnswer<'a> = Pin<Box<dyn Future<Output = Option<(StatusCode, Value)>> + Send + 'a>>;
+pub type ClusterResponse<'a> = Pin<Box<dyn Future<Output = Option<(StatusCode, Value)>> + Send + 'a>>;
 
 /// Whoever knows the hosts that this one belongs to.
-pub trait Hosts: Debug + Send + Sync {
+pub trait ClusterBackend: Debug + Send + Sync {
     /// Answers a request whose path begins with `swarm`, `nodes` or `berth`.
-    fn answer<'a>(
+    fn handle<'a>(
         &'a self,
         method: &'a str,
         path: &'a [&'a str],
         query: &'a str,
         body: &'a [u8],
-    ) -> HostsAnswer<'a>;
+    ) -> ClusterResponse<'a>;
 
     /// The images of all hosts.
     fn image_source(&self) -> Arc<dyn berth_engine::ImageSource>;
 
     /// The id of this host among them; `None` while it belongs to none.
-    fn own_id(&self) -> Option<String>;
+    fn host_id(&self) -> Option<String>;
 }
 
 /// TCP ports of the API. There is none without TLS: who reaches the API is root on this host.

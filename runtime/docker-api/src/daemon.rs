@@ -53,9 +53,9 @@ impl Daemon {
         let engine = Engine::start(engine).await.inspect_err(|_| file.remove())?;
         let api = Arc::new(Api::new(engine.handle().clone(), &config));
         let (stop, stopped) = watch::channel(false);
-        let (renewed, listeners_to_come) = mpsc::channel(1);
+        let (listener_tx, listener_rx) = mpsc::channel(1);
         match listeners
-            .serve(Arc::clone(&api), listeners_to_come, stopped.clone())
+            .serve(Arc::clone(&api), listener_rx, stopped.clone())
             .await
         {
             Ok((server, front_lost)) => Ok(Self {
@@ -64,13 +64,13 @@ impl Daemon {
                 stop,
                 server,
                 front_lost,
-                socket: tokio::spawn(file.keep(renewed, stopped)),
+                socket: tokio::spawn(file.monitor(listener_tx, stopped)),
                 tcp_addrs,
             }),
             Err(error) => {
                 file.remove();
-                if let Err(left) = engine.shutdown(ShutdownMode::KeepContainers).await {
-                    tracing::warn!(error = chain(&left), "the engine did not end cleanly");
+                if let Err(shutdown_error) = engine.shutdown(ShutdownMode::KeepContainers).await {
+                    tracing::warn!(error = chain(&shutdown_error), "the engine did not end cleanly");
                 }
                 Err(error)
             }
@@ -91,7 +91,7 @@ impl Daemon {
 
     /// Waits until the process that clients talk to has ended by itself: nobody can reach this engine any more, and it
     /// should be shut down. Never without such a process.
-    pub async fn lost(&self) {
+    pub async fn front_exited(&self) {
         let mut lost = self.front_lost.clone();
         if lost.wait_for(|lost| *lost).await.is_err() {
             std::future::pending::<()>().await;
@@ -106,18 +106,18 @@ impl Daemon {
         self.stop.send_replace(true);
         // Clients that wait for a container hear of its end before the engine is gone.
         let closed = self.engine.close(mode).await;
-        self.api.let_go(socket::DRAIN_TIMEOUT).await;
+        self.api.close_attached_clients(socket::DRAIN_TIMEOUT).await;
         drop(self.server.await);
         if let Ok(file) = self.socket.await {
             file.remove();
         }
-        Ok(closed.end().await?)
+        Ok(closed.finish().await?)
     }
 }
 
 /// Who serves socket and ports: this process, or a front.
 enum Listeners {
-    Own(UnixListener, Option<socket::TcpPorts>),
+    InProcess(UnixListener, Option<socket::TcpPorts>),
     Front(front::FrontProcess),
 }
 
@@ -129,7 +129,7 @@ impl Listeners {
         tcp: Option<socket::TcpPorts>,
     ) -> Result<Self, DaemonError> {
         let Some(user) = config.front else {
-            return Ok(Self::Own(listener, tcp));
+            return Ok(Self::InProcess(listener, tcp));
         };
         let tcp = tcp.zip(config.tcp.as_ref().map(|tcp| &tcp.tls));
         front::start(&engine.executable, user, listener, tcp).map(Self::Front)
@@ -138,18 +138,20 @@ impl Listeners {
     async fn serve(
         self,
         api: Arc<Api>,
-        renewed: mpsc::Receiver<UnixListener>,
+        new_listeners: mpsc::Receiver<UnixListener>,
         stop: watch::Receiver<bool>,
     ) -> Result<(JoinHandle<()>, watch::Receiver<bool>), DaemonError> {
-        let (lose, lost) = watch::channel(false);
+        let (lost_tx, lost) = watch::channel(false);
         let server = match self {
-            Self::Own(listener, tcp) => tokio::spawn(socket::serve((listener, renewed), tcp, api, stop)),
+            Self::InProcess(listener, tcp) => {
+                tokio::spawn(socket::serve((listener, new_listeners), tcp, api, stop))
+            }
             Self::Front(process) => {
                 let (ready, is_ready) = oneshot::channel();
-                let server = tokio::spawn(process.attend(api, renewed, stop, ready, lose));
+                let server = tokio::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));
                 if let Err(error) = front::wait_ready(is_ready).await {
                     // What it said is in the log by then.
-                    drop(timeout(front::END_TIME, server).await);
+                    drop(timeout(front::EXIT_TIMEOUT, server).await);
                     return Err(error);
                 }
                 server

@@ -7,8 +7,10 @@ pub(crate) mod stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_engine::{Attachment, Container, Health, NetworkState, Paths, SHORT_ID, Status, clock, pseudo};
-use berth_plan::{Labels, Network};
+use berth_engine::{
+    Attachment, Container, Health, NetworkState, Paths, SHORT_ID_LEN, Status, clock, find_pseudo_network,
+};
+use berth_plan::{Network, SelinuxLabels};
 use berth_wire::docker::{
     ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver,
     HostNetworkMode, NetworkSettings, PortBinding, PortMap, PortSummary, SummaryNetworkSettings,
@@ -17,28 +19,28 @@ use berth_wire::docker::{
 use crate::ago;
 
 pub(crate) use execs::exec;
-pub(crate) use mounts::points;
+pub(crate) use mounts::mount_points;
 
 /// The name of the storage driver.
 pub(crate) const DRIVER: &str = "overlay2";
 
 /// Where its files are. The whole of them is seen through its first process only: it is mounted nowhere on the host.
-fn places(container: &Container, paths: &Paths) -> BTreeMap<String, String> {
-    let mut places = BTreeMap::from([
+fn graph_driver_data(container: &Container, paths: &Paths) -> BTreeMap<String, String> {
+    let mut driver_data = BTreeMap::from([
         ("UpperDir".to_owned(), paths.upper.clone()),
         ("WorkDir".to_owned(), paths.work.clone()),
     ]);
     if container.run.status == Status::Running {
         let root = format!("/proc/{}/root", container.run.pid);
-        places.insert("MergedDir".to_owned(), root);
+        driver_data.insert("MergedDir".to_owned(), root);
     }
-    places
+    driver_data
 }
 
 /// The inspect document.
 pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
     let command = command(container);
-    let places = places(container, &paths);
+    let driver_data = graph_driver_data(container, &paths);
     ContainerInspect {
         id: container.id.clone(),
         created: clock::render(container.created),
@@ -63,7 +65,7 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
         host_config: container.host_config.clone(),
         graph_driver: GraphDriver {
             name: DRIVER.to_owned(),
-            data: places,
+            data: driver_data,
         },
         config: container.config.clone(),
         network_settings: network_settings(container),
@@ -71,7 +73,7 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
     }
 }
 
-fn label(container: &Container, which: fn(&Labels) -> &String) -> String {
+fn label(container: &Container, which: fn(&SelinuxLabels) -> &String) -> String {
     container
         .spec
         .labels
@@ -92,7 +94,7 @@ pub(crate) fn summary(container: &Container, image: String, now: i64) -> Contain
         created: container.created.div_euclid(clock::NANOS_PER_SECOND),
         ports: port_rows(container),
         labels: container.config.labels.clone(),
-        state: container.state_word().to_owned(),
+        state: container.state_name().to_owned(),
         status: status_text(container, now),
         host_config: HostNetworkMode {
             network_mode: container.host_config.network_mode.clone(),
@@ -112,11 +114,11 @@ fn command(container: &Container) -> Vec<String> {
 }
 
 fn quoted_command(command: &[String]) -> String {
-    let quote = |word: &String| {
-        if word.contains(' ') {
-            format!("'{word}'")
+    let quote = |arg: &String| {
+        if arg.contains(' ') {
+            format!("'{arg}'")
         } else {
-            word.clone()
+            arg.clone()
         }
     };
     command.iter().map(quote).collect::<Vec<_>>().join(" ")
@@ -125,7 +127,7 @@ fn quoted_command(command: &[String]) -> String {
 fn state(container: &Container) -> ContainerState {
     let run = &container.run;
     ContainerState {
-        status: container.state_word().to_owned(),
+        status: container.state_name().to_owned(),
         paused: run.paused,
         health: run.health.as_ref().map(Health::document),
         running: run.status.counts_as_running(),
@@ -142,7 +144,7 @@ fn state(container: &Container) -> ContainerState {
 
 /// `Status` of a list row, such as `Up 5 minutes`.
 pub(crate) fn status_text(container: &Container, now: i64) -> String {
-    let ago = |since: i64| ago::span((now - since).max(0) / clock::NANOS_PER_SECOND);
+    let ago = |since: i64| ago::human_duration((now - since).max(0) / clock::NANOS_PER_SECOND);
     let run = &container.run;
     match run.status {
         Status::Created => "Created".to_owned(),
@@ -165,10 +167,10 @@ fn port_rows(container: &Container) -> Vec<PortSummary> {
     let mut rows = Vec::new();
     for (port, protocol) in container.ports() {
         let published = container.published(port, &protocol);
-        rows.extend(published.iter().map(|place| PortSummary {
-            ip: place.host_ip.to_string(),
+        rows.extend(published.iter().map(|binding| PortSummary {
+            ip: binding.host_ip.to_string(),
             private_port: port,
-            public_port: Some(place.host_port),
+            public_port: Some(binding.host_port),
             protocol: protocol.clone(),
         }));
         if published.is_empty() {
@@ -190,9 +192,9 @@ fn port_map(container: &Container) -> PortMap {
         let bindings: Vec<_> = container
             .published(port, &protocol)
             .iter()
-            .map(|place| PortBinding {
-                host_ip: place.host_ip.to_string(),
-                host_port: place.host_port.to_string(),
+            .map(|binding| PortBinding {
+                host_ip: binding.host_ip.to_string(),
+                host_port: binding.host_port.to_string(),
             })
             .collect();
         (
@@ -211,20 +213,22 @@ fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
     }
     if container.spec.network != Network::Bridge {
         let settings = EndpointSettings {
-            network_id: pseudo(mode).map(|(_, id)| id.to_owned()).unwrap_or_default(),
+            network_id: find_pseudo_network(mode)
+                .map(|(_, id)| id.to_owned())
+                .unwrap_or_default(),
             ..EndpointSettings::default()
         };
         return BTreeMap::from([(mode.to_owned(), settings)]);
     }
-    let short: String = container.id.chars().take(SHORT_ID).collect();
-    let one = |attachment: &Attachment| {
+    let short: String = container.id.chars().take(SHORT_ID_LEN).collect();
+    let to_entry = |attachment: &Attachment| {
         let mut settings = EndpointSettings {
             network_id: attachment.network.clone(),
             ..EndpointSettings::default()
         };
-        if !attachment.is_own() {
-            let own = attachment.aliases.iter().cloned().chain([short.clone()]);
-            settings.aliases = Some(own.collect());
+        if !attachment.is_default_bridge() {
+            let aliases = attachment.aliases.iter().cloned().chain([short.clone()]);
+            settings.aliases = Some(aliases.collect());
             let mut names = vec![
                 container.name.clone(),
                 short.clone(),
@@ -247,14 +251,14 @@ fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
         }
         let links = attachment.links.iter().map(|link| link.word.clone());
         settings.links = Some(links.collect()).filter(|links: &Vec<String>| !links.is_empty());
-        place(container, attachment, &mut settings);
+        fill_addresses(container, attachment, &mut settings);
         (attachment.name.clone(), settings)
     };
-    container.attachments.iter().map(one).collect()
+    container.attachments.iter().map(to_entry).collect()
 }
 
 /// Where it is while it runs.
-fn place(container: &Container, attachment: &Attachment, settings: &mut EndpointSettings) {
+fn fill_addresses(container: &Container, attachment: &Attachment, settings: &mut EndpointSettings) {
     let running = container
         .run
         .place

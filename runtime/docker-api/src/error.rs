@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use berth_engine::{CredentialsError, EngineError, SECOND_ENGINE};
+use berth_engine::{CredentialsError, EngineError, SECOND_ENGINE_HINT};
 use berth_wire::docker::DetachKeysError;
 
 use crate::filters::FilterError;
@@ -28,7 +28,7 @@ pub enum DaemonError {
         source: io::Error,
     },
     /// Another daemon answers on the socket.
-    #[error("socket {path} is in use by a running daemon: {SECOND_ENGINE}", path = .0.display())]
+    #[error("socket {path} is in use by a running daemon: {SECOND_ENGINE_HINT}", path = .0.display())]
     SocketInUse(PathBuf),
     /// Something that is not a socket is at the socket's path.
     #[error("socket {path}: a file that is not a socket is in the way", path = .0.display())]
@@ -71,9 +71,9 @@ pub(crate) enum Failure {
     #[error("Bad parameters: you must choose at least one stream")]
     NoStream,
     #[error("more than one until filter specified")]
-    SeveralUntil,
+    MultipleUntilFilters,
     #[error("configured logging driver does not support reading")]
-    LogNotKept,
+    LogsUnsupported,
     #[error("invalid value {value:?} of parameter {name}")]
     BadParameter { name: &'static str, value: String },
     #[error("`since` time ({since}) cannot be after `until` time ({until})")]
@@ -104,7 +104,7 @@ pub(crate) enum Failure {
     #[error("{0}")]
     NotInSwarm(&'static str),
     #[error("{0}")]
-    NoSuchThing(String),
+    NoSuchObject(String),
     #[error("{0} is not supported yet")]
     Unsupported(&'static str),
     #[error("Config cannot be empty in order to create a container")]

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_shapes_are_read() {
+    fn parses_map_and_list_forms() {
         let map = Filters::parse(r#"{"label":{"a=b":true,"off":false}}"#, &["label"]).expect("map");
         let list = Filters::parse(r#"{"label":["a=b"]}"#, &["label"]).expect("list");
         assert_eq!(map, list);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_all_needed() {
+    fn all_label_filters_must_match() {
         let filters = Filters::parse(r#"{"label":["a=b","c"]}"#, &["label"]).expect("filters");
         let labels = |list: &[(&str, &str)]| list.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         assert!(filters.labels(&labels(&[("a", "b"), ("c", "")])));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_patterns() {
+    fn matches_names_by_regex_and_glob() {
         for pattern in ["web", "^web$", "^/web$", "w", "^w", "b$", "/web"] {
             assert!(name_matches(pattern, "web"), "{pattern}");
         }

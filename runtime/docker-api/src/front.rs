@@ -17,9 +17,9 @@ mod stream;
 mod tests;
 
 use engine_side::serve;
-use forward::Forward;
+use forward::Forwarder;
 pub use process::run;
-pub(crate) use start::{END_TIME, FrontProcess, start, wait_ready};
+pub(crate) use start::{EXIT_TIMEOUT, FrontProcess, start, wait_ready};
 
 /// What makes an executable a front: as `EXECUTABLE __front` it must call [`run`].
 pub const FRONT_MODE: &str = "__front";

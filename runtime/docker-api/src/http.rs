@@ -7,24 +7,24 @@ use std::time::Duration;
 pub use self::system::host_facts;
 use axum::body::Body;
 use berth_buildkit::BuildKit;
-use berth_engine::{EngineHandle, TransferPlaces};
-use berth_tls::CertificateEnd;
+use berth_engine::{EngineHandle, TransferSlots};
+use berth_tls::CertificateExpiry;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::config::{ApiConfig, Hosts};
+use crate::config::{ApiConfig, ClusterBackend};
 use crate::error::Failure;
 use crate::http::params::Params;
 use crate::version::{API_MINOR, API_VERSION, MIN_API_MINOR};
 
-pub(crate) use build::{REGISTRIES, SECRETS};
-pub(crate) use buildkit::SESSION;
-pub(crate) use registry::CREDENTIALS;
-pub(crate) use send_room::SendRoom;
+pub(crate) use build::{REGISTRY_CONFIG_HEADER, SECRETS_HEADER};
+pub(crate) use buildkit::SESSION_ID_HEADER;
+pub(crate) use client_socket::ClientSocket;
+pub(crate) use drain::DrainOnDrop;
+pub(crate) use registry::REGISTRY_AUTH_HEADER;
 pub(crate) use transfer::Hangup;
-pub(crate) use unread::DrainOnDrop;
 pub(crate) use upgrade::{Duplex, UpgradedStream};
 
 mod archive;
@@ -32,14 +32,15 @@ mod attach;
 mod body;
 mod build;
 mod buildkit;
+mod client_socket;
 mod commit;
 mod containers;
 mod create;
 mod disk;
 mod distribution;
+mod drain;
 mod error;
 mod events;
-mod exchange;
 mod exec;
 mod hosts;
 mod image_routes;
@@ -54,14 +55,13 @@ mod prune;
 mod quirks;
 mod registry;
 mod resize;
+mod save_load;
 mod search;
-mod send_room;
 mod session;
 mod stats;
 mod system;
 mod top;
 mod transfer;
-mod unread;
 mod update;
 mod upgrade;
 mod volumes;
@@ -73,46 +73,50 @@ pub(crate) mod websocket;
 pub(crate) struct Api {
     pub(crate) engine: EngineHandle,
     buildkit: BuildKit,
-    identity: Identity,
+    identity: DaemonInfo,
     /// Places for attached clients, whose connections are no longer counted by the listener.
-    attach_places: Arc<Semaphore>,
+    attach_permits: Arc<Semaphore>,
     /// Places for archives that come in or go out.
-    transfers: TransferPlaces,
+    transfers: TransferSlots,
     /// Of the TCP ports.
-    certificate: Option<CertificateEnd>,
-    hosts: Option<Arc<dyn Hosts>>,
+    certificate: Option<CertificateExpiry>,
+    hosts: Option<Arc<dyn ClusterBackend>>,
     /// The engine stops: attached clients are to be let go.
     stop: watch::Sender<bool>,
 }
 
 impl Api {
     pub(crate) fn new(engine: EngineHandle, config: &ApiConfig) -> Self {
-        let identity = Identity {
+        let identity = DaemonInfo {
             version: config.version.clone(),
             git_commit: config.git_commit.clone(),
             data_dir: engine.data_dir().to_string_lossy().into_owned(),
-            cgroup_version: if engine.facts().cgroup.is_v2() { "2" } else { "1" },
+            cgroup_version: if engine.host_info().cgroup.is_v2() {
+                "2"
+            } else {
+                "1"
+            },
         };
         Self {
             buildkit: BuildKit::new(engine.clone(), identity.version.clone()),
             engine,
             identity,
-            attach_places: Arc::new(Semaphore::new(MAX_ATTACHED as usize)),
-            transfers: TransferPlaces::new(transfer::MAX_TRANSFERS),
+            attach_permits: Arc::new(Semaphore::new(MAX_ATTACHED as usize)),
+            transfers: TransferSlots::new(transfer::MAX_TRANSFERS),
             certificate: config
                 .tcp
                 .as_ref()
-                .map(|tcp| CertificateEnd::watch("engine", &tcp.tls.cert)),
+                .map(|tcp| CertificateExpiry::watch("engine", &tcp.tls.cert)),
             hosts: config.hosts.clone(),
             stop: watch::Sender::new(false),
         }
     }
 
     /// Ends what connections have become. Those whose process has ended get all that it said; others are told that there is more.
-    pub(crate) async fn let_go(&self, within: Duration) {
+    pub(crate) async fn close_attached_clients(&self, drain_timeout: Duration) {
         self.stop.send_replace(true);
-        let all = self.attach_places.acquire_many(MAX_ATTACHED);
-        if timeout(within, all).await.is_err() {
+        let all = self.attach_permits.acquire_many(MAX_ATTACHED);
+        if timeout(drain_timeout, all).await.is_err() {
             tracing::debug!("clients were still attached when the engine stopped");
         }
     }
@@ -123,7 +127,7 @@ const MAX_ATTACHED: u32 = 1024;
 
 /// What the daemon says about itself.
 #[derive(Debug, Clone)]
-struct Identity {
+struct DaemonInfo {
     version: String,
     git_commit: String,
     data_dir: String,
@@ -136,7 +140,7 @@ type ApiResult = Result<Response<Body>, Failure>;
 pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let version = api.identity.version.clone();
     let head = request.method() == Method::HEAD;
-    let mut response = answer(api, request)
+    let mut response = route(api, request)
         .await
         .unwrap_or_else(|failure| error::response(&failure));
     if head {
@@ -152,7 +156,7 @@ pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Respo
     Ok(response)
 }
 
-async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
+async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
     let path = percent_encoding::percent_decode_str(request.uri().path())
         .decode_utf8_lossy()
         .into_owned();
@@ -209,11 +213,11 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["exec", id, "resize"]) => exec::resize(&api, id, &params).await,
         ("GET", ["exec", id, "json"]) => exec::inspect(&api, id).await,
 
-        (method, ["images", rest @ ..]) => image_routes::answer(&api, method, rest, &params, request).await,
+        (method, ["images", rest @ ..]) => image_routes::route(&api, method, rest, &params, request).await,
 
         ("DELETE", ["containers", parent, alias]) => networks::unlink(&api, parent, alias, &params).await,
 
-        (method, ["networks", rest @ ..]) => networks::answer(&api, method, rest, &params, request).await,
+        (method, ["networks", rest @ ..]) => networks::route(&api, method, rest, &params, request).await,
         // There are none, and clients ask.
         ("GET", ["plugins"]) => json(StatusCode::OK, &[(); 0]),
         ("GET", ["volumes"]) => volumes::list(&api, &params).await,
@@ -221,7 +225,7 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["volumes", "prune"]) => volumes::prune(&api, &params, minor).await,
         ("GET", ["volumes", name]) => volumes::inspect(&api, name, &params).await,
         ("DELETE", ["volumes", name]) => volumes::remove(&api, name, &params).await,
-        (_, [first, ..]) if hosts::PREFIXES.contains(first) => hosts::answer(&api, &segments, request).await,
+        (_, [first, ..]) if hosts::PREFIXES.contains(first) => hosts::handle(&api, &segments, request).await,
         (method, segments) => Err(unsupported(method, segments)),
     }
 }
@@ -293,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn parses_the_api_version_prefix() {
         let check = |path: &str| match split_version(path) {
             Ok((minor, rest)) => format!("{minor} {rest}"),
             Err(failure) => failure.to_string(),
@@ -313,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_named() {
+    fn unsupported_routes_get_specific_errors() {
         let check =
             |method: &str, path: &str| unsupported(method, &path.split('/').collect::<Vec<_>>()).to_string();
         assert_eq!(

@@ -13,7 +13,7 @@ mod socket;
 mod tls;
 mod version;
 
-pub use config::{ApiConfig, FrontUser, Hosts, HostsAnswer, TcpConfig, TlsFiles};
+pub use config::{ApiConfig, ClusterBackend, ClusterResponse, FrontUser, TcpConfig, TlsFiles};
 pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_MODE, run as run_front};

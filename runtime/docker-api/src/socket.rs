@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ::http::{HeaderValue, Request, Response, StatusCode, header};
 use axum::body::Body;
-use berth_tls::{NoTls, Unidentified};
+use berth_tls::{TlsAcceptError, UnauthenticatedConnections};
 use berth_wire::failure::chain;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -28,19 +28,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::config::TcpConfig;
 use crate::error::DaemonError;
-use crate::http::websocket::is_own_page;
+use crate::http::websocket::is_same_origin;
 use crate::http::{self, Api, DrainOnDrop, Hangup};
-use crate::tls::{Refused, Tls};
+use crate::tls::{HandshakeError, Tls};
 
+use disconnect::DisconnectWatch;
 pub(crate) use file::SocketFile;
-use gone::DisconnectWatch;
-use head_first::HeadFirst;
-use mended::RepairedStream;
+use repaired::RepairedStream;
+use upgrade_barrier::UpgradeBarrier;
 
+mod disconnect;
 mod file;
-mod gone;
-mod head_first;
-mod mended;
+mod repaired;
+mod upgrade_barrier;
 
 /// Connections at once on the socket, and as many on all TCP ports together: whoever fills these does not shut out the
 /// socket. Further ones wait in the listener's queue.
@@ -51,38 +51,40 @@ pub(crate) const MAX_CONNECTIONS: usize = 1024;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// The group that may use the socket where none was named, if the system has it; docker's own default.
-const USUAL_GROUP: &str = "docker";
+const DEFAULT_GROUP: &str = "docker";
 
 /// How long a client may take to send a request's head.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long open requests may go on when the engine stops.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A pause after a failed accept (too many open files), so that it is not tried in a busy loop.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long the front of an engine that was killed may still hold the listeners: it is killed too, or ends when it notices.
-const HELD: Duration = Duration::from_secs(2);
+const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often is looked whether it has ended.
-const HELD_LOOK: Duration = Duration::from_millis(20);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Takes the path: a socket that nobody answers on is replaced, a living one is not. Besides root the group may use it.
 ///
 /// # Errors
 /// When somebody answers there, or the path cannot be used.
 pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        match bind_now(path, group) {
-            Err(DaemonError::SocketInUse(_)) if begun.elapsed() < HELD => sleep(HELD_LOOK).await,
+        match try_bind(path, group) {
+            Err(DaemonError::SocketInUse(_)) if started.elapsed() < BIND_RETRY_TIMEOUT => {
+                sleep(BIND_RETRY_INTERVAL).await
+            }
             bound => return bound,
         }
     }
 }
 
-fn bind_now(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
+fn try_bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
     let failed = |action| {
         move |source| DaemonError::Path {
             path: path.to_owned(),
@@ -92,13 +94,15 @@ fn bind_now(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonErro
     };
     let gid = match group {
         Some(name) => Some(find_group(name)?),
-        None => find_group(USUAL_GROUP).ok(),
+        None => find_group(DEFAULT_GROUP).ok(),
     };
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(failed("making the directory of the socket"))?;
     }
     match std::fs::symlink_metadata(path) {
-        Ok(found) if !found.file_type().is_socket() => return Err(DaemonError::SocketPath(path.to_owned())),
+        Ok(metadata) if !metadata.file_type().is_socket() => {
+            return Err(DaemonError::SocketPath(path.to_owned()));
+        }
         Ok(_) => match StdStream::connect(path) {
             Ok(_) => return Err(DaemonError::SocketInUse(path.to_owned())),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -175,11 +179,13 @@ pub(crate) async fn bind_tcp(config: Option<&TcpConfig>) -> Result<Option<TcpPor
 }
 
 async fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match TcpListener::bind(address).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && begun.elapsed() < HELD => {
-                sleep(HELD_LOOK).await;
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < BIND_RETRY_TIMEOUT =>
+            {
+                sleep(BIND_RETRY_INTERVAL).await;
             }
             bound => return bound,
         }
@@ -187,40 +193,40 @@ async fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Who answers the requests of a connection.
-pub(crate) trait Respond: Clone + Send + Sync + 'static {
+pub(crate) trait RequestHandler: Clone + Send + Sync + 'static {
     /// Answers one; `hangup` ends its connection.
     ///
     /// # Errors
     /// When there is no answer: the connection must be closed then.
-    fn answer(
+    fn handle(
         &self,
         request: Request<DrainOnDrop>,
         hangup: Hangup,
     ) -> impl Future<Output = io::Result<Response<Body>>> + Send;
 }
 
-impl Respond for Arc<Api> {
-    async fn answer(&self, mut request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
+impl RequestHandler for Arc<Api> {
+    async fn handle(&self, mut request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
         request.extensions_mut().insert(hangup);
-        let answer = http::serve(Self::clone(self), request.map(Body::new)).await;
-        Ok(answer.unwrap_or_else(|never| match never {}))
+        let handle = http::serve(Self::clone(self), request.map(Body::new)).await;
+        Ok(handle.unwrap_or_else(|never| match never {}))
     }
 }
 
 /// Lets pages of other hosts change nothing: a browser that has a certificate for logs shows it for them, too.
 #[derive(Debug, Clone)]
-struct OwnPages<A>(A);
+struct SameOriginGuard<A>(A);
 
-impl<A: Respond> Respond for OwnPages<A> {
-    async fn answer(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
-        if request.method().is_safe() || is_own_page(request.headers()) {
-            return self.0.answer(request, hangup).await;
+impl<A: RequestHandler> RequestHandler for SameOriginGuard<A> {
+    async fn handle(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
+        if request.method().is_safe() || is_same_origin(request.headers()) {
+            return self.0.handle(request, hangup).await;
         }
-        let words = serde_json::json!({ "message": "pages of other hosts may not change anything here" });
-        let mut response = Response::new(Body::from(words.to_string()));
+        let body = serde_json::json!({ "message": "pages of other hosts may not change anything here" });
+        let mut response = Response::new(Body::from(body.to_string()));
         *response.status_mut() = StatusCode::FORBIDDEN;
-        let kind = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static("application/json");
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         Ok(response)
     }
 }
@@ -229,7 +235,7 @@ impl<A: Respond> Respond for OwnPages<A> {
 #[derive(Debug, Clone)]
 struct ServerContext<A> {
     service: A,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
     /// Closed when the last connection has dropped its end.
     _alive: mpsc::Sender<()>,
@@ -237,26 +243,26 @@ struct ServerContext<A> {
 
 /// Serves connections until told to stop, then lets open requests end for a moment. The unix socket is served on the listener that
 /// came last.
-pub(crate) async fn serve<A: Respond>(
+pub(crate) async fn serve<A: RequestHandler>(
     unix: (UnixListener, mpsc::Receiver<UnixListener>),
     tcp: Option<TcpPorts>,
     service: A,
     stop: watch::Receiver<bool>,
 ) {
-    let (alive, mut all_gone) = mpsc::channel::<()>(1);
+    let (alive, mut all_closed) = mpsc::channel::<()>(1);
     let server_context = ServerContext {
         service,
-        places: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+        permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         stop,
         _alive: alive,
     };
     let mut listeners = JoinSet::new();
     if let Some(ports) = tcp {
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for listener in ports.listeners {
             let server_context = ServerContext {
-                service: OwnPages(server_context.service.clone()),
-                places: Arc::clone(&places),
+                service: SameOriginGuard(server_context.service.clone()),
+                permits: Arc::clone(&permits),
                 stop: server_context.stop.clone(),
                 _alive: server_context._alive.clone(),
             };
@@ -265,7 +271,7 @@ pub(crate) async fn serve<A: Respond>(
     }
     serve_unix(unix, server_context).await;
     drop(listeners.join_all().await);
-    if tokio::time::timeout(DRAIN_TIMEOUT, all_gone.recv())
+    if tokio::time::timeout(DRAIN_TIMEOUT, all_closed.recv())
         .await
         .is_err()
     {
@@ -273,52 +279,54 @@ pub(crate) async fn serve<A: Respond>(
     }
 }
 
-async fn serve_unix<A: Respond>(
+async fn serve_unix<A: RequestHandler>(
     (mut listener, mut renewed): (UnixListener, mpsc::Receiver<UnixListener>),
     server_context: ServerContext<A>,
 ) {
     loop {
         let accepted = tokio::select! {
-            accepted = next(&server_context, |context| listener.poll_accept(context)) => accepted,
+            accepted = accept_next(&server_context, |context| listener.poll_accept(context)) => accepted,
             Some(new) = renewed.recv() => {
                 listener = new;
                 continue;
             }
         };
-        let Some(((stream, _), place)) = accepted else {
+        let Some(((stream, _), permit)) = accepted else {
             return;
         };
         let server_context = server_context.clone();
         tokio::spawn(async move {
-            let disconnect = DisconnectWatch::of(&stream);
-            serve_connection(HeadFirst::new(stream), disconnect, &server_context).await;
-            drop((place, server_context));
+            let disconnect = DisconnectWatch::new(&stream);
+            serve_connection(UpgradeBarrier::new(stream), disconnect, &server_context).await;
+            drop((permit, server_context));
         });
     }
 }
 
-async fn serve_tcp<A: Respond>(listener: TcpListener, tls: Tls, server_context: ServerContext<A>) {
-    let mut unidentified = Unidentified::new(MAX_CONNECTIONS / 2, MAX_CONNECTIONS);
-    while let Some(((stream, client), place)) =
-        next(&server_context, |context| listener.poll_accept(context)).await
+async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_context: ServerContext<A>) {
+    let mut unidentified = UnauthenticatedConnections::new(MAX_CONNECTIONS / 2, MAX_CONNECTIONS);
+    while let Some(((stream, client), permit)) =
+        accept_next(&server_context, |context| listener.poll_accept(context)).await
     {
         // A client keeps a place only once it has shown its certificate.
-        drop(place);
+        drop(permit);
         let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
         tokio::spawn(async move {
-            prepare(&stream);
-            let disconnect = DisconnectWatch::of(&stream);
+            set_socket_options(&stream);
+            let disconnect = DisconnectWatch::new(&stream);
             let Some(accepted) = probation.run(tls.accept(stream)).await else {
                 return;
             };
             match accepted {
                 Ok(stream) => {
-                    let _place = server_context.places.acquire().await;
+                    let _permit = server_context.permits.acquire().await;
                     serve_connection(stream, disconnect, &server_context).await;
                 }
                 // Who only looks whether the port is open is no news.
-                Err(refused @ Refused::NoTls(NoTls::Io(_))) => tracing::debug!(%client, %refused, "no TLS"),
+                Err(refused @ HandshakeError::NoTls(TlsAcceptError::Io(_))) => {
+                    tracing::debug!(%client, %refused, "no TLS")
+                }
                 Err(refused) => {
                     tracing::warn!(%client, refused = chain(&refused), "a client was turned away");
                 }
@@ -329,7 +337,7 @@ async fn serve_tcp<A: Respond>(listener: TcpListener, tls: Tls, server_context: 
 }
 
 /// Small writes go out at once; a client that vanished is noticed.
-fn prepare(stream: &TcpStream) {
+fn set_socket_options(stream: &TcpStream) {
     let set = stream.set_nodelay(true).and_then(|()| {
         rustix::net::sockopt::set_socket_keepalive(stream, true)?;
         rustix::net::sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
@@ -342,20 +350,24 @@ fn prepare(stream: &TcpStream) {
 
 async fn serve_connection<S, A>(stream: S, disconnect: DisconnectWatch, server_context: &ServerContext<A>)
 where
-    A: Respond,
+    A: RequestHandler,
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (hangup, room) = (Hangup::default(), disconnect.room());
-    let (working, at_work) = watch::channel(false);
+    let (hangup, send_buffer) = (Hangup::default(), disconnect.send_buffer());
+    let (busy_sender, busy) = watch::channel(false);
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(DrainOnDrop::new);
-        request.extensions_mut().insert(room.clone());
-        let (service, hangup, working) = (server_context.service.clone(), hangup.clone(), working.clone());
+        request.extensions_mut().insert(send_buffer.clone());
+        let (service, hangup, busy_sender) = (
+            server_context.service.clone(),
+            hangup.clone(),
+            busy_sender.clone(),
+        );
         async move {
-            working.send_replace(true);
-            let answer = service.answer(request, hangup).await;
-            working.send_replace(false);
-            answer
+            busy_sender.send_replace(true);
+            let response = service.handle(request, hangup).await;
+            busy_sender.send_replace(false);
+            response
         }
     });
     let mut connection = pin!(
@@ -365,47 +377,47 @@ where
             // Scripts of old look for `Api-Version`, not for `api-version`.
             .title_case_headers(true)
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
+            .header_read_timeout(HEADER_READ_TIMEOUT)
             .serve_connection(TokioIo::new(RepairedStream::new(stream)), service)
             .with_upgrades()
     );
     let mut stop = server_context.stop.clone();
-    let ended = tokio::select! {
+    let result = tokio::select! {
         // First what has come: also a request of a client that is gone is carried out.
         biased;
-        ended = connection.as_mut() => Some(ended),
+        result = connection.as_mut() => Some(result),
         _ = stop.wait_for(|stop| *stop) => None,
         // Its client takes nothing: nothing that is said would reach it.
-        () = hangup.wanted() => return,
+        () = hangup.requested() => return,
         // Nor here; without this a silent stream would be kept for nobody.
-        () = disconnect.between_handlers(at_work) => return,
+        () = disconnect.disconnected_and_idle(busy) => return,
     };
-    let ended = match ended {
-        Some(ended) => ended,
+    let result = match result {
+        Some(result) => result,
         None => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%error, "connection ended");
     }
 }
 
 /// The next connection and its place; `None` when the engine stops.
-async fn next<T, A>(
+async fn accept_next<T, A>(
     server_context: &ServerContext<A>,
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,
 ) -> Option<(T, OwnedSemaphorePermit)> {
     let mut stop = server_context.stop.clone();
     let accepted = async {
-        let place = Arc::clone(&server_context.places).acquire_owned().await.ok()?;
+        let permit = Arc::clone(&server_context.permits).acquire_owned().await.ok()?;
         loop {
             match poll_fn(&mut accept).await {
-                Ok(connection) => return Some((connection, place)),
+                Ok(connection) => return Some((connection, permit)),
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -421,7 +433,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
+    async fn stale_socket_is_replaced_but_live_socket_is_not() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("sub/berth.sock");
         let listener = bind(&path, None).await.expect("bound");
@@ -438,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_files_and_unknown_groups_are_refused() {
+    async fn non_socket_path_and_unknown_group_are_rejected() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
         std::fs::write(&path, "x").expect("written");

@@ -5,7 +5,7 @@ mod material;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tls::{NoTls, Reload, await_hello, shake};
+use berth_tls::{Reload, TlsAcceptError, accept_tls, await_hello};
 use berth_wire::failure::chain;
 use rustls::ServerConfig;
 use tokio::net::TcpStream;
@@ -14,20 +14,20 @@ use tokio_rustls::server::TlsStream;
 
 use crate::config::TlsFiles;
 pub use material::TlsError;
-pub(crate) use material::{Material, server_config};
+pub(crate) use material::{TlsMaterial, server_config};
 
 /// From the connection to the end of the handshake. Whoever needs longer is cut off.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a connection has no TLS.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum HandshakeError {
     /// The client speaks no TLS, or shows nothing that is believed.
     #[error(transparent)]
-    NoTls(#[from] NoTls),
+    NoTls(#[from] TlsAcceptError),
     /// It took too long.
     #[error("no handshake in time")]
-    Slow,
+    TimedOut,
 }
 
 /// Takes connections over TLS; cheap to clone. Its files are read again when they change, or what is in them is given: a new
@@ -40,13 +40,13 @@ pub(crate) struct Tls {
 }
 
 fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
-    server_config(&Material::read(files)?).map(Arc::new)
+    server_config(&TlsMaterial::read(files)?).map(Arc::new)
 }
 
 impl Tls {
     /// Reads the files.
     pub(crate) fn open(files: &TlsFiles) -> Result<Self, TlsError> {
-        let config = Reload::new(files.all(), || read(files))?;
+        let config = Reload::new(files.paths(), || read(files))?;
         Ok(Self {
             files: Some(files.clone()),
             config: Arc::new(config),
@@ -54,7 +54,7 @@ impl Tls {
     }
 
     /// With what another process has read; its news come by [`Tls::replace`].
-    pub(crate) fn given(config: ServerConfig) -> Self {
+    pub(crate) fn from_config(config: ServerConfig) -> Self {
         Self {
             files: None,
             config: Arc::new(Reload::fixed(Arc::new(config))),
@@ -72,15 +72,15 @@ impl Tls {
         if self.config.is_due() {
             let tls = self.clone();
             // A task that is gone is an engine that ends.
-            drop(tokio::task::spawn_blocking(move || tls.look()).await);
+            drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         Arc::clone(&self.config.get())
     }
 
     /// Reads the files again if they changed. What cannot be used is told once and leaves everything as it was.
-    fn look(&self) {
+    fn reload_if_changed(&self) {
         let Some(files) = &self.files else { return };
-        match self.config.look(|| read(files)) {
+        match self.config.reload_if_changed(|| read(files)) {
             None => {}
             Some(Ok(())) => tracing::info!("certificates of the TCP ports read again"),
             Some(Err(error)) => tracing::error!(
@@ -91,13 +91,13 @@ impl Tls {
     }
 
     /// Makes TLS of a connection. Whoever is refused is told why, as far as TLS lets.
-    pub(crate) async fn accept(&self, socket: TcpStream) -> Result<TlsStream<TcpStream>, Refused> {
+    pub(crate) async fn accept(&self, socket: TcpStream) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let accepted = async {
             let socket = await_hello(socket).await?;
-            Ok(shake(socket, self.config().await).await?)
+            Ok(accept_tls(socket, self.config().await).await?)
         };
-        let accepted = timeout(HANDSHAKE_TIME, accepted).await;
-        accepted.unwrap_or(Err(Refused::Slow))
+        let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
+        accepted.unwrap_or(Err(HandshakeError::TimedOut))
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_cannot_be_used_are_named_with_their_flag() {
+    fn file_errors_name_the_flag() {
         let directory = tempfile::tempdir().expect("a directory");
         let empty = directory.path().join("empty.pem");
         fs::write(&empty, "nothing\n").expect("written");
@@ -119,13 +119,13 @@ mod tests {
             key: empty.clone(),
             crl: None,
         };
-        let said = |ca: &Path| Tls::open(&files(ca)).expect_err("refused").to_string();
+        let error_message = |ca: &Path| Tls::open(&files(ca)).expect_err("refused").to_string();
         assert_eq!(
-            said(Path::new("/nonexistent/ca.pem")),
+            error_message(Path::new("/nonexistent/ca.pem")),
             "--tlscacert: cannot read /nonexistent/ca.pem"
         );
         assert_eq!(
-            said(&empty),
+            error_message(&empty),
             format!(
                 "--tlscacert: {} holds no certificate in PEM form",
                 empty.display()

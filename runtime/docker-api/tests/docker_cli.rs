@@ -17,7 +17,7 @@ use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{EngineConfig, ShutdownMode};
 
 /// Longer than any command here takes, shorter than the patience of whoever waits for the tests.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CLIENTS: [&str; 2] = ["/usr/local/bin/docker", "/usr/bin/docker"];
 
@@ -52,9 +52,9 @@ fn run() -> Result<(), tokio::task::JoinError> {
     runtime.block_on(async {
         for client in clients {
             println!("client {client}");
-            let world = World::new(client);
-            let engine = world.start().await;
-            let cases = world.clone();
+            let env = TestEnv::new(client);
+            let engine = env.start().await;
+            let cases = env.clone();
             let outcome = tokio::task::spawn_blocking(move || cases.run_all()).await;
             let registered = engine.engine().registrations();
             engine
@@ -65,7 +65,7 @@ fn run() -> Result<(), tokio::task::JoinError> {
                 registered.borrow().is_empty(),
                 "containers are registered after the end"
             );
-            world.remove();
+            env.remove();
             outcome?;
         }
         adoption().await
@@ -74,13 +74,13 @@ fn run() -> Result<(), tokio::task::JoinError> {
 
 /// One engine's place on the host, apart from every other's.
 #[derive(Clone)]
-struct World {
+struct TestEnv {
     directory: PathBuf,
     client: String,
     tag: String,
 }
 
-impl World {
+impl TestEnv {
     fn new(client: &str) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("be")
@@ -146,7 +146,7 @@ impl World {
         S: AsRef<OsStr>,
     {
         use std::io::Write as _;
-        let seconds = DEADLINE.as_secs().to_string();
+        let seconds = TIMEOUT.as_secs().to_string();
         let mut child = Command::new("timeout")
             .args(["-s", "KILL", &seconds, &self.client])
             .args(arguments)
@@ -173,7 +173,7 @@ impl World {
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
-    fn check(&self, line: &str, code: i32, wanted: &str) -> String {
+    fn check(&self, line: &str, code: i32, expected: &str) -> String {
         let (found, stdout, stderr) = self.sh(line);
         assert_eq!(
             found,
@@ -181,14 +181,14 @@ impl World {
             "docker {line}\nstdout: {stdout}\nstderr: {stderr}"
         );
         assert!(
-            stdout.contains(wanted) || stderr.contains(wanted),
-            "docker {line}: no {wanted:?} in\nstdout: {stdout}\nstderr: {stderr}"
+            stdout.contains(expected) || stderr.contains(expected),
+            "docker {line}: no {expected:?} in\nstdout: {stdout}\nstderr: {stderr}"
         );
         stdout
     }
 
     fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let end = Instant::now() + DEADLINE;
+        let end = Instant::now() + TIMEOUT;
         while !condition() {
             assert!(Instant::now() < end, "{what} did not come");
             std::thread::yield_now();
@@ -198,8 +198,8 @@ impl World {
     fn run_all(&self) {
         self.image();
         self.short_runs();
-        self.a_service();
-        self.refusals();
+        self.service_lifecycle();
+        self.error_cases();
     }
 
     fn image(&self) {
@@ -222,7 +222,7 @@ impl World {
         assert_eq!(self.check("run --rm app echo hi", 0, ""), "hi");
         self.check("run --rm app false", 1, "");
         let (code, stdout, stderr) =
-            self.sh_words(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2; exit 3"]);
+            self.sh_args(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2; exit 3"]);
         assert_eq!((code, stdout.as_str(), stderr.as_str()), (Some(3), "out", "err"));
         let output = self.docker_with_input(["run", "-i", "--rm", "app", "cat"], b"piped");
         assert_eq!(output.stdout, b"piped");
@@ -230,13 +230,13 @@ impl World {
         assert_eq!(self.check("ps -aq", 0, ""), "", "containers of --rm are gone");
     }
 
-    fn sh_words(&self, words: &[&str]) -> (Option<i32>, String, String) {
-        let output = self.docker(words);
+    fn sh_args(&self, args: &[&str]) -> (Option<i32>, String, String) {
+        let output = self.docker(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
-    fn a_service(&self) {
+    fn service_lifecycle(&self) {
         self.check(
             "run -d --name web -p 127.0.0.1:0:80 --label k=v app httpd -f -v -p 80",
             0,
@@ -261,7 +261,7 @@ impl World {
         self.check("rm web", 0, "web");
     }
 
-    fn refusals(&self) {
+    fn error_cases(&self) {
         self.check("run --pull never nosuch true", 125, "No such image");
         self.check("run --name x app true", 125, "Invalid container name");
         self.check("create --name twice app true", 0, "");
@@ -284,9 +284,9 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .into_iter()
         .find(|client| Path::new(client).exists())
         .unwrap_or(CLIENTS[0]);
-    let world = World::new(client);
-    let engine = world.start().await;
-    let cases = world.clone();
+    let env = TestEnv::new(client);
+    let engine = env.start().await;
+    let cases = env.clone();
     let before = tokio::task::spawn_blocking(move || {
         cases.image();
         cases.check("run -d --name stay --expose 80 app sleep 1000", 0, "");
@@ -301,13 +301,13 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .shutdown(ShutdownMode::KeepContainers)
         .await
         .expect("the engine stops");
-    let engine = world.start().await;
+    let engine = env.start().await;
     let mut registrations = engine.engine().registrations();
     // The loop says it as the first thing that it does.
-    let registered = tokio::time::timeout(DEADLINE, registrations.wait_for(|all| !all.is_empty()))
+    let registered = tokio::time::timeout(TIMEOUT, registrations.wait_for(|all| !all.is_empty()))
         .await
         .map(|all| all.expect("the engine runs").len());
-    let cases = world.clone();
+    let cases = env.clone();
     let after = tokio::task::spawn_blocking(move || {
         let after = cases.check(
             "inspect stay --format {{.State.Pid}}/{{.NetworkSettings.IPAddress}}",
@@ -322,7 +322,7 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .shutdown(ShutdownMode::StopAndTeardown)
         .await
         .expect("the engine stops");
-    world.remove();
+    env.remove();
     assert_eq!(before?, after?, "the container ran on");
     assert_eq!(registered, Ok(1), "it is registered again");
     Ok(())

@@ -13,11 +13,11 @@
 
 mod caches;
 mod contexts;
-mod copying;
-mod fetching;
+mod copy;
+mod copy_plan;
+mod download;
 mod mounts;
-mod placing;
-mod running;
+mod run;
 mod sources;
 mod stage;
 
@@ -29,24 +29,24 @@ use std::path::{Path, PathBuf};
 
 use berth_exec::Root;
 use berth_images::{
-    Dockerfile, Draft, Extract, Ignored, Image, ImageStore, Instruction, Keyword, LONGEST_DOCKERFILE,
-    Workplace, decode_text,
+    BuildTempDir, Dockerfile, ExtractOptions, IgnoreRules, Image, ImageStore, Instruction, Keyword,
+    MAX_DOCKERFILE_BYTES, PendingImage, decode_text,
 };
 use tokio::sync::mpsc;
 
 use crate::model::build::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
 use crate::model::error::Failure;
-use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, tell_or_stop};
+use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, send_progress};
 use stage::StageBuild;
 
 /// Messages of a pull that wait for a slow client.
-const PULL_EVENTS: usize = 64;
+const PULL_EVENT_CAPACITY: usize = 64;
 
 /// The longest `.dockerignore`, in bytes.
-const LONGEST_IGNORE: u64 = 1 << 20;
+const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
 
 /// How clients begin the name of a Dockerfile that is none of the folder: it is no file of the build.
-const SENT: &[u8] = b".dockerfile.";
+const EXTERNAL_DOCKERFILE_PREFIX: &[u8] = b".dockerfile.";
 
 /// What is told of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub enum BuildEvent {
     /// The container is gone.
     Removed(String),
     /// What the image is after it.
-    Became(String),
+    StepImage(String),
     /// An image is fetched.
     Pull(PullEvent),
     /// Something that people should know.
@@ -88,14 +88,14 @@ struct Builder {
     events: mpsc::Sender<BuildEvent>,
     /// The files that came with the request.
     context: PathBuf,
-    place: Workplace,
+    workspace: BuildTempDir,
     steps: usize,
 }
 
 /// What a stage has become, and the key of its last step.
 #[derive(Clone)]
-struct Made {
-    draft: Draft,
+struct BuiltStage {
+    draft: PendingImage,
     key: String,
     /// The arguments of a stage: those that begin with it have them, too.
     arguments: Vec<String>,
@@ -114,23 +114,25 @@ impl Images<'_> {
     ) -> Result<(), Failure> {
         let (file, text) = (request.dockerfile.clone(), request.text.clone());
         let prepared = self.0.actions.with_images(move |images| {
-            let place = images.workplace()?;
-            let files = place.path().join("context");
+            let workspace = images.create_build_dir()?;
+            let files = workspace.path().join("context");
             let failed = || berth_images::ImageError::io("unpacking the files of a build");
             fs::create_dir(&files).map_err(failed())?;
             let directory = File::open(&files).map_err(failed())?;
-            berth_images::extract(context, directory.into(), Extract::default())?;
-            Ok((place, files))
+            berth_images::extract(context, directory.into(), ExtractOptions::default())?;
+            Ok((workspace, files))
         });
-        let (place, files) = prepared.await?;
-        request.contexts.extend(contexts::take(&files, place.path())?);
-        let own = files.clone();
+        let (workspace, files) = prepared.await?;
+        request
+            .contexts
+            .extend(contexts::extract(&files, workspace.path())?);
+        let context_dir = files.clone();
         let dockerfile = self
             .0
             .actions
             .blocking(move || match text {
-                Some(text) => understood(text.as_bytes(), &file),
-                None => read_dockerfile(&own, &file),
+                Some(text) => parse_dockerfile(text.as_bytes(), &file),
+                None => read_dockerfile(&context_dir, &file),
             })
             .await??;
         let stages = Stages::new(&dockerfile, &request)?;
@@ -143,20 +145,20 @@ impl Images<'_> {
             stages,
             events,
             context: files,
-            place,
+            workspace,
             request,
         };
-        let mut kept = Vec::new();
-        let made = builder.make_all(&mut kept).await;
-        self.keep(kept).await;
-        let image = builder.finish(&made?).await?;
+        let mut cache_entries = Vec::new();
+        let built = builder.build_stages(&mut cache_entries).await;
+        self.cache_steps(cache_entries).await;
+        let image = builder.finish(&built?).await?;
         if let Some(note) = note {
-            tell_or_stop(&builder.events, BuildEvent::Note(note.to_string())).await?;
+            send_progress(&builder.events, BuildEvent::Note(note.to_string())).await?;
         }
-        tell_or_stop(&builder.events, BuildEvent::Built(image.id.clone())).await?;
+        send_progress(&builder.events, BuildEvent::Built(image.id.clone())).await?;
         for name in &builder.request.names {
-            self.tell("tag", &image.id, name);
-            tell_or_stop(&builder.events, BuildEvent::Tagged(name.clone())).await?;
+            self.emit("tag", &image.id, name);
+            send_progress(&builder.events, BuildEvent::Tagged(name.clone())).await?;
         }
         Ok(())
     }
@@ -164,21 +166,21 @@ impl Images<'_> {
 
 impl Images<'_> {
     /// Keeps what steps have come to, also after a failure: the next try goes on from there.
-    async fn keep(self, steps: Vec<(String, Draft)>) {
+    async fn cache_steps(self, steps: Vec<(String, PendingImage)>) {
         if steps.is_empty() {
             return;
         }
-        let keeping = self
+        let save = self
             .0
             .actions
-            .with_images(move |images| images.keep_steps(&steps));
-        if let Err(error) = keeping.await {
+            .with_images(move |images| images.cache_steps(&steps));
+        if let Err(error) = save.await {
             tracing::warn!(%error, "the steps of a build were not kept, the next one does them again");
         }
         // Nobody waits for that.
         let actions = self.0.actions.clone();
         tokio::spawn(async move {
-            if let Err(error) = actions.with_images(ImageStore::trim_builds).await {
+            if let Err(error) = actions.with_images(ImageStore::trim_build_cache).await {
                 tracing::warn!(%error, "no room was made among what builds keep, the next one does it");
             }
         });
@@ -189,27 +191,27 @@ impl Images<'_> {
 fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
     let root = Root::at(files)?;
     let path = Path::new("/").join(name.trim_start_matches('/'));
-    let limit = u64::try_from(LONGEST_DOCKERFILE).unwrap_or(u64::MAX);
+    let limit = u64::try_from(MAX_DOCKERFILE_BYTES).unwrap_or(u64::MAX);
     if root.directory(&path)?.is_some() {
         return Err(BuildFailure::DirectoryForDockerfile(name.to_owned()).into());
     }
-    let bytes = root.file(&path, limit)?;
+    let bytes = root.read_if_exists(&path, limit)?;
     let bytes = bytes.ok_or_else(|| BuildFailure::NoDockerfile(name.to_owned()))?;
-    let dockerfile = understood(&bytes, name)?;
+    let dockerfile = parse_dockerfile(&bytes, name)?;
     if path
         .file_name()
-        .is_some_and(|name| name.as_bytes().starts_with(SENT))
+        .is_some_and(|name| name.as_bytes().starts_with(EXTERNAL_DOCKERFILE_PREFIX))
     {
         fs::remove_file(files.join(path.strip_prefix("/").unwrap_or(&path)))?;
     }
     // One beside the Dockerfile goes before that of the whole.
-    let own = format!("{name}.dockerignore");
-    for name in [own.as_str(), ".dockerignore"] {
+    let specific = format!("{name}.dockerignore");
+    for name in [specific.as_str(), ".dockerignore"] {
         let path = Path::new("/").join(name.trim_start_matches('/'));
-        if let Some(bytes) = root.file(&path, LONGEST_IGNORE)? {
-            let ignored = Ignored::parse(&decode_text(&bytes));
+        if let Some(bytes) = root.read_if_exists(&path, MAX_IGNORE_FILE_BYTES)? {
+            let ignored = IgnoreRules::parse(&decode_text(&bytes));
             let ignored = ignored.map_err(|error| BuildFailure::Ignore(name.to_owned(), error))?;
-            leave_out(files, "", &ignored)?;
+            remove_ignored(files, "", &ignored)?;
             break;
         }
     }
@@ -217,32 +219,36 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
 }
 
 /// Reads a Dockerfile that is called `name`.
-fn understood(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
+fn parse_dockerfile(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
     let dockerfile = Dockerfile::read(bytes);
     let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(name.to_owned(), error))?;
-    match dockerfile.syntax.as_ref().filter(|name| !is_ours(name)) {
+    match dockerfile
+        .syntax
+        .as_ref()
+        .filter(|name| !is_supported_frontend(name))
+    {
         Some(frontend) => Err(BuildFailure::Frontend(frontend.clone()).into()),
         None => Ok(dockerfile),
     }
 }
 
 /// Whether a frontend reads what is read here.
-fn is_ours(frontend: &str) -> bool {
+fn is_supported_frontend(frontend: &str) -> bool {
     let name = frontend.strip_prefix("docker.io/").unwrap_or(frontend);
     let name = name.split([':', '@']).next().unwrap_or_default();
     ["docker/dockerfile", "docker/dockerfile-upstream"].contains(&name)
 }
 
-fn leave_out(directory: &Path, below: &str, ignored: &Ignored) -> Result<(), Failure> {
+fn remove_ignored(directory: &Path, prefix: &str, ignored: &IgnoreRules) -> Result<(), Failure> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let path = format!("{below}{}", entry.file_name().to_string_lossy());
+        let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let is_directory = entry.file_type()?.is_dir();
-        if ignored.has(&path) && !(is_directory && ignored.takes_back()) {
+        if ignored.excludes(&path) && !(is_directory && ignored.has_negations()) {
             berth_images::erase(&entry.path())?;
         } else if is_directory {
-            leave_out(&entry.path(), &format!("{path}/"), ignored)?;
-            if ignored.has(&path) && fs::read_dir(entry.path())?.next().is_none() {
+            remove_ignored(&entry.path(), &format!("{path}/"), ignored)?;
+            if ignored.excludes(&path) && fs::read_dir(entry.path())?.next().is_none() {
                 fs::remove_dir(entry.path())?;
             }
         }
@@ -252,7 +258,10 @@ fn leave_out(directory: &Path, below: &str, ignored: &Ignored) -> Result<(), Fai
 
 impl Builder {
     /// Makes every stage that is needed; `kept` gets the steps that are worth to be kept.
-    async fn make_all(&self, kept: &mut Vec<(String, Draft)>) -> Result<Made, Failure> {
+    async fn build_stages(
+        &self,
+        cache_entries: &mut Vec<(String, PendingImage)>,
+    ) -> Result<BuiltStage, Failure> {
         let mut done = BTreeMap::new();
         let mut number = 0;
         let mut last = None;
@@ -263,24 +272,24 @@ impl Builder {
             let stage = &self.stages.all[*index];
             self.begin_step(&mut number, &stage.from).await?;
             let base = self.base(&stage.base, &done, &stage.from).await?;
-            self.tell(BuildEvent::Became(base.draft.id())).await?;
-            let mut build = StageBuild::new(self, *index, base, &done, kept);
+            self.emit(BuildEvent::StepImage(base.draft.id())).await?;
+            let mut build = StageBuild::new(self, *index, base, &done, cache_entries);
             for trigger in build.triggers()? {
-                build.carry_out(&trigger).await?;
+                build.execute(&trigger).await?;
             }
             for instruction in &stage.instructions {
                 self.begin_step(&mut number, instruction).await?;
-                build.carry_out(instruction).await?;
+                build.execute(instruction).await?;
             }
             if self.stages.needed.last() == Some(index)
                 && let Some(labels) = self.labels(&stage.from)
             {
                 self.begin_step(&mut number, &labels).await?;
-                build.carry_out(&labels).await?;
+                build.execute(&labels).await?;
             }
-            let made = build.made();
-            done.insert(*index, made.clone());
-            last = Some(made);
+            let built = build.finish();
+            done.insert(*index, built.clone());
+            last = Some(built);
         }
         last.ok_or(Failure::Stopping)
     }
@@ -288,11 +297,11 @@ impl Builder {
     /// The labels of the request, as an instruction behind all others.
     fn labels(&self, from: &Instruction) -> Option<Instruction> {
         let quoted = |text: &str| {
-            let letters = text.chars().flat_map(|letter| {
-                let escaped = ['"', '$', self.stages.escape].contains(&letter);
-                escaped.then_some(self.stages.escape).into_iter().chain([letter])
+            let chars = text.chars().flat_map(|ch| {
+                let escaped = ['"', '$', self.stages.escape].contains(&ch);
+                escaped.then_some(self.stages.escape).into_iter().chain([ch])
             });
-            format!("\"{}\"", letters.collect::<String>())
+            format!("\"{}\"", chars.collect::<String>())
         };
         let labels = self.request.labels.iter();
         let labels: Vec<String> = labels
@@ -302,7 +311,7 @@ impl Builder {
             keyword: Keyword::Label,
             flags: Vec::new(),
             arguments: labels.join(" "),
-            documents: Vec::new(),
+            heredocs: Vec::new(),
             line: from.line,
         })
     }
@@ -314,28 +323,28 @@ impl Builder {
             total: self.steps,
             text: instruction.to_string(),
         };
-        self.tell(step).await
+        self.emit(step).await
     }
 
-    async fn tell(&self, event: BuildEvent) -> Result<(), Failure> {
-        tell_or_stop(&self.events, event).await
+    async fn emit(&self, event: BuildEvent) -> Result<(), Failure> {
+        send_progress(&self.events, event).await
     }
 
     async fn base(
         &self,
         base: &Base,
-        done: &BTreeMap<usize, Made>,
+        done: &BTreeMap<usize, BuiltStage>,
         from: &Instruction,
-    ) -> Result<Made, Failure> {
+    ) -> Result<BuiltStage, Failure> {
         match base {
             Base::Stage(index) => done.get(index).cloned().ok_or(Failure::Stopping),
             Base::Scratch => {
                 let draft = self
                     .engine
                     .actions
-                    .with_images(|images| images.draft(None))
+                    .with_images(|images| images.start_image(None))
                     .await?;
-                Ok(Made {
+                Ok(BuiltStage {
                     draft,
                     key: "scratch".to_owned(),
                     arguments: Vec::new(),
@@ -346,10 +355,10 @@ impl Builder {
     }
 
     /// An image that is taken from; it is pulled if it is not here.
-    async fn image(&self, name: &str, instruction: &Instruction) -> Result<Made, Failure> {
+    async fn image(&self, name: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
         let name = match self.request.context(name) {
             Some(NamedContext::Image(image)) => image,
-            Some(NamedContext::Folder(folder)) => return self.folder_as_image(folder).await,
+            Some(NamedContext::Folder(folder)) => return self.context_as_image(folder).await,
             None => name,
         };
         let images = self.engine.images();
@@ -362,17 +371,19 @@ impl Builder {
             Ok(image) if !self.request.pull || image.id == name => image,
             _ => {
                 let pulled = self.pull(name).await;
-                pulled.map_err(|error| BuildFailure::of(&self.request.dockerfile, instruction, error))?;
+                pulled.map_err(|error| {
+                    BuildFailure::at_instruction(&self.request.dockerfile, instruction, error)
+                })?;
                 images.find(name).await?
             }
         };
         let id = found.id;
-        let own = id.clone();
+        let image_id = id.clone();
         let draft = self
             .engine
             .actions
-            .with_images(move |images| images.draft(Some(&own)));
-        Ok(Made {
+            .with_images(move |images| images.start_image(Some(&image_id)));
+        Ok(BuiltStage {
             draft: draft.await?,
             key: id,
             arguments: Vec::new(),
@@ -393,39 +404,39 @@ impl Builder {
             credentials,
             ..PullRequest::default()
         };
-        let (sender, mut told) = mpsc::channel(PULL_EVENTS);
+        let (sender, mut progress) = mpsc::channel(PULL_EVENT_CAPACITY);
         let images = self.engine.images();
         let pulling = images.pull(request, sender);
-        let telling = async {
-            while let Some(event) = told.recv().await {
-                self.tell(BuildEvent::Pull(event)).await?;
+        let forwarding = async {
+            while let Some(event) = progress.recv().await {
+                self.emit(BuildEvent::Pull(event)).await?;
             }
             Ok(())
         };
-        let (pulled, told) = tokio::join!(pulling, telling);
-        pulled.and(told)
+        let (pulled, progress) = tokio::join!(pulling, forwarding);
+        pulled.and(progress)
     }
 
-    async fn finish(&self, made: &Made) -> Result<Image, Failure> {
-        let (draft, names) = (made.draft.clone(), self.request.names.clone());
+    async fn finish(&self, built: &BuiltStage) -> Result<Image, Failure> {
+        let (draft, names) = (built.draft.clone(), self.request.names.clone());
         let finished = self
             .engine
             .actions
-            .with_images(move |images| images.finish(&draft, &names));
+            .with_images(move |images| images.finish_image(&draft, &names));
         finished.await
     }
 
     /// Empty directories and files that are needed until the end of the build.
-    fn place(&self, kind: &str) -> Result<PathBuf, Failure> {
+    fn create_temp_dir(&self, kind: &str) -> Result<PathBuf, Failure> {
         let path = self
-            .place
+            .workspace
             .path()
             .join(format!("{kind}-{}", crate::host::random::new_id()));
         fs::create_dir(&path)?;
         Ok(path)
     }
 
-    fn file(&self) -> &str {
+    fn dockerfile_name(&self) -> &str {
         &self.request.dockerfile
     }
 }

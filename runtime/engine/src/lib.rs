@@ -13,54 +13,56 @@ mod service;
 
 pub use berth_exec::RelaySocket;
 pub use berth_images::{
-    Difference, DifferenceKind, History, Ignored, Image, ImageError, ImageErrorKind, Loaded, Reference,
-    Removal, Removed, Saving, decode_text, is_own_platform, platform,
+    DiffEntry, DiffKind, IgnoreRules, Image, ImageError, ImageErrorKind, ImageHistoryEntry, LoadedImage,
+    PreparedSave, Reference, RemoveImageOptions, RemovedImageItem, decode_text, is_host_platform,
+    parse_platform,
 };
-pub use berth_plan::{IdMap, IdRange, Protocol, RangeError, ServicePort, range_of};
+pub use berth_plan::{IdMap, IdRange, Protocol, RangeError, ServicePort, find_subid_range};
 pub use berth_registry::{
-    Credentials, CredentialsError, Registries, RegistryErrorKind, RegistryOptions, Upload, WebFile,
-    login_key, named_from_header, named_to_header, searched_registry,
+    Credentials, CredentialsError, Registries, RegistryErrorKind, RegistryOptions, UploadOutcome, WebFile,
+    decode_map_header, encode_map_header, login_key, searched_registry,
 };
-pub use berth_relay::{Places, RelayPlaces};
+pub use berth_relay::{RelaySlots, SlotPool};
 
 pub use builder::BuildEvent;
 pub use host::attached::{Attached, AttachedOutput};
+pub use host::chunk_reader::ChunkReader;
 pub use host::directories::Paths;
-pub use host::dns::Residents;
+pub use host::dns::ContainerAddresses;
 pub use host::logs::{LogOptions, details as log_details};
-pub use host::pieces::Pieces;
 pub use host::relays::relay_port;
 pub use host::stats::Sample;
-pub use host::transfers::{Patience, TransferPlaces};
+pub use host::transfers::{StallPolicy, TransferSlots};
 pub use host::volumes::Volume;
 pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, TargetAlias};
 pub use model::build::{
-    BuildFailure, BuildNeeds, BuildRequest, CONTEXTS, CONTEXTS_INDEX, FetchedImage, ImageSource, NamedContext,
+    BuildFailure, BuildRequest, BuildRequirements, CONTEXTS_INDEX, FetchedImage, ImageSource,
+    NAMED_CONTEXTS_DIR, NamedContext,
 };
 pub use model::clock;
 pub use model::config::EngineConfig;
-pub use model::container::{Address, Container, NetworkState, PublishedAt, Run, Status};
-pub use model::error::{EngineError, Failure, LaunchFailure, LaunchFailureKind, RecordError, Wrong};
-pub use model::execs::{Exec, ExecState, FoundExec};
+pub use model::container::{Address, Container, NetworkState, PortMapping, Run, Status};
+pub use model::error::{EngineError, Failure, InvalidRequest, LaunchFailure, LaunchFailureKind, RecordError};
+pub use model::execs::{Exec, ExecHandle, ExecState};
 pub use model::health::{Health, HealthStatus};
-pub use model::holdings::{OtherEngine, SECOND_ENGINE};
+pub use model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
 pub use model::image_names::{ImageNames, with_tag};
-pub use model::inputs::{Change, Created, Found, Identity, NetworkRow, NetworkView};
+pub use model::inputs::{Change, ContainerSnapshot, Created, Identity, NetworkRow, NetworkView};
 pub use model::lifecycle::Grace;
-pub use model::names::SHORT_ID;
+pub use model::names::SHORT_ID_LEN;
 pub use model::network_failure::NetworkFailure;
-pub use model::networks::{Network, Network6, PSEUDO, pseudo};
-pub use model::processes::ViewError;
+pub use model::networks::{Network, Network6, PSEUDO_NETWORKS, find_pseudo_network};
+pub use model::processes::PsFormatError;
 pub use model::registration::{
     Confirmation, Confirmations, InstanceState, RegisteredPort, Registration, Registrations,
 };
 pub use model::services::{LinkedService, Services};
 pub use model::start_gate::{StartGate, Verdict};
 pub use model::subnet::{Subnet, SubnetError};
-pub use service::engine::{Closed, Engine, ShutdownMode};
+pub use service::engine::{ClosedEngine, Engine, ShutdownMode};
 pub use service::engine_handle::{
-    BegunExec, Commit, Condition, Containers, EngineHandle, Execs, Export, Files, Images, Import, LayerStage,
-    Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest, Volumes, Waiting,
+    ClaimedExec, Commit, Condition, Containers, EngineHandle, Execs, ExitWaiter, Export, Files, Images,
+    Import, LayerStage, Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest, Volumes,
 };
 pub use service::events::Events;

@@ -1,14 +1,14 @@
 //! The engine itself: the event loop that owns all containers, their records, and the handle by which others ask.
 
 pub(crate) mod boot;
+mod bridge_subnet;
 pub(crate) mod engine;
 pub(crate) mod engine_handle;
+pub(crate) mod engine_id;
 pub(crate) mod event_loop;
 pub(crate) mod events;
 pub(crate) mod handle;
-pub(crate) mod own_id;
-mod own_subnet;
 pub(crate) mod records;
 pub(crate) mod recover;
 mod restore;
-mod taken;
+mod startup_claims;

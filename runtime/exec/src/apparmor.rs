@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use berth_plan::DEFAULT_PROFILE;
 
 use crate::error::ExecError;
-use crate::facts::apparmor;
+use crate::host_info::apparmor;
 
 const PARSER: &str = "apparmor_parser";
 
@@ -71,10 +71,10 @@ fn load(profile: &str) -> io::Result<()> {
     if let Some(mut input) = parser.stdin.take() {
         input.write_all(profile.as_bytes())?;
     }
-    let ended = parser.wait_with_output()?;
-    if !ended.status.success() {
+    let output = parser.wait_with_output()?;
+    if !output.status.success() {
         return Err(io::Error::other(
-            String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
+            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         ));
     }
     Ok(())

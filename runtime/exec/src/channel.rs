@@ -70,7 +70,7 @@ pub(crate) fn receive_from(
     let (mut descriptors, mut sender) = (Vec::new(), None);
     for message in control.drain() {
         match message {
-            RecvAncillaryMessage::ScmRights(rights) => descriptors.extend(rights),
+            RecvAncillaryMessage::ScmRights(fds) => descriptors.extend(fds),
             RecvAncillaryMessage::ScmCredentials(from) => sender = Some(from.pid),
             _ => {}
         }

@@ -14,18 +14,18 @@ use rustix::mount::{
 use rustix::process::{DumpableBehavior, Signal};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
-use crate::facts::architecture;
-use crate::sys::{self, Filter};
+use crate::host_info::architecture;
+use crate::sys::{self, SeccompFilter};
 
 /// The kernel's sets have so many bits; a number beyond its last capability is told.
-const CAPABILITIES: u32 = 64;
+const CAPABILITY_BITS: u32 = 64;
 
 /// Bytes of memory that can be written. Some thousand connections with full buffers come to a half of it; what runs away
 /// ends by itself before the host suffers.
-const MEMORY: u64 = 4 * 1024 * 1024 * 1024;
+const MAX_DATA_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
 /// What the process has none of: nothing of this is needed to move bytes between sockets.
-const NOTHING: [Resource; 7] = [
+const ZEROED_RLIMITS: [Resource; 7] = [
     Resource::RLIMIT_CORE,
     Resource::RLIMIT_FSIZE,
     Resource::RLIMIT_LOCKS,
@@ -39,7 +39,7 @@ const NOTHING: [Resource; 7] = [
 ///
 /// # Errors
 /// When the kernel knows no such call.
-pub fn close_others() -> io::Result<()> {
+pub fn close_inherited_fds() -> io::Result<()> {
     Ok(sys::close_from(3)?)
 }
 
@@ -53,11 +53,11 @@ pub fn close_others() -> io::Result<()> {
 ///
 /// # Errors
 /// The first part that the kernel refuses; the process must end then.
-pub fn give_up_root(user: u32, group: u32, files: u64) -> io::Result<()> {
-    leave_host()?;
-    limit(files)?;
+pub fn drop_privileges(user: u32, group: u32, files: u64) -> io::Result<()> {
+    isolate_from_host()?;
+    set_rlimits(files)?;
     // These need capabilities themselves.
-    for capability in 0..CAPABILITIES {
+    for capability in 0..CAPABILITY_BITS {
         match sys::drop_bounding(capability) {
             Err(Errno::INVAL) => break,
             result => result?,
@@ -83,19 +83,19 @@ pub fn give_up_root(user: u32, group: u32, files: u64) -> io::Result<()> {
 
 /// Leaves all threads with the system calls that moving bytes between open sockets takes. There can be no further thread
 /// then, no file, no program and no new socket but pairs. To be called when all threads are there, after
-/// [`give_up_root`].
+/// [`drop_privileges`].
 ///
 /// # Errors
 /// When the kernel has no filters, or a thread has another one; the process must end then.
-pub fn filter_calls() -> io::Result<()> {
+pub fn install_seccomp_filter() -> io::Result<()> {
     let name = rustix::system::uname();
     let architecture = architecture(name.machine().to_bytes());
     let architecture = architecture.ok_or(io::ErrorKind::Unsupported)?;
-    Filter::unpack(&front_filter(architecture)).load_for_all_threads()?;
+    SeccompFilter::unpack(&front_filter(architecture)).load_for_all_threads()?;
     Ok(())
 }
 
-fn leave_host() -> io::Result<()> {
+fn isolate_from_host() -> io::Result<()> {
     unshare(
         CloneFlags::CLONE_NEWNS
             | CloneFlags::CLONE_NEWNET
@@ -129,14 +129,17 @@ fn empty_root() -> Result<OwnedFd, Errno> {
     rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }
 
-fn limit(files: u64) -> io::Result<()> {
-    for resource in NOTHING {
+fn set_rlimits(files: u64) -> io::Result<()> {
+    for resource in ZEROED_RLIMITS {
         setrlimit(resource, 0, 0)?;
     }
-    for (resource, most) in [(Resource::RLIMIT_NOFILE, files), (Resource::RLIMIT_DATA, MEMORY)] {
+    for (resource, max) in [
+        (Resource::RLIMIT_NOFILE, files),
+        (Resource::RLIMIT_DATA, MAX_DATA_BYTES),
+    ] {
         // What was less before stays so.
         let (soft, hard) = getrlimit(resource)?;
-        setrlimit(resource, soft.min(most), hard.min(most))?;
+        setrlimit(resource, soft.min(max), hard.min(max))?;
     }
     Ok(())
 }

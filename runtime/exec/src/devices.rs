@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use berth_plan::{DeviceKind, DeviceRequest, DeviceRule, FoundDevice};
+use berth_plan::{DeviceKind, DeviceRequest, DeviceRule, ResolvedDevice};
 
 use crate::error::ExecError;
 
@@ -16,7 +16,7 @@ const MAX_DEVICES: usize = 400;
 const MAX_DEPTH: usize = 8;
 
 /// Below `/dev`: a container has its own.
-const OWN: [&str; 8] = [
+const PER_CONTAINER_ENTRIES: [&str; 8] = [
     "pts",
     "shm",
     "mqueue",
@@ -31,10 +31,10 @@ const OWN: [&str; 8] = [
 ///
 /// # Errors
 /// When one is not there or is no device.
-pub fn find_devices(requests: &[DeviceRequest]) -> Result<Vec<FoundDevice>, ExecError> {
+pub fn find_devices(requests: &[DeviceRequest]) -> Result<Vec<ResolvedDevice>, ExecError> {
     let mut found = Vec::new();
     for request in requests {
-        gather(request, &request.host, &request.container, 0, &mut found).map_err(|source| {
+        collect_devices(request, &request.host, &request.container, 0, &mut found).map_err(|source| {
             ExecError::Device {
                 path: request.host.clone(),
                 source,
@@ -48,7 +48,7 @@ pub fn find_devices(requests: &[DeviceRequest]) -> Result<Vec<FoundDevice>, Exec
 ///
 /// # Errors
 /// When `/dev` cannot be read.
-pub fn all_devices() -> Result<Vec<FoundDevice>, ExecError> {
+pub fn all_devices() -> Result<Vec<ResolvedDevice>, ExecError> {
     let dev = PathBuf::from("/dev");
     let request = DeviceRequest {
         host: dev.clone(),
@@ -58,16 +58,17 @@ pub fn all_devices() -> Result<Vec<FoundDevice>, ExecError> {
         mknod: true,
     };
     let mut found = Vec::new();
-    gather(&request, &dev, &dev, 0, &mut found).map_err(|source| ExecError::Device { path: dev, source })?;
+    collect_devices(&request, &dev, &dev, 0, &mut found)
+        .map_err(|source| ExecError::Device { path: dev, source })?;
     Ok(found)
 }
 
-fn gather(
+fn collect_devices(
     request: &DeviceRequest,
     host: &Path,
     container: &Path,
     depth: usize,
-    found: &mut Vec<FoundDevice>,
+    found: &mut Vec<ResolvedDevice>,
 ) -> io::Result<()> {
     // Only what was asked for by name may be a link.
     let metadata = if depth == 0 {
@@ -85,7 +86,7 @@ fn gather(
     })?;
     let kind = metadata.file_type();
     if kind.is_dir() {
-        return gather_below(request, host, container, depth, found);
+        return collect_directory(request, host, container, depth, found);
     }
     let kind = match (kind.is_char_device(), kind.is_block_device()) {
         (true, _) => DeviceKind::Character,
@@ -103,7 +104,7 @@ fn gather(
         rustix::fs::major(metadata.rdev()),
         rustix::fs::minor(metadata.rdev()),
     );
-    found.push(FoundDevice {
+    found.push(ResolvedDevice {
         source: host.to_owned(),
         path: container.to_owned(),
         kind,
@@ -124,12 +125,12 @@ fn gather(
     Ok(())
 }
 
-fn gather_below(
+fn collect_directory(
     request: &DeviceRequest,
     host: &Path,
     container: &Path,
     depth: usize,
-    found: &mut Vec<FoundDevice>,
+    found: &mut Vec<ResolvedDevice>,
 ) -> io::Result<()> {
     if depth >= MAX_DEPTH {
         return Ok(());
@@ -139,11 +140,12 @@ fn gather_below(
         .collect();
     names.sort();
     for name in names {
-        let own = depth == 0 && host == Path::new("/dev") && OWN.iter().any(|own| name == *own);
+        let own =
+            depth == 0 && host == Path::new("/dev") && PER_CONTAINER_ENTRIES.iter().any(|own| name == *own);
         if own {
             continue;
         }
-        match gather(
+        match collect_devices(
             request,
             &host.join(&name),
             &container.join(&name),
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_found_by_its_name() {
+    fn finds_device_by_path() {
         let found = find_devices(&[request("/dev/null")]).unwrap();
         let [null] = found.as_slice() else {
             panic!("{found:?}");
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_device_is_named() {
+    fn error_names_path_that_is_not_a_device() {
         let error = find_devices(&[request("/etc/passwd")]).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn all_are_found_and_none_twice() {
+    fn lists_all_devices_without_duplicates() {
         let all = all_devices().unwrap();
         assert!(all.iter().any(|device| device.path == Path::new("/dev/zero")));
         let mut paths: Vec<_> = all.iter().map(|device| &device.path).collect();

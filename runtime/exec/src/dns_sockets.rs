@@ -15,48 +15,48 @@ pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The resolver's sockets in one container.
 #[derive(Debug)]
-pub struct NameSockets {
+pub struct DnsSockets {
     /// For questions in datagrams.
-    pub datagrams: UdpSocket,
+    pub udp: UdpSocket,
     /// For questions in streams.
-    pub streams: TcpListener,
+    pub tcp: TcpListener,
 }
 
-fn opening() -> impl FnOnce(io::Error) -> NetworkError {
+fn open_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("opening the sockets of the resolver")
 }
 
 /// Opens them in the network namespace of the calling thread.
-fn open(at: SocketAddrV4) -> Result<NameSockets, NetworkError> {
-    let datagrams = UdpSocket::bind(at).map_err(opening())?;
-    let streams = TcpListener::bind(at).map_err(opening())?;
-    datagrams.set_nonblocking(true).map_err(opening())?;
-    streams.set_nonblocking(true).map_err(opening())?;
-    Ok(NameSockets { datagrams, streams })
+fn open(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
+    let udp = UdpSocket::bind(address).map_err(open_error())?;
+    let tcp = TcpListener::bind(address).map_err(open_error())?;
+    udp.set_nonblocking(true).map_err(open_error())?;
+    tcp.set_nonblocking(true).map_err(open_error())?;
+    Ok(DnsSockets { udp, tcp })
 }
 
 /// Opens the sockets in a network namespace, on ports of their own: a container may use port 53 itself.
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn open_names(namespace: BorrowedFd<'_>) -> Result<NameSockets, NetworkError> {
+pub fn open_dns_sockets(namespace: BorrowedFd<'_>) -> Result<DnsSockets, NetworkError> {
     in_namespace(namespace, || {
         let sockets = open(SocketAddrV4::new(RESOLVER, 0))?;
-        let datagrams = sockets.datagrams.local_addr().map_err(opening())?;
-        let streams = sockets.streams.local_addr().map_err(opening())?;
-        nft::lead_names(RESOLVER, datagrams.port(), streams.port())?;
+        let udp = sockets.udp.local_addr().map_err(open_error())?;
+        let tcp = sockets.tcp.local_addr().map_err(open_error())?;
+        nft::redirect_dns(RESOLVER, udp.port(), tcp.port())?;
         Ok(sockets)
     })
 }
 
 /// The port of name servers.
-const PORT: u16 = 53;
+const DNS_PORT: u16 = 53;
 
 /// Opens the sockets of a resolver in a network namespace of their own, which is a neighbour of the containers of a bridge.
-pub(crate) fn open_neighbour(endpoint: &Endpoint) -> Result<(NameSockets, OwnedFd), NetworkError> {
+pub(crate) fn open_on_bridge(endpoint: &Endpoint) -> Result<(DnsSockets, OwnedFd), NetworkError> {
     let namespace = connect(endpoint)?;
     let sockets = in_namespace(namespace.as_fd(), || {
-        open(SocketAddrV4::new(endpoint.address, PORT))
+        open(SocketAddrV4::new(endpoint.address, DNS_PORT))
     })?;
     Ok((sockets, namespace))
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::keeper::START_DEADLINE;
+use crate::keeper::START_TIMEOUT;
 use crate::netlink::NetworkError;
 
 /// A failure of the container host or of its keeper.
@@ -96,7 +96,7 @@ pub enum ExecError {
     TooManyClients,
     /// A text of the kernel could not be understood.
     #[error("{} is not understood", .path.display())]
-    Text {
+    Parse {
         /// The file.
         path: PathBuf,
     },
@@ -122,13 +122,14 @@ pub enum ExecError {
 
 impl ExecError {
     /// Whether an interface or a table is not there that an engine makes when it starts.
-    pub(crate) fn is_of_something_gone(&self) -> bool {
+    pub(crate) fn is_missing_interface_or_table(&self) -> bool {
         let Self::Network(error) = self else {
             return false;
         };
-        let said = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
-        let said = said.and_then(io::Error::raw_os_error);
-        matches!(error, NetworkError::NoInterface { .. }) || matches!(said, Some(libc::ENOENT | libc::ENODEV))
+        let os_error = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+        let os_error = os_error.and_then(io::Error::raw_os_error);
+        matches!(error, NetworkError::NoInterface { .. })
+            || matches!(os_error, Some(libc::ENOENT | libc::ENODEV))
     }
 
     /// Names what was being done.
@@ -158,7 +159,7 @@ pub enum LaunchError {
     NotFound(String),
     /// The command is there and cannot be executed.
     #[error("exec: {0}")]
-    PermissionDenied(Unusable),
+    PermissionDenied(NotExecutable),
     /// A change of the host failed.
     #[error("{step}")]
     Host {
@@ -177,7 +178,7 @@ pub enum LaunchError {
     },
     /// The working directory is something else.
     #[error("Cannot mkdir: {} is not a directory", .0.display())]
-    NoDirectory(PathBuf),
+    NotADirectory(PathBuf),
     /// The plan cannot be carried out.
     #[error("{step}: {reason}")]
     Malformed {
@@ -190,8 +191,8 @@ pub enum LaunchError {
     #[error("the process {}", died(*.0))]
     Died(Option<i32>),
     /// The process was killed because it was not the command's after this time, which is enough for everything but a disk that hangs.
-    #[error("the process did not start within {} s", START_DEADLINE.as_secs())]
-    Late,
+    #[error("the process did not start within {} s", START_TIMEOUT.as_secs())]
+    StartTimeout,
     /// The keeper failed.
     #[error(transparent)]
     Keeper(#[from] ExecError),
@@ -217,14 +218,14 @@ fn missing(name: &str) -> String {
 
 /// A command that cannot be executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unusable {
+pub struct NotExecutable {
     /// What the user called it.
     pub name: String,
     /// The kernel knows its format.
     pub known_format: bool,
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for NotExecutable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = if self.known_format {
             "permission denied"

@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, FileType, Gid, OFlags, Stat, Uid};
 use rustix::io::Errno;
 
-use crate::in_root::{DIRECTORY_MODE, InRoot, Links};
+use crate::in_root::{DIRECTORY_MODE, InRootPath, SymlinkPolicy};
 use crate::root::Root;
 
 /// What is under a path.
 #[derive(Debug)]
-pub struct Look {
+pub struct PathMetadata {
     /// The kernel's description.
     pub stat: Stat,
     /// What a link says.
     pub link: Option<PathBuf>,
 }
 
-impl Look {
+impl PathMetadata {
     /// The kind of file.
     #[must_use]
     pub fn kind(&self) -> FileType {
@@ -43,13 +43,13 @@ impl Root {
     ///
     /// # Errors
     /// When it cannot be looked at.
-    pub fn look(&self, path: &Path, follow: bool) -> io::Result<Option<Look>> {
-        let Some(inside) = InRoot::new(path) else {
+    pub fn metadata(&self, path: &Path, follow: bool) -> io::Result<Option<PathMetadata>> {
+        let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
         let mut flags = OFlags::PATH;
         flags.set(OFlags::NOFOLLOW, !follow);
-        let found = match inside.open(self.as_fd(), flags, Links::Inside) {
+        let found = match inside.open(self.as_fd(), flags, SymlinkPolicy::FollowInRoot) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
             found => found?,
         };
@@ -58,30 +58,35 @@ impl Root {
             .then(|| rustix::fs::readlinkat(&found, c"", Vec::new()))
             .transpose()?;
         let link = link.map(|text| PathBuf::from(std::ffi::OsString::from_vec(text.into_bytes())));
-        Ok(Some(Look { stat, link }))
+        Ok(Some(PathMetadata { stat, link }))
     }
 
     /// Opens a directory; what is missing of it is made, for this user and group.
     ///
     /// # Errors
     /// When something else is in the way, or the disk refuses.
-    pub fn make_directory(&self, path: &Path, owner: (u32, u32)) -> io::Result<OwnedFd> {
+    pub fn create_dir_all(&self, path: &Path, owner: (u32, u32)) -> io::Result<OwnedFd> {
         let mut so_far = PathBuf::from("/");
         for part in path.components() {
             so_far.push(part);
-            let Some(inside) = InRoot::new(&so_far) else {
+            let Some(inside) = InRootPath::new(&so_far) else {
                 return Err(io::ErrorKind::InvalidInput.into());
             };
             if inside
-                .open(self.as_fd(), OFlags::PATH | OFlags::DIRECTORY, Links::Inside)
+                .open(
+                    self.as_fd(),
+                    OFlags::PATH | OFlags::DIRECTORY,
+                    SymlinkPolicy::FollowInRoot,
+                )
                 .err()
                 != Some(Errno::NOENT)
             {
                 continue;
             }
-            let made = inside.directory(self.as_fd(), DIRECTORY_MODE, Links::Inside)?;
+            let created =
+                inside.open_or_create_dir(self.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?;
             let (user, group) = (Uid::from_raw(owner.0), Gid::from_raw(owner.1));
-            rustix::fs::chownat(&made, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
+            rustix::fs::chownat(&created, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
         }
         let found = self.directory(path)?;
         found.ok_or_else(|| io::ErrorKind::NotADirectory.into())
@@ -91,8 +96,8 @@ impl Root {
     ///
     /// # Errors
     /// When it is longer, or no file.
-    pub fn file(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
-        match self.look(path, true)? {
+    pub fn read_if_exists(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
+        match self.metadata(path, true)? {
             Some(_) => self.read_bytes(path, limit).map(Some),
             None => Ok(None),
         }

@@ -15,20 +15,20 @@ use crate::nft::{self, NetworkConfig};
 struct Family {
     program: &'static str,
     /// The kernel's list of tables that the older way has.
-    old_tables: &'static str,
+    legacy_tables: &'static str,
     /// The kernel's number for it.
     number: u8,
 }
 
 const IPV4: Family = Family {
     program: "iptables",
-    old_tables: "/proc/thread-self/net/ip_tables_names",
+    legacy_tables: "/proc/thread-self/net/ip_tables_names",
     number: 2,
 };
 
 const IPV6: Family = Family {
     program: "ip6tables",
-    old_tables: "/proc/thread-self/net/ip6_tables_names",
+    legacy_tables: "/proc/thread-self/net/ip6_tables_names",
     number: 10,
 };
 
@@ -38,40 +38,41 @@ const FIREWALLD_TABLE: &str = "firewalld";
 const ZONE: &str = "trusted";
 
 /// How long it may wait for others who change rules, in seconds.
-const PATIENCE: &str = "10";
+const LOCK_TIMEOUT_SECONDS: &str = "10";
 
 /// The chain of forwarded packets, and the one for rules of the host's owner, which is to have the first word.
 const FORWARD: &str = "FORWARD";
-const OF_OWNER: &str = "DOCKER-USER";
+const USER_CHAIN: &str = "DOCKER-USER";
 
 /// Longest name of a chain.
-const NAME_LIMIT: usize = 28;
+const MAX_CHAIN_NAME_LEN: usize = 28;
 
 /// Has the host's firewall let the packets of these networks through. Without such a firewall nothing is done.
-pub(crate) fn admit(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
-    trust(networks)?;
-    IPV4.admit(table, &networks.iter().collect::<Vec<_>>())?;
-    let six: Vec<&NetworkConfig> = networks.iter().filter(|network| network.ipv6.is_some()).collect();
-    if six.is_empty() {
+pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+    add_to_trusted_zone(networks)?;
+    IPV4.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
+    let ipv6_networks: Vec<&NetworkConfig> =
+        networks.iter().filter(|network| network.ipv6.is_some()).collect();
+    if ipv6_networks.is_empty() {
         return Ok(());
     }
-    IPV6.admit(table, &six)
+    IPV6.allow_networks(table, &ipv6_networks)
 }
 
-/// Takes back what [`admit`] has added. What firewalld was told goes with the bridges.
-pub(crate) fn retire(table: &str) -> Result<(), NetworkError> {
-    IPV4.retire(table)?;
-    IPV6.retire(table)
+/// Takes back what [`allow_networks`] has added. What firewalld was told goes with the bridges.
+pub(crate) fn remove_rules(table: &str) -> Result<(), NetworkError> {
+    IPV4.remove_rules(table)?;
+    IPV6.remove_rules(table)
 }
 
 /// Puts the bridges into firewalld's zone, where it runs. One that its owner has put into another zone stays there.
-pub(crate) fn trust(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
-    let Some(rules) = nft::OtherRules::of(FIREWALLD_TABLE)? else {
+pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+    let Some(rules) = nft::TableRules::read(FIREWALLD_TABLE)? else {
         return Ok(());
     };
     for network in networks {
         let name = &network.bridge.name;
-        if !rules.name(name) {
+        if !rules.mentions(name) {
             let interface = format!("--change-interface={name}");
             run(FIREWALLD, &[&format!("--zone={ZONE}"), &interface])?;
         }
@@ -80,8 +81,8 @@ pub(crate) fn trust(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
 }
 
 impl Family {
-    fn admit(self, table: &str, networks: &[&NetworkConfig]) -> Result<(), NetworkError> {
-        if !self.is_there()? {
+    fn allow_networks(self, table: &str, networks: &[&NetworkConfig]) -> Result<(), NetworkError> {
+        if !self.has_filter_table()? {
             return Ok(());
         }
         let forward = self.call(&["-S", FORWARD])?;
@@ -90,15 +91,15 @@ impl Family {
             return Ok(());
         }
         let chain = chain(table);
-        let rule = |way: &str, network: &NetworkConfig| {
-            format!("-A {chain} {way} {} -j ACCEPT", network.bridge.name)
+        let rule = |direction: &str, network: &NetworkConfig| {
+            format!("-A {chain} {direction} {} -j ACCEPT", network.bridge.name)
         };
         let wanted: Vec<String> = networks
             .iter()
             .flat_map(|network| [rule("-i", network), rule("-o", network)])
             .collect();
-        let there = match self.call(&["-S", &chain]) {
-            Ok(there) => there,
+        let existing = match self.call(&["-S", &chain]) {
+            Ok(existing) => existing,
             Err(_) => match self.call(&["-N", &chain]) {
                 Ok(_) => String::new(),
                 // It is there: the list could not be had while somebody else changed it.
@@ -106,40 +107,40 @@ impl Family {
             },
         };
         // All of them accept: their order does not matter.
-        let there: BTreeSet<&str> = there.lines().filter(|line| line.starts_with("-A ")).collect();
+        let existing: BTreeSet<&str> = existing.lines().filter(|line| line.starts_with("-A ")).collect();
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
-        for rule in there.difference(&wanted) {
-            let words = rule.split(' ').skip(1);
-            self.call(&std::iter::once("-D").chain(words).collect::<Vec<_>>())?;
+        for rule in existing.difference(&wanted) {
+            let args = rule.split(' ').skip(1);
+            self.call(&std::iter::once("-D").chain(args).collect::<Vec<_>>())?;
         }
-        for rule in wanted.difference(&there) {
+        for rule in wanted.difference(&existing) {
             self.call(&rule.split(' ').collect::<Vec<_>>())?;
         }
-        self.place(&rules, &chain)
+        self.position_jump(&rules, &chain)
     }
 
     /// Has the chain asked behind that of the host's owner.
-    fn place(self, rules: &[&str], chain: &str) -> Result<(), NetworkError> {
+    fn position_jump(self, rules: &[&str], chain: &str) -> Result<(), NetworkError> {
         let place = |target: &str| {
             let jump = format!("-A {FORWARD} -j {target}");
             rules.iter().position(|rule| *rule == jump)
         };
-        let (ours, owners) = (place(chain), place(OF_OWNER));
-        if ours.is_some() && ours > owners {
+        let (ours, user_jump) = (place(chain), place(USER_CHAIN));
+        if ours.is_some() && ours > user_jump {
             return Ok(());
         }
         if ours.is_some() {
             self.call(&["-D", FORWARD, "-j", chain])?;
         }
         // Rules are counted from one. What was before the owner's has moved up if it was ours.
-        let behind = owners.map_or(1, |place| place + 2 - usize::from(ours.is_some()));
-        self.call(&["-I", FORWARD, &behind.to_string(), "-j", chain])
+        let rule_number = user_jump.map_or(1, |index| index + 2 - usize::from(ours.is_some()));
+        self.call(&["-I", FORWARD, &rule_number.to_string(), "-j", chain])
             .map(drop)
     }
 
-    fn retire(self, table: &str) -> Result<(), NetworkError> {
+    fn remove_rules(self, table: &str) -> Result<(), NetworkError> {
         let chain = chain(table);
-        if !self.is_there()? || self.call(&["-S", &chain]).is_err() {
+        if !self.has_filter_table()? || self.call(&["-S", &chain]).is_err() {
             return Ok(());
         }
         if self.call(&["-C", FORWARD, "-j", &chain]).is_ok() {
@@ -150,13 +151,13 @@ impl Family {
     }
 
     /// Whether the host has such a chain at all: to ask the program would make one.
-    fn is_there(self) -> Result<bool, NetworkError> {
-        let old = std::fs::read_to_string(self.old_tables).unwrap_or_default();
+    fn has_filter_table(self) -> Result<bool, NetworkError> {
+        let old = std::fs::read_to_string(self.legacy_tables).unwrap_or_default();
         Ok(old.lines().any(|table| table == "filter") || nft::has_filter(self.number)?)
     }
 
     fn call(self, arguments: &[&str]) -> Result<String, NetworkError> {
-        run(self.program, &[&["-w", PATIENCE], arguments].concat())
+        run(self.program, &[&["-w", LOCK_TIMEOUT_SECONDS], arguments].concat())
     }
 }
 
@@ -167,15 +168,15 @@ fn chain(table: &str) -> String {
     } else {
         format!("BERTH-{name}")
     };
-    name.chars().take(NAME_LIMIT).collect()
+    name.chars().take(MAX_CHAIN_NAME_LEN).collect()
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, NetworkError> {
     let failed = || NetworkError::kernel(format!("{program} {}", arguments.join(" ")));
-    let asked = Command::new(program).args(arguments).output().map_err(failed())?;
-    if !asked.status.success() {
-        let said = String::from_utf8_lossy(&asked.stderr).trim().to_owned();
-        return Err(failed()(io::Error::other(said)));
+    let output = Command::new(program).args(arguments).output().map_err(failed())?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(failed()(io::Error::other(stderr)));
     }
-    Ok(String::from_utf8_lossy(&asked.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -8,15 +8,15 @@ use rustix::pipe::{PipeFlags, pipe_with};
 
 /// The engine's end. If it is dropped unused, as when the engine dies, the stage fails.
 #[derive(Debug)]
-pub(crate) struct Opener(OwnedFd);
+pub(crate) struct GateOpener(OwnedFd);
 
 /// A closed gate, which is for the stage, and its opener.
-pub(crate) fn new() -> Result<(OwnedFd, Opener), Errno> {
+pub(crate) fn new() -> Result<(OwnedFd, GateOpener), Errno> {
     let (gate, opener) = pipe_with(PipeFlags::CLOEXEC)?;
-    Ok((gate, Opener(opener)))
+    Ok((gate, GateOpener(opener)))
 }
 
-impl Opener {
+impl GateOpener {
     pub(crate) fn open(self) {
         // It fails only if nobody waits any more.
         let _ = retry_on_intr(|| rustix::io::write(&self.0, &[1]));
@@ -24,7 +24,7 @@ impl Opener {
 }
 
 /// Waits until the gate is open. It allocates nothing.
-pub(crate) fn pass(gate: BorrowedFd<'_>) -> Result<(), Errno> {
+pub(crate) fn wait(gate: BorrowedFd<'_>) -> Result<(), Errno> {
     match retry_on_intr(|| rustix::io::read(gate, &mut [0]))? {
         0 => Err(Errno::NETDOWN),
         _ => Ok(()),

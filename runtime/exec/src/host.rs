@@ -17,31 +17,31 @@ use std::path::Path;
 use berth_plan::{DeviceControl, Endpoint, HostStep, IdMap};
 use rustix::fs::OFlags;
 
-use crate::dns_sockets::{self, NameSockets};
+use crate::dns_sockets::{self, DnsSockets};
 use crate::error::ExecError;
 use crate::netlink::{self, Protocol};
-use crate::nft::Published;
+use crate::nft::PortForward;
 use crate::ports::{self, Reservation};
-use crate::published_ports::{PortRow, PublishedPorts};
+use crate::published_ports::{PublishedPorts, PublishedRange};
 use crate::service_sockets::{ServiceSocket, open_services};
 
-pub(crate) use cgroup::{empty, processes, remove_shared};
-pub(crate) use delegation::settle;
+pub(crate) use cgroup::{kill_and_remove, processes, remove_shared};
+pub(crate) use delegation::move_to_cgroup;
 pub(crate) use freezer::Freezer;
-pub use network::NewNetwork;
+pub use network::PendingNetwork;
 pub(crate) use usage::read as usage;
 pub use usage::{CpuUsage, IoCount, MemoryUsage, Usage};
 
 /// The file of version 2 that says which controllers the groups below have.
-const HANDED_DOWN: &str = "cgroup.subtree_control";
+const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 
 /// What host steps hold that is no file of the kernel's.
 #[derive(Debug, Default)]
 pub(crate) struct HostResources {
     /// It may still lack its interface.
-    pub(crate) network: Option<NewNetwork>,
+    pub(crate) network: Option<PendingNetwork>,
     pub(crate) ports: Vec<Reservation>,
-    pub(crate) names: Option<NameSockets>,
+    pub(crate) dns_sockets: Option<DnsSockets>,
     pub(crate) services: Vec<ServiceSocket>,
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct HostResources {
 #[derive(Debug)]
 pub(crate) struct StepFailure {
     /// The place of the step that failed.
-    pub(crate) place: usize,
+    pub(crate) index: usize,
     /// So many of the first steps may be done, or half done.
-    pub(crate) begun: usize,
+    pub(crate) started: usize,
     pub(crate) source: ExecError,
 }
 
@@ -59,41 +59,41 @@ pub(crate) struct StepFailure {
 ///
 /// # Errors
 /// The step that failed; nothing is undone.
-pub(crate) fn carry_out(
+pub(crate) fn run_steps(
     steps: &[HostStep],
     table: &PublishedPorts,
-    begun: Option<NewNetwork>,
+    started: Option<PendingNetwork>,
 ) -> Result<HostResources, StepFailure> {
-    let mut made = HostResources::default();
-    let users = steps.iter().find_map(users_of);
+    let mut resources = HostResources::default();
+    let users = steps.iter().find_map(id_map_of);
     let wanted = steps
         .iter()
         .enumerate()
-        .find_map(|(place, step)| Some((place + 1, network_of(step)?)));
+        .find_map(|(index, step)| Some((index + 1, network_of(step)?)));
     let mut network = wanted.map(|(_, endpoint)| {
-        let begun = begun.filter(|network| network.is(endpoint, users));
-        begun.unwrap_or_else(|| NewNetwork::begin(endpoint.cloned(), users))
+        let started = started.filter(|network| network.matches(endpoint, users));
+        started.unwrap_or_else(|| PendingNetwork::start(endpoint.cloned(), users))
     });
-    let failed = |place: usize, source: ExecError| StepFailure {
-        place,
-        begun: wanted.map_or(0, |(begun, _)| begun).max(place + 1),
+    let failed = |index: usize, source: ExecError| StepFailure {
+        index,
+        started: wanted.map_or(0, |(started, _)| started).max(index + 1),
         source,
     };
-    let mut place = 0;
-    while let Some(step) = steps.get(place) {
-        let ports: Vec<PortRow> = steps[place..].iter().map_while(published).collect();
+    let mut index = 0;
+    while let Some(step) = steps.get(index) {
+        let ports: Vec<PublishedRange> = steps[index..].iter().map_while(published).collect();
         if ports.is_empty() {
-            carry_out_one(step, &mut made, &mut network).map_err(|error| failed(place, error))?;
-            place += 1;
+            run_step(step, &mut resources, &mut network).map_err(|error| failed(index, error))?;
+            index += 1;
         } else {
             // All ports together.
-            let free = ports.iter().try_for_each(PortRow::check_free);
+            let free = ports.iter().try_for_each(PublishedRange::check_free);
             free.and_then(|()| table.publish(&ports))
-                .map_err(|error| failed(place, error.into()))?;
-            place += ports.len();
+                .map_err(|error| failed(index, error.into()))?;
+            index += ports.len();
         }
     }
-    Ok(made)
+    Ok(resources)
 }
 
 /// The place that a step makes a network for, none for a network without one.
@@ -106,7 +106,7 @@ pub(crate) fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
 }
 
 /// The users that a step is about.
-fn users_of(step: &HostStep) -> Option<IdMap> {
+fn id_map_of(step: &HostStep) -> Option<IdMap> {
     if let HostStep::Users { map } = step {
         Some(*map)
     } else {
@@ -114,10 +114,10 @@ fn users_of(step: &HostStep) -> Option<IdMap> {
     }
 }
 
-fn carry_out_one(
+fn run_step(
     step: &HostStep,
-    made: &mut HostResources,
-    network: &mut Option<NewNetwork>,
+    resources: &mut HostResources,
+    network: &mut Option<PendingNetwork>,
 ) -> Result<(), ExecError> {
     match step {
         HostStep::Relabel { path, label } => relabel::relabel(path, label),
@@ -134,10 +134,10 @@ fn carry_out_one(
                 None => Ok(()),
             }
         }
-        HostStep::MakeCgroup { path, shared } => cgroup::make(path, *shared),
+        HostStep::MakeCgroup { path, shared } => cgroup::create(path, *shared),
         HostStep::InheritCpuset { path } => cgroup::inherit_cpuset(path),
-        HostStep::WriteCgroup { path, value } if path.ends_with(HANDED_DOWN) => {
-            delegation::hand_down(path, value)
+        HostStep::WriteCgroup { path, value } if path.ends_with(SUBTREE_CONTROL) => {
+            delegation::enable_controllers(path, value)
         }
         HostStep::WriteCgroup { path, value } => cgroup::write(path, value),
         HostStep::DeviceRules { path, by, rules } => match by {
@@ -145,28 +145,31 @@ fn carry_out_one(
             DeviceControl::V2Program => device::attach_program(path, rules),
         },
         HostStep::ReservePort { .. } => {
-            made.ports.extend(reserve(step)?);
+            resources.ports.extend(reserve(step)?);
             Ok(())
         }
         HostStep::Network { .. } | HostStep::LonelyNetwork => {
-            made.network = network.take();
-            Ok(made
+            resources.network = network.take();
+            Ok(resources
                 .network
                 .as_mut()
-                .map_or(Ok(()), NewNetwork::wait_for_namespaces)?)
+                .map_or(Ok(()), PendingNetwork::wait_for_namespaces)?)
         }
         HostStep::Join { endpoint } => {
             // The first interface comes first.
-            made.network.as_mut().map_or(Ok(()), NewNetwork::finish)?;
-            netlink::join(namespace(made)?, endpoint)?;
+            resources
+                .network
+                .as_mut()
+                .map_or(Ok(()), PendingNetwork::finish)?;
+            netlink::join(namespace(resources)?, endpoint)?;
             Ok(())
         }
         HostStep::Names => {
-            made.names = Some(dns_sockets::open_names(namespace(made)?)?);
+            resources.dns_sockets = Some(dns_sockets::open_dns_sockets(namespace(resources)?)?);
             Ok(())
         }
         HostStep::Services { ports } => {
-            made.services = open_services(namespace(made)?, ports)?;
+            resources.services = open_services(namespace(resources)?, ports)?;
             Ok(())
         }
         // Made, or taken together, by the caller.
@@ -174,12 +177,12 @@ fn carry_out_one(
     }
 }
 
-fn namespace(made: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
+fn namespace(resources: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
     let missing = || ExecError::Io {
         doing: "joining a network before one was made".to_owned(),
         source: std::io::ErrorKind::NotFound.into(),
     };
-    let namespaces = made.network.as_ref().and_then(NewNetwork::namespaces);
+    let namespaces = resources.network.as_ref().and_then(PendingNetwork::namespaces);
     Ok(namespaces.ok_or_else(missing)?.network.as_fd())
 }
 
@@ -197,7 +200,7 @@ pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError>
 }
 
 /// What a step publishes, if it does.
-pub(crate) fn published(step: &HostStep) -> Option<PortRow> {
+pub(crate) fn published(step: &HostStep) -> Option<PublishedRange> {
     let HostStep::Publish {
         protocol,
         host_address,
@@ -209,14 +212,14 @@ pub(crate) fn published(step: &HostStep) -> Option<PortRow> {
     else {
         return None;
     };
-    let first = Published {
+    let first = PortForward {
         protocol: protocol_of(*protocol),
         host_address: *host_address,
         host_port: *host_port,
         address: *address,
         port: *port,
     };
-    Some(PortRow { first, more: *more })
+    Some(PublishedRange { first, more: *more })
 }
 
 pub(crate) fn protocol_of(protocol: berth_plan::Protocol) -> Protocol {
@@ -254,9 +257,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_keeps_its_inode() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("hosts");
+    fn write_file_keeps_inode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
         write_file(&path, 0o644, "a long text").unwrap();
         let before = fs::metadata(&path).unwrap();
         write_file(&path, 0o600, "short").unwrap();
@@ -264,25 +267,22 @@ mod tests {
         assert_eq!(before.ino(), after.ino());
         assert_eq!((before.mode() & 0o777, after.mode() & 0o777), (0o644, 0o600));
         assert_eq!(fs::read_to_string(&path).unwrap(), "short");
-        std::os::unix::fs::symlink(&path, place.path().join("link")).unwrap();
-        write_file(&place.path().join("link"), 0o600, "").unwrap_err();
+        std::os::unix::fs::symlink(&path, dir.path().join("link")).unwrap();
+        write_file(&dir.path().join("link"), 0o600, "").unwrap_err();
     }
 
     #[test]
-    fn the_failing_step_is_named() {
-        let folder = tempfile::tempdir().unwrap();
+    fn failure_identifies_the_step() {
+        let dir = tempfile::tempdir().unwrap();
         let write = |path: &Path| HostStep::WriteFile {
             path: path.to_owned(),
             mode: 0o600,
             content: String::new(),
             owner: None,
         };
-        let steps = [
-            write(&folder.path().join("file")),
-            write(Path::new("/nowhere/file")),
-        ];
-        let failed = carry_out(&steps, &PublishedPorts::new("none"), None).unwrap_err();
-        assert_eq!((failed.place, failed.begun), (1, 2));
+        let steps = [write(&dir.path().join("file")), write(Path::new("/nowhere/file"))];
+        let failed = run_steps(&steps, &PublishedPorts::new("none"), None).unwrap_err();
+        assert_eq!((failed.index, failed.started), (1, 2));
         assert_eq!(failed.source.to_string(), "writing /nowhere/file");
     }
 }

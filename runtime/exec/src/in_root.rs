@@ -1,6 +1,6 @@
 //! Paths inside of a container's root: resolved by the kernel so that no symlink of an image leads out of it.
 
-mod missing;
+mod create_missing;
 
 use std::ffi::{CStr, CString};
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -9,36 +9,36 @@ use std::path::{Component, Path};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
-use missing::RelativePath;
+use create_missing::RelativePath;
 
 /// How often a resolution is tried again that a rename elsewhere has disturbed.
-const TRIES: u32 = 16;
+const MAX_ATTEMPTS: u32 = 16;
 
 /// The mode of directories that are made on the way to a mount point.
 pub(crate) const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// How strictly a path is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Links {
+pub(crate) enum SymlinkPolicy {
     /// Followed, with the container's root as the root.
-    Inside,
+    FollowInRoot,
     /// Refused with ELOOP.
-    Refused,
+    Reject,
 }
 
-impl Links {
+impl SymlinkPolicy {
     fn flags(self) -> ResolveFlags {
         let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         match self {
-            Self::Inside => inside,
-            Self::Refused => inside | ResolveFlags::NO_SYMLINKS,
+            Self::FollowInRoot => inside,
+            Self::Reject => inside | ResolveFlags::NO_SYMLINKS,
         }
     }
 }
 
 /// An absolute path of the container, taken apart beforehand: using it allocates nothing.
 #[derive(Debug)]
-pub(crate) struct InRoot {
+pub(crate) struct InRootPath {
     /// `a/b/c`
     path: CString,
     /// `a/b`
@@ -47,7 +47,7 @@ pub(crate) struct InRoot {
     name: CString,
 }
 
-impl InRoot {
+impl InRootPath {
     /// Takes an absolute path without `.` and `..`; `None` for others.
     pub(crate) fn new(path: &Path) -> Option<Self> {
         let mut components = path.components();
@@ -80,18 +80,31 @@ impl InRoot {
     }
 
     /// Opens the path.
-    pub(crate) fn open(&self, root: BorrowedFd<'_>, flags: OFlags, links: Links) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open(
+        &self,
+        root: BorrowedFd<'_>,
+        flags: OFlags,
+        links: SymlinkPolicy,
+    ) -> Result<OwnedFd, Errno> {
         open(root, self.relative(), flags, links)
     }
 
     /// The directory that the last name is in, opened, and that name.
     pub(crate) fn parent(&self, root: BorrowedFd<'_>) -> Result<(OwnedFd, &CStr), Errno> {
         let flags = OFlags::PATH | OFlags::DIRECTORY;
-        Ok((open(root, &self.parent, flags, Links::Inside)?, &self.name))
+        Ok((
+            open(root, &self.parent, flags, SymlinkPolicy::FollowInRoot)?,
+            &self.name,
+        ))
     }
 
     /// Opens the directory; what is missing of the path is made.
-    pub(crate) fn directory(&self, root: BorrowedFd<'_>, mode: Mode, links: Links) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open_or_create_dir(
+        &self,
+        root: BorrowedFd<'_>,
+        mode: Mode,
+        links: SymlinkPolicy,
+    ) -> Result<OwnedFd, Errno> {
         match self.open(root, OFlags::PATH | OFlags::DIRECTORY, links) {
             Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.directory(mode),
             found => found,
@@ -99,7 +112,11 @@ impl InRoot {
     }
 
     /// Opens the file; what is missing is made, the file empty.
-    pub(crate) fn file(&self, root: BorrowedFd<'_>, links: Links) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open_or_create_file(
+        &self,
+        root: BorrowedFd<'_>,
+        links: SymlinkPolicy,
+    ) -> Result<OwnedFd, Errno> {
         const MODE: Mode = Mode::from_raw_mode(0o644);
         match self.open(root, OFlags::PATH, links) {
             Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.file(MODE),
@@ -108,11 +125,11 @@ impl InRoot {
     }
 }
 
-fn open(root: BorrowedFd<'_>, path: &CStr, flags: OFlags, links: Links) -> Result<OwnedFd, Errno> {
+fn open(root: BorrowedFd<'_>, path: &CStr, flags: OFlags, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
     let mut tries = 1;
     loop {
         match openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), links.flags()) {
-            Err(Errno::AGAIN | Errno::INTR) if tries < TRIES => tries += 1,
+            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_ATTEMPTS => tries += 1,
             result => return result,
         }
     }
@@ -127,81 +144,94 @@ mod tests {
     use super::*;
 
     fn root() -> (tempfile::TempDir, OwnedFd) {
-        let place = tempfile::tempdir().unwrap();
-        let fd = fs::File::open(place.path()).unwrap().into();
-        (place, fd)
+        let dir = tempfile::tempdir().unwrap();
+        let fd = fs::File::open(dir.path()).unwrap().into();
+        (dir, fd)
     }
 
-    fn path(text: &str) -> InRoot {
-        InRoot::new(Path::new(text)).unwrap()
+    fn path(text: &str) -> InRootPath {
+        InRootPath::new(Path::new(text)).unwrap()
     }
 
     #[test]
-    fn only_absolute_clean_paths_are_taken() {
+    fn accepts_only_normalized_absolute_paths() {
         for bad in ["", "a", "./a", "/../a", "/a/../b"] {
-            assert!(InRoot::new(Path::new(bad)).is_none(), "{bad}");
+            assert!(InRootPath::new(Path::new(bad)).is_none(), "{bad}");
         }
         assert_eq!(path("/").relative(), c".");
         assert_eq!(path("/a/b").relative(), c"a/b");
     }
 
     #[test]
-    fn missing_parts_are_made() {
-        let (place, fd) = root();
+    fn missing_components_are_created() {
+        let (dir, fd) = root();
         path("/a/b/c")
-            .directory(fd.as_fd(), DIRECTORY_MODE, Links::Inside)
+            .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)
             .unwrap();
-        assert!(place.path().join("a/b/c").is_dir());
-        path("/a/x/file").file(fd.as_fd(), Links::Inside).unwrap();
-        assert_eq!(fs::read(place.path().join("a/x/file")).unwrap(), b"");
+        assert!(dir.path().join("a/b/c").is_dir());
+        path("/a/x/file")
+            .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
+            .unwrap();
+        assert_eq!(fs::read(dir.path().join("a/x/file")).unwrap(), b"");
     }
 
     #[test]
-    fn links_stay_inside_or_are_refused() {
-        let (place, fd) = root();
+    fn symlinks_stay_in_root_or_are_rejected() {
+        let (dir, fd) = root();
         let outside = tempfile::tempdir().unwrap();
-        symlink(outside.path(), place.path().join("out")).unwrap();
-        symlink("/../../../etc", place.path().join("up")).unwrap();
-        fs::create_dir(place.path().join("etc")).unwrap();
-        let made = path("/up/made").directory(fd.as_fd(), DIRECTORY_MODE, Links::Inside);
-        made.unwrap();
-        assert!(place.path().join("etc/made").is_dir());
+        symlink(outside.path(), dir.path().join("out")).unwrap();
+        symlink("/../../../etc", dir.path().join("up")).unwrap();
+        fs::create_dir(dir.path().join("etc")).unwrap();
+        let created =
+            path("/up/made").open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot);
+        created.unwrap();
+        assert!(dir.path().join("etc/made").is_dir());
         let error = path("/up/made")
-            .directory(fd.as_fd(), DIRECTORY_MODE, Links::Refused)
+            .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::Reject)
             .unwrap_err();
         assert_eq!(error, Errno::LOOP);
     }
 
     #[test]
-    fn what_links_name_is_made_inside() {
-        let (place, fd) = root();
+    fn dangling_symlink_targets_are_created_in_root() {
+        let (dir, fd) = root();
         let outside = tempfile::tempdir().unwrap();
-        let inside = |path: &Path| place.path().join(path.strip_prefix("/").unwrap());
-        symlink(outside.path(), place.path().join("out")).unwrap();
+        let inside = |path: &Path| dir.path().join(path.strip_prefix("/").unwrap());
+        symlink(outside.path(), dir.path().join("out")).unwrap();
         path("/out/made/by")
-            .directory(fd.as_fd(), DIRECTORY_MODE, Links::Inside)
+            .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(fs::read_dir(outside.path()).unwrap().next().is_none());
         assert!(inside(outside.path()).join("made/by").is_dir());
         // As images have them: the zone of the clock, and sockets in a directory that comes with the start.
-        fs::create_dir_all(place.path().join("etc")).unwrap();
-        fs::create_dir_all(place.path().join("var")).unwrap();
-        symlink("../usr/zones/UTC", place.path().join("etc/localtime")).unwrap();
-        symlink("/run", place.path().join("var/run")).unwrap();
-        symlink("var/run/app", place.path().join("app")).unwrap();
-        path("/etc/localtime").file(fd.as_fd(), Links::Inside).unwrap();
-        assert!(place.path().join("usr/zones/UTC").is_file());
-        path("/app/a.sock").file(fd.as_fd(), Links::Inside).unwrap();
-        assert!(place.path().join("run/app/a.sock").is_file());
+        fs::create_dir_all(dir.path().join("etc")).unwrap();
+        fs::create_dir_all(dir.path().join("var")).unwrap();
+        symlink("../usr/zones/UTC", dir.path().join("etc/localtime")).unwrap();
+        symlink("/run", dir.path().join("var/run")).unwrap();
+        symlink("var/run/app", dir.path().join("app")).unwrap();
+        path("/etc/localtime")
+            .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
+            .unwrap();
+        assert!(dir.path().join("usr/zones/UTC").is_file());
+        path("/app/a.sock")
+            .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
+            .unwrap();
+        assert!(dir.path().join("run/app/a.sock").is_file());
         // One that is never there, and ones that are not to be followed.
-        symlink("b", place.path().join("a")).unwrap();
-        symlink("a", place.path().join("b")).unwrap();
-        symlink("nowhere", place.path().join("c")).unwrap();
-        let made = |text: &str, links| path(text).directory(fd.as_fd(), DIRECTORY_MODE, links);
-        assert_eq!(made("/a", Links::Inside).unwrap_err(), Errno::LOOP);
-        assert_eq!(made("/c/d", Links::Refused).unwrap_err(), Errno::LOOP);
-        assert!(!place.path().join("nowhere").exists());
+        symlink("b", dir.path().join("a")).unwrap();
+        symlink("a", dir.path().join("b")).unwrap();
+        symlink("nowhere", dir.path().join("c")).unwrap();
+        let created = |text: &str, links| path(text).open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, links);
+        assert_eq!(
+            created("/a", SymlinkPolicy::FollowInRoot).unwrap_err(),
+            Errno::LOOP
+        );
+        assert_eq!(created("/c/d", SymlinkPolicy::Reject).unwrap_err(), Errno::LOOP);
+        assert!(!dir.path().join("nowhere").exists());
         let long = format!("/{}", "x/".repeat(2_100));
-        assert_eq!(made(&long, Links::Inside).unwrap_err(), Errno::NAMETOOLONG);
+        assert_eq!(
+            created(&long, SymlinkPolicy::FollowInRoot).unwrap_err(),
+            Errno::NAMETOOLONG
+        );
     }
 }

@@ -12,29 +12,29 @@ use nix::unistd::Pid;
 use crate::spawn::UnblockedCommand;
 
 /// As shells have it: the command is not there.
-const NOT_FOUND: i32 = 127;
+const EXIT_NOT_FOUND: i32 = 127;
 
 /// The command cannot be executed.
-const NOT_EXECUTABLE: i32 = 126;
+const EXIT_NOT_EXECUTABLE: i32 = 126;
 
 /// What stands for the end by a signal, before its number.
-const SIGNALLED: i32 = 128;
+const EXIT_SIGNAL_BASE: i32 = 128;
 
 /// Runs the words behind `--` to their end.
-pub fn run(words: impl Iterator<Item = OsString>) -> ! {
-    let mut words = words.skip_while(|word| word != "--").skip(1);
-    let Some(program) = words.next() else {
-        exit(NOT_FOUND);
+pub fn run(args: impl Iterator<Item = OsString>) -> ! {
+    let mut args = args.skip_while(|arg| arg != "--").skip(1);
+    let Some(program) = args.next() else {
+        exit(EXIT_NOT_FOUND);
     };
     // Waited for below, one after the other; none has an effect by itself.
     let all = SigSet::all();
     if all.thread_block().is_err() {
-        exit(NOT_EXECUTABLE);
+        exit(EXIT_NOT_EXECUTABLE);
     }
     // A group of its own: what a terminal sends reaches it once, not twice.
     let start = UnblockedCommand {
         program: &program,
-        words: words.collect(),
+        args: args.collect(),
         streams: [None; 3],
         has_own_group: true,
     };
@@ -45,10 +45,14 @@ pub fn run(words: impl Iterator<Item = OsString>) -> ! {
             let text = format!("init: exec {}: {error}\n", program.to_string_lossy());
             let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
             let missing = error.kind() == std::io::ErrorKind::NotFound;
-            exit(if missing { NOT_FOUND } else { NOT_EXECUTABLE });
+            exit(if missing {
+                EXIT_NOT_FOUND
+            } else {
+                EXIT_NOT_EXECUTABLE
+            });
         }
     };
-    give_terminal(child);
+    set_foreground(child);
     loop {
         match all.wait() {
             Ok(Signal::SIGCHLD) => reap(child),
@@ -62,7 +66,7 @@ pub fn run(words: impl Iterator<Item = OsString>) -> ! {
 }
 
 /// The terminal, if there is one, is the command's; it may have been stopped for reading too early.
-fn give_terminal(child: Pid) {
+fn set_foreground(child: Pid) {
     let stdin = rustix::stdio::stdin();
     let group = rustix::process::Pid::from_raw(child.as_raw());
     if let (true, Some(group)) = (rustix::termios::isatty(stdin), group)
@@ -79,7 +83,7 @@ fn reap(child: Pid) {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::Exited(pid, code)) if pid == child => status = Some(code),
             Ok(WaitStatus::Signaled(pid, signal, _)) if pid == child => {
-                status = Some(SIGNALLED + signal as i32);
+                status = Some(EXIT_SIGNAL_BASE + signal as i32);
             }
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => break,
             Ok(_) | Err(_) => {}

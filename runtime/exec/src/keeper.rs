@@ -21,36 +21,36 @@ use rustix::io::Errno;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::protocol::{Ended, Failure, Known, Message};
+use crate::protocol::{ContainerRecord, ExitRecord, Message, StartFailure};
 use crate::reexec;
-use crate::stage::{FIRST_OTHER, REPORT};
+use crate::stage::{FIRST_OTHER_FD, REPORT_FD};
 use crate::sys;
-pub(crate) use start::{START_DEADLINE, parse_plan};
+pub(crate) use start::{START_TIMEOUT, parse_plan};
 
 use client::Client;
-use container::{Container, Phase, Watched};
+use container::{Container, Phase, WatchedFd};
 use daemon::Daemon;
 use log_file::LogFile;
 use orphans::OrphanGroups;
 use poller::{Poller, Source};
 
 /// How often deadlines are looked at while there are any. Nothing that depends on it is exact.
-const TICK: Duration = Duration::from_millis(50);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What is read of a stream at a time: one container's turn, then it is the next one's.
-const CHUNK: usize = 64 * 1024;
+const READ_CHUNK_BYTES: usize = 64 * 1024;
 
 /// The most logs of containers that are gone which wait for room to tell of missing lines; for another one the last is given up.
-const MAX_UNSETTLED: usize = 1024;
+const MAX_PENDING_LOGS: usize = 1024;
 
 /// What lists of processes show.
-pub(crate) const NAME: &CStr = c"berth-keeper";
+pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 
 /// The kernel kills it for memory after everything else. Without the right to ask for that it stays as it is.
-const LAST_TO_DIE: &str = "-999";
+const OOM_SCORE_ADJ: &str = "-999";
 
 /// The exit code of a process that was not started as a keeper.
-const NO_KEEPER: i32 = 2;
+const EXIT_NOT_A_KEEPER: i32 = 2;
 
 /// All that the keeper has.
 #[derive(Debug)]
@@ -62,15 +62,15 @@ struct Keeper {
     clients: BTreeMap<u64, Client>,
     next_client: u64,
     /// Processes that have handed over to another one and end now.
-    helpers: BTreeMap<u64, Watched>,
+    helpers: BTreeMap<u64, WatchedFd>,
     next_helper: u64,
     orphan_groups: OrphanGroups,
     /// Logs of containers that are gone, which lack lines and had no room to say so.
-    unsettled: Vec<LogFile>,
+    pending_logs: Vec<LogFile>,
     /// Something has a deadline.
-    timed: bool,
+    has_deadlines: bool,
     /// Ends when the last container has.
-    ending: bool,
+    shutting_down: bool,
     /// What is being read, for all streams in turn.
     buffer: Vec<u8>,
     open_files: (u64, u64),
@@ -81,20 +81,20 @@ struct Keeper {
 /// nothing is held for it.
 pub fn run() -> ! {
     // Itself again, as a stage.
-    if let Some(open_files) = reexec::asked(std::env::args().skip(2)) {
+    if let Some(open_files) = reexec::parse_stage_args(std::env::args().skip(2)) {
         reexec::run(open_files);
     }
     let keeper = set_up();
     let code = match keeper.map(Keeper::serve) {
         Ok(Ok(())) => 0,
         // Nobody listens to a keeper: its exit code is all that it can say.
-        Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(NO_KEEPER),
+        Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(EXIT_NOT_A_KEEPER),
     };
     std::process::exit(code)
 }
 
 fn set_up() -> Result<Keeper, Errno> {
-    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_OTHER)?;
+    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_OTHER_FD)?;
     if !rustix::net::sockopt::socket_acceptconn(&listener)? {
         return Err(Errno::NOTSOCK);
     }
@@ -103,17 +103,17 @@ fn set_up() -> Result<Keeper, Errno> {
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
     // The number is a stage's: nothing of ours may get it. Kept open for good.
-    sys::move_to(null.as_fd(), REPORT)?;
-    if std::os::fd::AsRawFd::as_raw_fd(&null) == REPORT {
+    sys::dup_to(null.as_fd(), REPORT_FD)?;
+    if std::os::fd::AsRawFd::as_raw_fd(&null) == REPORT_FD {
         let _ = std::os::fd::IntoRawFd::into_raw_fd(null);
     }
     rustix::process::setsid()?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     rustix::process::chdir(c"/")?;
-    rustix::thread::set_name(NAME)?;
+    rustix::thread::set_name(PROCESS_NAME)?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    let _ = std::fs::write("/proc/self/oom_score_adj", LAST_TO_DIE);
-    let open_files = many_files();
+    let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ);
+    let open_files = raise_nofile_limit();
     rustix::fs::fcntl_setfl(&listener, OFlags::NONBLOCK)?;
     let mut poller = Poller::new()?;
     poller.watch_input(listener.as_fd(), Source::Listener)?;
@@ -127,10 +127,10 @@ fn set_up() -> Result<Keeper, Errno> {
         helpers: BTreeMap::new(),
         next_helper: 0,
         orphan_groups: OrphanGroups::default(),
-        unsettled: Vec::new(),
-        timed: false,
-        ending: false,
-        buffer: vec![0; CHUNK],
+        pending_logs: Vec::new(),
+        has_deadlines: false,
+        shutting_down: false,
+        buffer: vec![0; READ_CHUNK_BYTES],
         open_files,
         child_stack: sys::ChildStack::new()?,
     })
@@ -143,7 +143,7 @@ pub fn since_boot() -> Duration {
 }
 
 /// Takes all that is allowed for itself; containers get what there was before.
-fn many_files() -> (u64, u64) {
+fn raise_nofile_limit() -> (u64, u64) {
     let before = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: before.maximum,
@@ -159,18 +159,18 @@ impl Keeper {
     fn serve(mut self) -> Result<(), Errno> {
         let mut greeted = false;
         // A look goes through all containers, so it does not follow each event.
-        let mut next_look = Instant::now();
+        let mut next_check = Instant::now();
         loop {
             let timeout = self
-                .timed
-                .then(|| next_look.saturating_duration_since(Instant::now()));
+                .has_deadlines
+                .then(|| next_check.saturating_duration_since(Instant::now()));
             for (source, flags) in self.poller.wait(timeout)? {
                 greeted |= matches!(source, Source::Daemon);
                 self.handle(source, flags);
             }
-            if self.timed && Instant::now() >= next_look {
-                self.look_at_deadlines();
-                next_look = Instant::now() + TICK;
+            if self.has_deadlines && Instant::now() >= next_check {
+                self.check_deadlines();
+                next_check = Instant::now() + DEADLINE_CHECK_INTERVAL;
             }
             if self.is_done(greeted) {
                 return Ok(());
@@ -180,8 +180,8 @@ impl Keeper {
 
     /// Without a daemon and without anything to hold for one there is no use for a keeper.
     fn is_done(&self, greeted: bool) -> bool {
-        if self.ending {
-            return !self.containers.values().any(Container::lives);
+        if self.shutting_down {
+            return !self.containers.values().any(Container::is_alive);
         }
         greeted && self.daemon.is_none() && self.containers.is_empty()
     }
@@ -191,66 +191,66 @@ impl Keeper {
             Source::Listener => self.accept(),
             Source::Daemon => self.serve_daemon(flags),
             Source::Report(id) => self.read_report(&id),
-            Source::Helper(number) => self.helper_ended(number),
-            Source::Process(id) => self.process_ended(&id),
+            Source::Helper(number) => self.on_helper_exit(number),
+            Source::Process(id) => self.on_process_exit(&id),
             Source::Output(id, stream) => self.read_output(&id, stream),
             Source::Input(id) => self.write_input(&id),
             Source::Client(number) => self.serve_client(number, flags),
         }
     }
 
-    fn look_at_deadlines(&mut self) {
+    fn check_deadlines(&mut self) {
         let now = Instant::now();
-        let mut timed = false;
+        let mut has_deadlines = false;
         for container in self.containers.values() {
             if let Phase::Starting { deadline, .. } = &container.phase {
-                timed = true;
+                has_deadlines = true;
                 if now >= *deadline {
                     container.kill();
                 }
             }
-            if let Some(deadline) = container.runs_until.filter(|_| container.lives()) {
-                timed = true;
+            if let Some(deadline) = container.kill_deadline.filter(|_| container.is_alive()) {
+                has_deadlines = true;
                 if since_boot() >= deadline {
                     container.kill();
                 }
             }
         }
-        timed |= self.end_half_closed(now);
-        timed |= self.orphan_groups.remain();
-        timed |= self.settle_logs(now);
-        self.timed = timed;
+        has_deadlines |= self.expire_half_closed(now);
+        has_deadlines |= self.orphan_groups.poll();
+        has_deadlines |= self.retry_loss_notices(now);
+        self.has_deadlines = has_deadlines;
     }
 
     /// Has logs tell of the lines that they lack. True while some have no room for it.
-    fn settle_logs(&mut self, now: Instant) -> bool {
-        self.unsettled.retain_mut(|log| !log.settle(now));
-        let mut lacking = !self.unsettled.is_empty();
+    fn retry_loss_notices(&mut self, now: Instant) -> bool {
+        self.pending_logs.retain_mut(|log| !log.retry_loss_notice(now));
+        let mut pending = !self.pending_logs.is_empty();
         for log in self
             .containers
             .values_mut()
             .filter_map(|container| container.log.as_mut())
             // Only these are written to: after each clone the first write to a page of memory is a fault.
-            .filter(|log| log.lacks_lines())
+            .filter(|log| log.has_unreported_loss())
         {
-            lacking |= !log.settle(now);
+            pending |= !log.retry_loss_notice(now);
         }
-        lacking
+        pending
     }
 
     /// Lets go of a container.
-    fn take_out(&mut self, id: &str) -> Option<Container> {
+    fn remove_container(&mut self, id: &str) -> Option<Container> {
         let mut container = self.containers.remove(id)?;
-        if let Some(log) = container.log.take().filter(LogFile::lacks_lines) {
-            self.unsettled.truncate(MAX_UNSETTLED - 1);
-            self.unsettled.push(log);
-            self.timed = true;
+        if let Some(log) = container.log.take().filter(LogFile::has_unreported_loss) {
+            self.pending_logs.truncate(MAX_PENDING_LOGS - 1);
+            self.pending_logs.push(log);
+            self.has_deadlines = true;
         }
         Some(container)
     }
 
     /// The process has ended: its streams are read to their ends, then its end is told.
-    fn process_ended(&mut self, id: &str) {
+    fn on_process_exit(&mut self, id: &str) {
         // Whether it has been the command's is known before its end is.
         self.read_report(id);
         let Some(container) = self.containers.get_mut(id) else {
@@ -262,7 +262,7 @@ impl Keeper {
         if let Phase::Starting { .. } = container.phase {
             // It has said all that it will ever say, although the process that it took over from may not have ended
             // yet and keep the report open.
-            self.stage_is_done(id);
+            self.finish_start(id);
         }
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -270,31 +270,31 @@ impl Keeper {
         let at = crate::log::nanos(std::time::SystemTime::now());
         container.drop_process(&mut self.poller);
         if let Some((number, mut failure)) = container.failed.take() {
-            if let Failure::Died { signal, .. } = &mut failure {
+            if let StartFailure::Died { signal, .. } = &mut failure {
                 *signal = status.signal;
             }
-            self.timed |= self.orphan_groups.look_for(container.pid);
+            self.has_deadlines |= self.orphan_groups.track(container.pid);
             let phase = std::mem::replace(&mut container.phase, Phase::Failed);
             drop(phase);
             self.drop_container(id);
-            self.answer_to(number, crate::protocol::Response::Failed(failure));
+            self.respond_to_start(number, crate::protocol::Response::Failed(failure));
             return;
         }
         self.finish_output(id);
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
-        let exit = Ended {
+        let exit = ExitRecord {
             code: status.code,
             signal: status.signal,
-            oom_killed: container.was_killed_for_memory(),
+            oom_killed: container.was_oom_killed(),
             at,
         };
-        container.phase = Phase::Ended(exit);
+        container.phase = Phase::Exited(exit);
         let forgotten = container.forgotten;
-        self.end_clients(id);
+        self.drain_clients(id);
         if forgotten {
-            self.take_out(id);
+            self.remove_container(id);
             return;
         }
         self.notify_daemon(&Message::Exited {
@@ -303,23 +303,23 @@ impl Keeper {
         });
     }
 
-    fn helper_ended(&mut self, number: u64) {
-        let ended = |helper: &Watched| crate::reap::reap(&helper.fd).is_some();
+    fn on_helper_exit(&mut self, number: u64) {
+        let ended = |helper: &WatchedFd| crate::reap::reap(&helper.fd).is_some();
         if self.helpers.get(&number).is_some_and(ended)
             && let Some(mut helper) = self.helpers.remove(&number)
         {
-            helper.forget(&mut self.poller);
+            helper.unwatch(&mut self.poller);
         }
     }
 
     /// A start that came to nothing: its clients wait on, for the next one or for being forgotten.
     fn drop_container(&mut self, id: &str) {
-        if let Some(mut container) = self.take_out(id) {
+        if let Some(mut container) = self.remove_container(id) {
             container.drop_streams(&mut self.poller);
         }
     }
 
-    fn known(&self) -> Vec<Known> {
+    fn container_states(&self) -> Vec<ContainerRecord> {
         let known = |(id, container): (&String, &Container)| {
             if container.forgotten {
                 // Its end will not be told, so nobody may count on it.
@@ -328,14 +328,14 @@ impl Keeper {
             let exit = match &container.phase {
                 Phase::Starting { .. } | Phase::Running => None,
                 Phase::Failed => return None,
-                Phase::Ended(exit) => Some(*exit),
+                Phase::Exited(exit) => Some(*exit),
             };
-            Some(Known {
+            Some(ContainerRecord {
                 id: id.clone(),
                 pid: container.pid,
                 started_at: container.started_at,
                 exit,
-                inside: container.inside.clone(),
+                inside: container.parent_container.clone(),
             })
         };
         self.containers.iter().filter_map(known).collect()

@@ -13,12 +13,12 @@
 //! any number of engines; the next one connects to it and adopts what runs. A keeper for each container, as other runtimes have, would
 //! cost a process for each.
 
+mod cgroups;
 mod connection;
 mod failures;
-mod groups;
 mod keeper_process;
+mod network_repair;
 mod networks;
-mod upkeep;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,18 +34,18 @@ use std::time::{Duration, Instant, SystemTime};
 use berth_plan::Plan;
 use rustix::fs::MemfdFlags;
 
-use crate::conntrack::LeftAddresses;
-use crate::dns_sockets::NameSockets;
+use crate::conntrack::ReleasedAddresses;
+use crate::dns_sockets::DnsSockets;
+use crate::endpoint_registry::{EndpointRegistry, NetnsOwner};
 use crate::error::{ExecError, LaunchError};
 use crate::firewall;
-use crate::host::{self, HostResources, NewNetwork};
-use crate::keepers::LivingKeeper;
+use crate::host::{self, HostResources, PendingNetwork};
+use crate::keeper_discovery::RunningKeeper;
 use crate::log::from_nanos;
 use crate::memfd::seal;
 use crate::netlink::BridgeConfig;
-use crate::places::{Inside, Places};
 use crate::ports::Reservation;
-use crate::protocol::{Ask, Ended, Known, MAX_ID, Response};
+use crate::protocol::{ContainerRecord, ExitRecord, KeeperCommand, MAX_ID_BYTES, Response};
 use crate::published_ports::PublishedPorts;
 use crate::root::Root;
 use crate::service_sockets::ServiceSocket;
@@ -53,11 +53,11 @@ use crate::{nft, reexec, rollback};
 use connection::Connection;
 use failures::launch_error;
 use keeper_process::KeeperProcess;
-use upkeep::Bridges;
-pub use upkeep::LastLook;
+use network_repair::Bridges;
+pub use network_repair::NetworkRepairState;
 
 /// Reports on their way to the engine; at the bound the keeper keeps the next ones.
-const REPORTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 
 const SIGKILL: i32 = 9;
 
@@ -81,7 +81,7 @@ pub struct HostConfig {
 
 /// News of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Report {
+pub enum KeeperEvent {
     /// It has ended. Its log is complete. The keeper remembers it until [`Launcher::forget`].
     Exited {
         /// Which.
@@ -106,7 +106,7 @@ pub struct Exit {
 
 /// A container that was there before this launcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Adopted {
+pub struct AdoptedContainer {
     /// Which.
     pub id: String,
     /// Its first process.
@@ -116,7 +116,7 @@ pub struct Adopted {
     /// How it ended, when it has.
     pub exit: Option<Exit>,
     /// The container that it was added to by [`Launcher::add`]; none for a container.
-    pub inside: Option<String>,
+    pub parent_container: Option<String>,
 }
 
 /// A container that has started.
@@ -130,7 +130,7 @@ pub struct Started {
 
 /// What a client is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Attach {
+pub struct AttachStreams {
     /// What it writes is the container's input.
     pub stdin: bool,
     /// It gets the output.
@@ -148,14 +148,14 @@ pub struct AttachedSocket {
     /// A stream socket.
     pub socket: OwnedFd,
     /// The process waits for whoever reads here. Without it an earlier keeper cuts off a reader that takes nothing for 10 seconds.
-    pub is_patient: bool,
+    pub has_backpressure: bool,
 }
 
 /// Starts containers and looks after them. Dropping it leaves them running, as a crash does.
 #[derive(Debug)]
 pub struct Launcher {
     config: HostConfig,
-    reports: SyncSender<Report>,
+    reports: SyncSender<KeeperEvent>,
     keeper: Mutex<KeeperProcess>,
     connection: Mutex<Arc<Connection>>,
     /// The reserved ports of each container.
@@ -164,17 +164,17 @@ pub struct Launcher {
     networks: Mutex<Vec<nft::NetworkConfig>>,
     bridges: Bridges,
     /// Where the containers are in them.
-    places: Places,
+    endpoints: EndpointRegistry,
     published: PublishedPorts,
-    guards: Mutex<nft::Guards>,
+    guards: Mutex<nft::ForwardingGuards>,
     /// Sockets of resolvers that nobody has taken yet, by container.
-    names: Mutex<BTreeMap<String, NameSockets>>,
+    dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
     /// The same for those of linked services.
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses of containers that have ended.
-    left: LeftAddresses,
+    released_addresses: ReleasedAddresses,
     /// The keeper is one of an earlier release, which does not wait for slow clients.
-    is_hurried: AtomicBool,
+    keeper_lacks_backpressure: AtomicBool,
 }
 
 /// A panic elsewhere has left nothing half-done here: every change is one insertion or removal.
@@ -190,29 +190,29 @@ impl Launcher {
     /// What the host lacks or refuses.
     pub fn open(
         config: HostConfig,
-        lost: Option<LivingKeeper>,
-        on_report: impl FnMut(Report) + Send + 'static,
-    ) -> Result<(Self, Vec<Adopted>), ExecError> {
+        lost: Option<RunningKeeper>,
+        on_report: impl FnMut(KeeperEvent) + Send + 'static,
+    ) -> Result<(Self, Vec<AdoptedContainer>), ExecError> {
         let networks = vec![nft::NetworkConfig::new(config.bridge.clone())];
         let bridges = Bridges::default();
-        let is_first = bridges.make(&networks[0])?;
-        let was_whole = nft::is_whole(&config.table, &networks)?;
+        let is_first = bridges.ensure(&networks[0])?;
+        let was_intact = nft::is_intact(&config.table, &networks)?;
         nft::ensure_networks(&config.table, &networks)?;
-        if !was_whole {
+        if !was_intact {
             // Somebody may have removed all tables of the host while there was no engine.
-            nft::Guards::kept(&config.run_dir).restore()?;
+            nft::ForwardingGuards::saved(&config.run_dir).restore()?;
         }
-        let guards = nft::Guards::find()?;
-        guards.keep(&config.run_dir);
-        let (reports, queue) = sync_channel(REPORTS);
+        let guards = nft::ForwardingGuards::find()?;
+        guards.save(&config.run_dir);
+        let (reports, queue) = sync_channel(EVENT_QUEUE_CAPACITY);
         thread::Builder::new()
             .name("reports".to_owned())
-            .spawn(move || pass_on(&queue, on_report))
+            .spawn(move || dispatch_events(&queue, on_report))
             .map_err(ExecError::io("starting a thread"))?;
         let mut keeper = KeeperProcess::new(lost);
-        let (connection, known) = keeper.connect(&config, &reports)?;
+        let (connection, containers) = keeper.connect(&config, &reports)?;
         // The first container is to have a way out at once; what else there may be is looked after beside.
-        if let Err(error) = firewall::trust(&networks) {
+        if let Err(error) = firewall::add_to_trusted_zone(&networks) {
             tracing::warn!(%error, "the host's firewall may drop packets of containers");
         }
         let launcher = Self {
@@ -225,17 +225,17 @@ impl Launcher {
             ports: Mutex::new(BTreeMap::new()),
             networks: Mutex::new(networks),
             bridges,
-            places: Places::default(),
-            names: Mutex::new(BTreeMap::new()),
+            endpoints: EndpointRegistry::default(),
+            dns_sockets: Mutex::new(BTreeMap::new()),
             services: Mutex::new(BTreeMap::new()),
-            left: if is_first {
-                LeftAddresses::default()
+            released_addresses: if is_first {
+                ReleasedAddresses::default()
             } else {
-                LeftAddresses::after_another_daemon(Instant::now())
+                ReleasedAddresses::after_takeover(Instant::now())
             },
-            is_hurried: AtomicBool::new(false),
+            keeper_lacks_backpressure: AtomicBool::new(false),
         };
-        Ok((launcher, known.into_iter().map(adopted).collect()))
+        Ok((launcher, containers.into_iter().map(adopted).collect()))
     }
 
     /// Whether there was no keeper to be found: nobody knows then how the containers that it may have had have ended.
@@ -257,12 +257,12 @@ impl Launcher {
         Ok(Arc::clone(&connection))
     }
 
-    fn ask(
+    fn request(
         &self,
-        ask: Ask,
+        ask: KeeperCommand,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<(Response, Option<OwnedFd>), ExecError> {
-        self.connection()?.ask(ask, descriptors)
+        self.connection()?.request(ask, descriptors)
     }
 
     /// Carries out a plan. Returns when the command runs. Its network may have been begun before the plan was known; one that
@@ -274,23 +274,23 @@ impl Launcher {
         &self,
         plan: &Plan,
         root: Root,
-        network: Option<NewNetwork>,
+        network: Option<PendingNetwork>,
     ) -> Result<Started, LaunchError> {
-        self.start_until(plan, root, network, None)
+        self.start_with_deadline(plan, root, network, None)
     }
 
     /// The same for a container that the keeper kills at a time of [`crate::keeper::since_boot`], whatever becomes of this process.
     ///
     /// # Errors
     /// Also when that time has passed, or the keeper is of a build without deadlines.
-    pub fn start_until(
+    pub fn start_with_deadline(
         &self,
         plan: &Plan,
         root: Root,
-        network: Option<NewNetwork>,
+        network: Option<PendingNetwork>,
         deadline: Option<Duration>,
     ) -> Result<Started, LaunchError> {
-        if plan.id.len() > MAX_ID {
+        if plan.id.len() > MAX_ID_BYTES {
             return Err(LaunchError::Malformed {
                 step: "the plan".to_owned(),
                 reason: "the id is too long".to_owned(),
@@ -299,22 +299,22 @@ impl Launcher {
         let HostResources {
             mut network,
             ports,
-            names,
+            dns_sockets: names,
             services,
         } = self.prepare_host(plan, network)?;
-        self.forget_old_flows(rollback::addresses(&plan.host));
-        let started = self.hand_over(plan, Some(&root), network.as_mut(), deadline);
+        self.flush_stale_flows(rollback::addresses(&plan.host));
+        let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
         // A stage whose gate stayed shut does not know why.
-        let started = finish(network.as_mut(), plan).and(started);
+        let started = wait_for_network(network.as_mut(), plan).and(started);
         drop(network);
         drop(root);
         if let Ok(started) = &started {
             let endpoints = rollback::endpoints(&plan.host).cloned().collect();
-            self.places
-                .set(&plan.id, Inside::Container(started.pid), endpoints);
+            self.endpoints
+                .set(&plan.id, NetnsOwner::Container(started.pid), endpoints);
             lock(&self.ports).insert(plan.id.clone(), ports);
             if let Some(names) = names {
-                lock(&self.names).insert(plan.id.clone(), names);
+                lock(&self.dns_sockets).insert(plan.id.clone(), names);
             }
             if !services.is_empty() {
                 lock(&self.services).insert(plan.id.clone(), services);
@@ -327,22 +327,26 @@ impl Launcher {
     }
 
     /// Carries out the host's steps. What somebody has taken away from all containers is made anew then.
-    fn prepare_host(&self, plan: &Plan, network: Option<NewNetwork>) -> Result<HostResources, LaunchError> {
-        let carry_out = |network| {
-            let made = host::carry_out(&plan.host, &self.published, network);
-            made.inspect_err(|failed| self.undo(plan, failed.begun))
+    fn prepare_host(
+        &self,
+        plan: &Plan,
+        network: Option<PendingNetwork>,
+    ) -> Result<HostResources, LaunchError> {
+        let run_steps = |network| {
+            let result = host::run_steps(&plan.host, &self.published, network);
+            result.inspect_err(|failed| self.undo(plan, failed.started))
         };
-        let made = match carry_out(network) {
-            Err(failed) if failed.source.is_of_something_gone() => {
-                self.mend();
-                carry_out(None)
+        let result = match run_steps(network) {
+            Err(failed) if failed.source.is_missing_interface_or_table() => {
+                self.repair_networks();
+                run_steps(None)
             }
-            made => made,
+            result => result,
         };
-        made.map_err(|failed| LaunchError::Host {
+        result.map_err(|failed| LaunchError::Host {
             step: plan
                 .host
-                .get(failed.place)
+                .get(failed.index)
                 .map(ToString::to_string)
                 .unwrap_or_default(),
             source: failed.source,
@@ -354,9 +358,9 @@ impl Launcher {
     ///
     /// # Errors
     /// The step that failed, by name, and why; [`ExecError::NotRunning`] without a running container.
-    pub fn add(&self, plan: &Plan) -> Result<Started, LaunchError> {
-        checked(&plan.id)?;
-        self.hand_over(plan, None, None, None)
+    pub fn exec(&self, plan: &Plan) -> Result<Started, LaunchError> {
+        checked_id(&plan.id)?;
+        self.send_to_keeper(plan, None, None, None)
     }
 
     fn undo(&self, plan: &Plan, count: usize) {
@@ -366,35 +370,35 @@ impl Launcher {
     }
 
     /// The network and user namespaces belong to the container alone after this. Users come with a network only.
-    fn hand_over(
+    fn send_to_keeper(
         &self,
         plan: &Plan,
         root: Option<&Root>,
-        mut network: Option<&mut NewNetwork>,
+        mut network: Option<&mut PendingNetwork>,
         deadline: Option<Duration>,
     ) -> Result<Started, LaunchError> {
-        let written = written(plan)?;
+        let plan_file = plan_memfd(plan)?;
         let connection = self.connection()?;
-        if !connection.knows.gates || reexec::is_traced(plan) {
-            finish(network.as_deref_mut(), plan)?;
+        if !connection.features.gates || reexec::may_be_traced(plan) {
+            wait_for_network(network.as_deref_mut(), plan)?;
         }
-        let gate = network.as_deref().and_then(NewNetwork::gate);
+        let gate = network.as_deref().and_then(PendingNetwork::gate);
         let mut descriptors = Vec::from_iter(gate);
-        descriptors.push(written.as_fd());
+        descriptors.push(plan_file.as_fd());
         descriptors.extend(root.map(Root::as_fd));
-        if let Some(namespaces) = network.as_deref().and_then(NewNetwork::namespaces) {
+        if let Some(namespaces) = network.as_deref().and_then(PendingNetwork::namespaces) {
             descriptors.push(namespaces.network.as_fd());
             descriptors.extend(namespaces.users.as_ref().map(AsFd::as_fd));
         }
         let ask = match deadline {
-            _ if gate.is_some() => Ask::StartGated { deadline },
-            None => Ask::Start,
-            Some(deadline) if connection.knows.deadlines => Ask::StartUntil { deadline },
+            _ if gate.is_some() => KeeperCommand::StartGated { deadline },
+            None => KeeperCommand::Start,
+            Some(deadline) if connection.features.deadlines => KeeperCommand::StartUntil { deadline },
             Some(_) => return Err(ExecError::KeeperWithoutDeadlines.into()),
         };
-        connection.expect(&plan.id);
-        let answer = connection.ask(ask, &descriptors);
-        let failed = match answer {
+        connection.track(&plan.id);
+        let response = connection.request(ask, &descriptors);
+        let failed = match response {
             Ok((Response::Started { pid, at }, _)) => {
                 return Ok(Started {
                     pid: pid.cast_unsigned(),
@@ -406,30 +410,31 @@ impl Launcher {
             Err(error) => {
                 // It may run by now, or soon; nobody wants it any more.
                 let id = || plan.id.clone();
-                let killed = connection.send(Ask::Signal {
+                let killed = connection.send(KeeperCommand::Signal {
                     id: id(),
                     signal: SIGKILL,
                 });
-                if let Err(error) = killed.and_then(|()| connection.send(Ask::Forget { id: id() })) {
+                if let Err(error) = killed.and_then(|()| connection.send(KeeperCommand::Forget { id: id() }))
+                {
                     tracing::debug!(container = plan.id, %error, "a start was not taken back");
                 }
                 error.into()
             }
         };
-        connection.unexpect(&plan.id);
+        connection.untrack(&plan.id);
         Err(failed)
     }
 
-    /// Gives a container of [`Launcher::start_until`] a later deadline, or none. An earlier one has no effect.
+    /// Gives a container of [`Launcher::start_with_deadline`] a later deadline, or none. An earlier one has no effect.
     ///
     /// # Errors
     /// When the keeper cannot be reached.
-    pub fn postpone(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
-        let (id, connection) = (checked(id)?, self.connection()?);
-        if !connection.knows.deadlines {
+    pub fn extend_deadline(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
+        let (id, connection) = (checked_id(id)?, self.connection()?);
+        if !connection.features.deadlines {
             return Ok(());
         }
-        connection.send(Ask::Postpone { id, deadline })
+        connection.send(KeeperCommand::Postpone { id, deadline })
     }
 
     /// Sends a signal to the container's first process.
@@ -437,24 +442,24 @@ impl Launcher {
     /// # Errors
     /// [`ExecError::NotRunning`] when there is none.
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), ExecError> {
-        let ask = Ask::Signal {
-            id: checked(id)?,
+        let ask = KeeperCommand::Signal {
+            id: checked_id(id)?,
             signal,
         };
-        let (answer, _) = self.ask(ask, &[])?;
-        if answer == Response::NotRunning {
+        let (response, _) = self.request(ask, &[])?;
+        if response == Response::NotRunning {
             return Err(ExecError::NotRunning { id: id.to_owned() });
         }
-        done(&answer)
+        expect_done(&response)
     }
 
     /// Ends the wait of clients that are attached to a container which is removed.
     ///
     /// # Errors
     /// When the keeper cannot be reached.
-    pub fn dismiss_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
+    pub fn disconnect_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
         // An earlier keeper would take the last words of its run from them.
-        if has_run && self.is_hurried.load(Ordering::Relaxed) {
+        if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.forget(id)
@@ -465,8 +470,8 @@ impl Launcher {
     /// # Errors
     /// When the keeper cannot be reached.
     pub fn forget(&self, id: &str) -> Result<(), ExecError> {
-        let (answer, _) = self.ask(Ask::Forget { id: checked(id)? }, &[])?;
-        done(&answer)
+        let (response, _) = self.request(KeeperCommand::Forget { id: checked_id(id)? }, &[])?;
+        expect_done(&response)
     }
 
     /// Sets the size of a terminal, in characters.
@@ -474,13 +479,13 @@ impl Launcher {
     /// # Errors
     /// [`ExecError::NotRunning`], and [`ExecError::NoTerminal`] for what has none.
     pub fn resize(&self, id: &str, rows: u16, columns: u16) -> Result<(), ExecError> {
-        let ask = Ask::Resize {
-            id: checked(id)?,
+        let ask = KeeperCommand::Resize {
+            id: checked_id(id)?,
             rows,
             columns,
         };
-        let (answer, _) = self.ask(ask, &[])?;
-        match answer {
+        let (response, _) = self.request(ask, &[])?;
+        match response {
             Response::NotRunning => Err(ExecError::NotRunning { id: id.to_owned() }),
             Response::NoTerminal => Err(ExecError::NoTerminal { id: id.to_owned() }),
             Response::Done => Ok(()),
@@ -496,26 +501,30 @@ impl Launcher {
     ///
     /// # Errors
     /// [`ExecError::TooManyClients`] at the keeper's bound.
-    pub fn attach(&self, id: &str, attach: Attach) -> Result<AttachedSocket, ExecError> {
-        let Attach {
+    pub fn attach(&self, id: &str, attach: AttachStreams) -> Result<AttachedSocket, ExecError> {
+        let AttachStreams {
             stdin,
             stdout,
             stderr,
             raw,
         } = attach;
-        let ask = Ask::Attach {
-            id: checked(id)?,
+        let ask = KeeperCommand::Attach {
+            id: checked_id(id)?,
             stdin,
             stdout,
             stderr,
             raw,
             patient: true,
         };
-        match self.ask(ask, &[])? {
-            (answer @ (Response::Attached | Response::Done), Some(socket)) => {
-                let is_patient = answer == Response::Attached;
-                self.is_hurried.store(!is_patient, Ordering::Relaxed);
-                Ok(AttachedSocket { socket, is_patient })
+        match self.request(ask, &[])? {
+            (response @ (Response::Attached | Response::Done), Some(socket)) => {
+                let has_backpressure = response == Response::Attached;
+                self.keeper_lacks_backpressure
+                    .store(!has_backpressure, Ordering::Relaxed);
+                Ok(AttachedSocket {
+                    socket,
+                    has_backpressure,
+                })
             }
             (Response::TooManyClients, _) => Err(ExecError::TooManyClients),
             _ => Err(ExecError::Malformed),
@@ -527,10 +536,11 @@ impl Launcher {
     /// # Errors
     /// The first part that could not be undone; the others have been.
     pub fn cleanup(&self, plan: &Plan) -> Result<(), ExecError> {
-        self.places.remove(&plan.id);
+        self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
         let undone = rollback::undo(&plan.host, &self.published);
-        self.left.add(rollback::addresses(&plan.host), Instant::now());
+        self.released_addresses
+            .add(rollback::addresses(&plan.host), Instant::now());
         undone
     }
 
@@ -540,7 +550,7 @@ impl Launcher {
     /// # Errors
     /// The first part that could not be undone; the others have been.
     pub fn release(&self, plan: &Plan) -> Result<(), ExecError> {
-        self.places.remove(&plan.id);
+        self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
         rollback::release(&plan.host, &self.published)
     }
@@ -551,7 +561,8 @@ impl Launcher {
     /// When the kernel refuses to take it away.
     pub fn disconnect(&self, plan: &Plan) -> Result<(), ExecError> {
         let disconnected = rollback::disconnect_all(&plan.host);
-        self.left.add(rollback::addresses(&plan.host), Instant::now());
+        self.released_addresses
+            .add(rollback::addresses(&plan.host), Instant::now());
         disconnected
     }
 
@@ -568,7 +579,7 @@ impl Launcher {
         }
         self.thaw_all();
         if !connection.is_lost() {
-            connection.end()?;
+            connection.stop_keeper()?;
         }
         lock(&self.keeper).wait(&self.config)
     }
@@ -583,7 +594,7 @@ impl Launcher {
         let networks = std::mem::take(&mut *lock(&self.networks));
         self.published.clear();
         let table = nft::remove_table(&self.config.table).map_err(ExecError::from);
-        let firewall = firewall::retire(&self.config.table).map_err(ExecError::from);
+        let firewall = firewall::remove_rules(&self.config.table).map_err(ExecError::from);
         ended
             .and(table)
             .and(firewall)
@@ -599,8 +610,8 @@ impl Drop for Launcher {
 }
 
 /// Waits until a network has its interface.
-fn finish(network: Option<&mut NewNetwork>, plan: &Plan) -> Result<(), LaunchError> {
-    network.map_or(Ok(()), NewNetwork::finish).map_err(|error| {
+fn wait_for_network(network: Option<&mut PendingNetwork>, plan: &Plan) -> Result<(), LaunchError> {
+    network.map_or(Ok(()), PendingNetwork::finish).map_err(|error| {
         let step = plan.host.iter().find(|step| host::network_of(step).is_some());
         LaunchError::Host {
             step: step.map(ToString::to_string).unwrap_or_default(),
@@ -609,14 +620,14 @@ fn finish(network: Option<&mut NewNetwork>, plan: &Plan) -> Result<(), LaunchErr
     })
 }
 
-fn pass_on(queue: &Receiver<Report>, mut on_report: impl FnMut(Report)) {
+fn dispatch_events(queue: &Receiver<KeeperEvent>, mut on_report: impl FnMut(KeeperEvent)) {
     while let Ok(report) = queue.recv() {
         on_report(report);
     }
 }
 
-fn done(answer: &Response) -> Result<(), ExecError> {
-    if *answer == Response::Done {
+fn expect_done(response: &Response) -> Result<(), ExecError> {
+    if *response == Response::Done {
         Ok(())
     } else {
         Err(ExecError::Malformed)
@@ -624,24 +635,24 @@ fn done(answer: &Response) -> Result<(), ExecError> {
 }
 
 /// The keeper's messages have room for ids of this length only.
-fn checked(id: &str) -> Result<String, ExecError> {
-    if id.len() > MAX_ID {
+fn checked_id(id: &str) -> Result<String, ExecError> {
+    if id.len() > MAX_ID_BYTES {
         return Err(ExecError::NotRunning { id: id.to_owned() });
     }
     Ok(id.to_owned())
 }
 
-fn adopted(known: Known) -> Adopted {
-    Adopted {
-        id: known.id,
-        pid: known.pid.cast_unsigned(),
-        started_at: from_nanos(known.started_at),
-        exit: known.exit.map(exit),
-        inside: known.inside,
+fn adopted(state: ContainerRecord) -> AdoptedContainer {
+    AdoptedContainer {
+        id: state.id,
+        pid: state.pid.cast_unsigned(),
+        started_at: from_nanos(state.started_at),
+        exit: state.exit.map(exit),
+        parent_container: state.inside,
     }
 }
 
-fn exit(ended: Ended) -> Exit {
+fn exit(ended: ExitRecord) -> Exit {
     Exit {
         code: ended.code,
         signal: ended.signal,
@@ -651,7 +662,7 @@ fn exit(ended: Ended) -> Exit {
 }
 
 /// The plan as a file in memory: messages have no room for it.
-fn written(plan: &Plan) -> Result<OwnedFd, ExecError> {
+fn plan_memfd(plan: &Plan) -> Result<OwnedFd, ExecError> {
     let write = || -> std::io::Result<OwnedFd> {
         let bytes = serde_json::to_vec(plan)?;
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
@@ -669,7 +680,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_launcher_is_shared_by_threads() {
+    fn launcher_is_send_and_sync() {
         fn check<T: Send + Sync + std::fmt::Debug>() {}
         check::<Launcher>();
     }

@@ -7,23 +7,23 @@ mod apparmor;
 mod confine;
 mod devices;
 mod error;
-mod facts;
 mod files;
 mod firewall;
-mod keepers;
+mod host_info;
+mod keeper_discovery;
 mod launch;
 mod propagation;
 mod root;
-mod users;
+mod userns;
 
 // Host steps and their reverse.
 mod conntrack;
 mod dns_sockets;
+mod endpoint_registry;
 mod gate;
 mod host;
 pub mod netlink;
 pub mod nft;
-mod places;
 pub mod ports;
 mod published_ports;
 mod rollback;
@@ -50,23 +50,26 @@ mod stage;
 mod sys;
 
 pub use apparmor::load_default_profile;
-pub use confine::{close_others, filter_calls, give_up_root};
+pub use confine::{close_inherited_fds, drop_privileges, install_seccomp_filter};
 pub use devices::{all_devices, find_devices};
-pub use dns_sockets::{NameSockets, RESOLVER, open_names};
-pub use error::{ExecError, LaunchError, Unusable};
-pub use facts::{apparmor, facts};
-pub use files::Look;
-pub use host::{CpuUsage, IoCount, MemoryUsage, NewNetwork, Usage, write_file};
-pub use keepers::{LivingKeeper, living_keepers};
-pub use launch::{Adopted, Attach, AttachedSocket, Exit, HostConfig, LastLook, Launcher, Report, Started};
-pub use log::{ends as line_ends, lines_before, lines_of};
+pub use dns_sockets::{DnsSockets, RESOLVER, open_dns_sockets};
+pub use error::{ExecError, LaunchError, NotExecutable};
+pub use files::PathMetadata;
+pub use host::{CpuUsage, IoCount, MemoryUsage, PendingNetwork, Usage, write_file};
+pub use host_info::{apparmor, detect_host_info};
+pub use keeper_discovery::{RunningKeeper, running_keepers};
+pub use launch::{
+    AdoptedContainer, AttachStreams, AttachedSocket, Exit, HostConfig, KeeperEvent, Launcher,
+    NetworkRepairState, Started,
+};
+pub use log::{count_lines, count_newlines as line_ends, lines_before};
 pub use netlink::{BridgeConfig, NetworkError};
 pub use nft::NetworkConfig;
 pub use ports::RelaySocket;
 pub use propagation::check_propagation;
-pub use root::{AccountFiles, Root, RootLayers, forget_volatile};
+pub use root::{AccountFiles, Root, RootLayers, clear_volatile_marker};
 pub use rustix::fs::FileType;
 pub use service_sockets::{ServiceSocket, open_services};
 pub use spawn::UnblockedCommand;
 pub use sys::{unmap_large_buffers, unread};
-pub use users::Users;
+pub use userns::UserRemap;

@@ -5,10 +5,10 @@ mod count;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use count::LineCount;
-pub use count::{ends, lines_before, lines_of};
+pub use count::{count_lines, count_newlines, lines_before};
 
 /// Longer lines are cut in pieces of at most this, in bytes, as Docker does.
-const MAX_LINE: usize = 16 * 1024;
+const MAX_LINE_BYTES: usize = 16 * 1024;
 
 /// A character of UTF-8 has at most this many bytes after its first.
 const MAX_CONTINUATION: usize = 3;
@@ -49,13 +49,13 @@ pub(crate) fn frame_header(stream: Stream, length: u32) -> [u8; 8] {
 
 /// One output, cut into lines.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub(crate) struct LineSplitter {
     stream: Stream,
-    /// The beginning of a line, less than [`MAX_LINE`].
+    /// The beginning of a line, less than [`MAX_LINE_BYTES`].
     partial: Vec<u8>,
 }
 
-impl Lines {
+impl LineSplitter {
     pub(crate) fn new(stream: Stream) -> Self {
         Self {
             stream,
@@ -66,17 +66,17 @@ impl Lines {
     /// Takes output and appends the records of what is complete.
     pub(crate) fn push(&mut self, mut bytes: &[u8], time: &str, out: &mut Vec<u8>) {
         while !bytes.is_empty() {
-            let room = MAX_LINE - self.partial.len();
-            let (piece, complete) = match bytes.iter().take(room).position(|byte| *byte == b'\n') {
+            let space = MAX_LINE_BYTES - self.partial.len();
+            let (chunk, complete) = match bytes.iter().take(space).position(|byte| *byte == b'\n') {
                 Some(end) => (end + 1, true),
-                None => (room.min(bytes.len()), bytes.len() >= room),
+                None => (space.min(bytes.len()), bytes.len() >= space),
             };
-            let (piece, rest) = bytes.split_at(piece);
+            let (chunk, rest) = bytes.split_at(chunk);
             bytes = rest;
-            self.partial.extend_from_slice(piece);
+            self.partial.extend_from_slice(chunk);
             if complete {
                 // A character that is cut in two would be lost.
-                let left = self.partial.split_off(boundary(&self.partial));
+                let left = self.partial.split_off(utf8_boundary(&self.partial));
                 self.record(time, out);
                 self.partial = left;
             }
@@ -105,7 +105,7 @@ impl Lines {
 }
 
 /// Where a cut does not go through a character; the whole length for what is no UTF-8 anyway.
-fn boundary(bytes: &[u8]) -> usize {
+fn utf8_boundary(bytes: &[u8]) -> usize {
     let tail = bytes.iter().rev().take(MAX_CONTINUATION + 1);
     for (back, byte) in tail.enumerate() {
         let wanted = match byte {

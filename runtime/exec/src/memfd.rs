@@ -9,11 +9,11 @@ use rustix::fs::{SealFlags, fcntl_add_seals};
 use rustix::io::Errno;
 
 /// How long a file may be busy on an old kernel, and the pause between two tries.
-const SEAL_TIME: Duration = Duration::from_secs(5);
-const SEAL_PAUSE: Duration = Duration::from_millis(2);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
+const SEAL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What holds whatever is to come.
-const LASTING: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
+const BASE_SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
 
 /// Seals a file that is mapped nowhere.
 ///
@@ -21,7 +21,7 @@ const LASTING: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFl
 /// has all processors give back their hold on pages, and says that the file is busy while its own work on memory holds one:
 /// on a busy machine that may be always.
 pub(crate) fn seal(file: &File) -> io::Result<()> {
-    match fcntl_add_seals(file, LASTING | SealFlags::FUTURE_WRITE) {
+    match fcntl_add_seals(file, BASE_SEALS | SealFlags::FUTURE_WRITE) {
         // Kernels before 5.1 do not know it.
         Err(Errno::INVAL) => seal_writes(file),
         sealed => Ok(sealed?),
@@ -31,15 +31,15 @@ pub(crate) fn seal(file: &File) -> io::Result<()> {
 /// Whether a file has the seals that [`seal`] adds.
 pub(crate) fn is_sealed(file: &File) -> bool {
     rustix::fs::fcntl_get_seals(file).is_ok_and(|seals| {
-        seals.contains(LASTING) && seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE)
+        seals.contains(BASE_SEALS) && seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE)
     })
 }
 
 fn seal_writes(file: &File) -> io::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        match fcntl_add_seals(file, LASTING | SealFlags::WRITE) {
-            Err(Errno::BUSY) if begun.elapsed() < SEAL_TIME => thread::sleep(SEAL_PAUSE),
+        match fcntl_add_seals(file, BASE_SEALS | SealFlags::WRITE) {
+            Err(Errno::BUSY) if started.elapsed() < SEAL_TIMEOUT => thread::sleep(SEAL_RETRY_INTERVAL),
             sealed => return Ok(sealed?),
         }
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_changes_a_sealed_file() {
+    fn sealed_file_cannot_be_modified() {
         for seal in [seal, seal_writes] {
             let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
             let mut file = File::from(memfd_create("sealed", flags).unwrap());

@@ -2,15 +2,15 @@
 
 mod carrier;
 mod conntrack;
+mod container_netns;
 mod error;
-mod inside;
 mod route;
 mod route6;
-mod setting;
 mod subnets;
+mod sysctl;
 #[cfg(test)]
 mod tests;
-mod wiring;
+mod topology;
 
 use std::fmt;
 use std::fs::File;
@@ -18,35 +18,35 @@ use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use berth_netlink::{message, socket, ways};
+use berth_netlink::{message, route_lookup, socket};
 use nix::sched::{CloneFlags, setns, unshare};
 
 pub use berth_plan::{Endpoint, Endpoint6};
-pub(crate) use conntrack::forget_datagrams;
-pub use conntrack::forget_flows;
+pub use conntrack::flush_flows;
+pub(crate) use conntrack::flush_udp_flows;
+pub(crate) use container_netns::in_namespace;
+pub use container_netns::{join, namespace_of, set_default_route};
 pub use error::NetworkError;
-pub(crate) use inside::in_namespace;
-pub use inside::{join, namespace_of, reroute};
 pub(crate) use message::{Message, attribute, attributes, text};
 use route::Link;
-use setting::Settings;
-pub(crate) use setting::{get as get_setting, set as set_setting};
-pub(crate) use socket::{Changes, Family, Socket};
+pub(crate) use socket::{Family, InterfaceMonitor, Socket};
 pub(crate) use subnets::HostSubnets;
-pub use subnets::{Taken, subnet_of_bridge, taken_subnets};
-pub(crate) use wiring::{Port, Wiring};
+pub use subnets::{UsedSubnet, subnet_of_bridge, taken_subnets};
+use sysctl::Sysctls;
+pub(crate) use sysctl::{get as get_setting, set as set_setting};
+pub(crate) use topology::{LinkSnapshot, PortState};
 
 /// The kernel's limit for the name of an interface, in bytes.
 const INTERFACE_NAME_LIMIT: usize = 15;
 
 /// The longest prefix that leaves room for a gateway and one container.
-const LONGEST_PREFIX: u8 = 30;
+const MAX_PREFIX_LEN: u8 = 30;
 
 /// The longest packet where nothing says otherwise.
 const ETHERNET_MTU: u32 = 1500;
 
 /// The shortest prefix that is taken for a private network and not a mistake.
-const SHORTEST_PREFIX: u8 = 8;
+const MIN_PREFIX_LEN: u8 = 8;
 
 /// What a published port speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +90,7 @@ impl BridgeConfig {
         check_interface(&self.name)?;
         let network = self.network();
         let last = Ipv4Addr::from(u32::from(network) | !mask(self.prefix_len));
-        if !(SHORTEST_PREFIX..=LONGEST_PREFIX).contains(&self.prefix_len)
+        if !(MIN_PREFIX_LEN..=MAX_PREFIX_LEN).contains(&self.prefix_len)
             || self.address == network
             || self.address == last
             || self.address.is_loopback()
@@ -121,8 +121,8 @@ pub(crate) fn check_interface(name: &str) -> Result<(), NetworkError> {
 }
 
 pub(crate) fn check_name(kind: &'static str, name: &str, limit: usize) -> Result<(), NetworkError> {
-    let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.');
-    if (1..=limit).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(known) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.');
+    if (1..=limit).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(is_allowed) {
         Ok(())
     } else {
         Err(NetworkError::Name {
@@ -139,11 +139,11 @@ pub(crate) fn check_name(kind: &'static str, name: &str, limit: usize) -> Result
 /// When the name belongs to something else, the bridge has another address, another interface has addresses of the
 /// subnet, or the kernel refuses; a bridge that was made is gone again then.
 pub fn ensure_bridge(bridge: &BridgeConfig) -> Result<bool, NetworkError> {
-    ensure_bridge_among(bridge, &mut HostSubnets::default())
+    ensure_bridge_cached(bridge, &mut HostSubnets::default())
 }
 
 /// The same with what is known of the host already.
-pub(crate) fn ensure_bridge_among(
+pub(crate) fn ensure_bridge_cached(
     bridge: &BridgeConfig,
     subnets: &mut HostSubnets,
 ) -> Result<bool, NetworkError> {
@@ -186,14 +186,14 @@ fn set_bridge_up(
     let failed = || NetworkError::kernel(format!("making the bridge {name:?}"));
     if ours {
         // Before it is up: else it takes an IPv6 address of its own and listens to router advertisements.
-        setting::set_if_there(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
+        sysctl::set_if_exists(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
     }
     // Connections from 127.0.0.1 to a published port are routed to the bridge; the table drops what would abuse it.
-    setting::set(&format!("net/ipv4/conf/{name}/route_localnet"), "1")?;
+    sysctl::set(&format!("net/ipv4/conf/{name}/route_localnet"), "1")?;
     if ours {
         let mtu = match bridge.mtu {
             Some(mtu) => mtu,
-            None => way_out_mtu(socket).map_err(failed())?,
+            None => default_route_mtu(socket).map_err(failed())?,
         };
         route::set_mtu(socket, index, mtu).map_err(failed())?;
     }
@@ -203,7 +203,7 @@ fn set_bridge_up(
 
 /// The longest packet of the interface that the default route leads to: one that a container sends must fit through there,
 /// and in clouds and VPNs that is less than Ethernet takes.
-fn way_out_mtu(socket: &mut Socket) -> io::Result<u32> {
+fn default_route_mtu(socket: &mut Socket) -> io::Result<u32> {
     let mut routes = String::new();
     // The kernel lists routes by rising destination, and takes long to print hundreds: the default routes come first.
     for line in BufReader::new(File::open("/proc/thread-self/net/route")?).lines() {
@@ -213,14 +213,14 @@ fn way_out_mtu(socket: &mut Socket) -> io::Result<u32> {
         }
         routes.extend([line.as_str(), "\n"]);
     }
-    let Some(name) = way_out(&routes) else {
+    let Some(name) = default_route_interface(&routes) else {
         return Ok(ETHERNET_MTU);
     };
     Ok(route::link(socket, name)?.map_or(ETHERNET_MTU, |link| link.mtu))
 }
 
 /// The interface of the default route that counts, in the kernel's list: `Iface Destination Gateway Flags RefCnt Use Metric …`.
-fn way_out(routes: &str) -> Option<&str> {
+fn default_route_interface(routes: &str) -> Option<&str> {
     let defaults = routes.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let default = fields.get(1) == Some(&"00000000") && fields.get(7) == Some(&"00000000");
@@ -260,7 +260,7 @@ fn check_addresses(
                 });
             }
         } else if masked(other.address, shorter) == masked(bridge.address, shorter) {
-            let link = route::link_at(socket, other.index).map_err(failed())?;
+            let link = route::link_by_index(socket, other.index).map_err(failed())?;
             return Err(NetworkError::SubnetTaken {
                 subnet: format!("{}/{}", bridge.network(), bridge.prefix_len),
                 taken: taken(),
@@ -285,7 +285,7 @@ pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Res
         return delete(&mut socket, &link);
     }
     let failed = || NetworkError::kernel(format!("taking its addresses from the bridge {name:?}"));
-    setting::set_if_there(&format!("net/ipv4/conf/{name}/route_localnet"), "0")?;
+    sysctl::set_if_exists(&format!("net/ipv4/conf/{name}/route_localnet"), "0")?;
     let own = (IpAddr::V4(bridge.address), bridge.prefix_len);
     let ipv6 = ipv6.map(|(address, prefix_len)| (IpAddr::V6(address), prefix_len));
     for (address, prefix_len) in ipv6.into_iter().chain([own]) {
@@ -338,10 +338,10 @@ fn find(name: &str, kind: &'static str) -> Result<Option<(Socket, Link)>, Networ
 }
 
 fn index(socket: &mut Socket, name: &str) -> Result<u32, NetworkError> {
-    named(socket, name).map(|link| link.index)
+    link_by_name(socket, name).map(|link| link.index)
 }
 
-fn named(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
+fn link_by_name(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
     let found =
         route::link(socket, name).map_err(NetworkError::kernel(format!("looking up interface {name:?}")))?;
     found.ok_or_else(|| NetworkError::NoInterface {
@@ -362,8 +362,8 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
     let failed = || NetworkError::kernel(format!("giving the bridge {bridge:?} the address {address}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
     let index = index(&mut socket, bridge)?;
-    setting::set(&format!("net/ipv6/conf/{bridge}/accept_ra"), "0")?;
-    setting::set(&format!("net/ipv6/conf/{bridge}/disable_ipv6"), "0")?;
+    sysctl::set(&format!("net/ipv6/conf/{bridge}/accept_ra"), "0")?;
+    sysctl::set(&format!("net/ipv6/conf/{bridge}/disable_ipv6"), "0")?;
     route6::add_address(&mut socket, index, BRIDGE_LINK_LOCAL, 64).map_err(failed())?;
     route6::add_address(&mut socket, index, address, prefix_len).map_err(failed())
 }
@@ -374,16 +374,16 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
 /// # Errors
 /// When the bridge is not there or the kernel refuses; nothing is left behind then.
 pub fn connect(endpoint: &Endpoint) -> Result<OwnedFd, NetworkError> {
-    inside::apart(|| furnish(Some(endpoint), None, |_| ()))
+    container_netns::on_temporary_thread(|| set_up_namespace(Some(endpoint), None, |_| ()))
 }
 
 /// Bridged packets pass the translation too: one that returns to its sender leaves by the port it came from.
-fn bridged_packets_are_translated() -> Result<bool, NetworkError> {
-    Ok(setting::get("net/bridge/bridge-nf-call-iptables")?.as_deref() == Some("1"))
+fn bridge_netfilter_enabled() -> Result<bool, NetworkError> {
+    Ok(sysctl::get("net/bridge/bridge-nf-call-iptables")?.as_deref() == Some("1"))
 }
 
 /// The pair of the container's last run may still be there: the kernel takes namespaces down in the background. Tells
-/// the indices as [`route::add_pair`].
+/// the indices as [`route::add_veth_pair`].
 fn add_port(
     host: &mut Socket,
     endpoint: &Endpoint,
@@ -392,7 +392,7 @@ fn add_port(
 ) -> Result<Option<(u32, u32)>, NetworkError> {
     let name = &endpoint.host_interface;
     let peer = &endpoint.interface;
-    let mut add = || route::add_pair(host, name, bridge, peer, endpoint.mac, namespace);
+    let mut add = || route::add_veth_pair(host, name, bridge, peer, endpoint.mac, namespace);
     let failed = || NetworkError::kernel(format!("making the interface {name:?}"));
     match add() {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
@@ -409,7 +409,7 @@ fn add_port(
                 Some(_) => return Err(failed()(io::Error::from_raw_os_error(libc::EEXIST))),
                 None => {}
             }
-            route::add_pair(host, name, bridge, peer, endpoint.mac, namespace).map_err(failed())
+            route::add_veth_pair(host, name, bridge, peer, endpoint.mac, namespace).map_err(failed())
         }
         result => result.map_err(failed()),
     }
@@ -421,30 +421,30 @@ fn add_port(
 ///
 /// # Errors
 /// When the bridge is not there or the kernel refuses; nothing is left behind then.
-pub(crate) fn furnish(
+pub(crate) fn set_up_namespace(
     endpoint: Option<&Endpoint>,
     new: Option<OwnedFd>,
-    lend: impl FnOnce(BorrowedFd<'_>),
+    on_ready: impl FnOnce(BorrowedFd<'_>),
 ) -> Result<OwnedFd, NetworkError> {
     // A socket stays in the namespace that it was opened in.
-    let place = endpoint.map(inside::ContainerEnd::on_host).transpose()?;
+    let veth = endpoint.map(container_netns::VethSetup::on_host).transpose()?;
     let namespace = match new {
         Some(namespace) => {
             enter(&namespace)?;
             namespace
         }
-        None => make()?,
+        None => create_namespace()?,
     };
-    quieten()?;
-    lend(namespace.as_fd());
-    if let Some(place) = place {
-        place.plug(namespace.as_fd())?;
+    init_namespace()?;
+    on_ready(namespace.as_fd());
+    if let Some(veth) = veth {
+        veth.attach(namespace.as_fd())?;
     }
     Ok(namespace)
 }
 
 /// Makes a network namespace; the calling thread is in it afterwards.
-fn make() -> Result<OwnedFd, NetworkError> {
+fn create_namespace() -> Result<OwnedFd, NetworkError> {
     let failed = || NetworkError::kernel("making a network namespace");
     unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| failed()(errno.into()))?;
     Ok(File::open("/proc/thread-self/ns/net").map_err(failed())?.into())
@@ -456,11 +456,11 @@ fn enter(namespace: &OwnedFd) -> Result<(), NetworkError> {
 }
 
 /// Makes the new namespace of the calling thread one without IPv6, and brings up its loopback interface.
-fn quieten() -> Result<(), NetworkError> {
+fn init_namespace() -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("bringing up the loopback interface");
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
-    let _turn = inside::turn();
+    let _guard = container_netns::lock_config();
     // For the interfaces that are there and those that come: the kernel changes `default` with it.
-    Settings::of_new().write_if_there("net/ipv6/conf/all/disable_ipv6", "1")?;
+    Sysctls::for_new_namespace().write_if_exists("net/ipv6/conf/all/disable_ipv6", "1")?;
     route::set_up(&mut inside, route::LOOPBACK).map_err(failed())
 }

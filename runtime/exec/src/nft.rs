@@ -3,8 +3,8 @@
 
 mod expression;
 mod forwarding;
-mod names;
 mod published;
+mod redirect;
 mod rules;
 mod sets;
 mod transaction;
@@ -13,23 +13,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-pub(crate) use forwarding::Guards;
-pub(crate) use names::{lead_names, lead_services};
-pub use published::Published;
-use published::{ANYWHERE, ANYWHERE6, MAPS, SOMEWHERE, SOMEWHERE6};
-use transaction::{Hook, Owner, Transaction, elements, open, owner};
+pub(crate) use forwarding::ForwardingGuards;
+pub use published::PortForward;
+use published::{ADDRESS_MAP, ADDRESS_MAP6, MAPS, WILDCARD_MAP, WILDCARD_MAP6};
+pub(crate) use redirect::{redirect_dns, redirect_services};
+use transaction::{Hook, TableOwner, Transaction, elements, open, owner};
 
 use crate::netlink::{
-    BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, forget_datagrams,
+    BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows,
 };
 
 /// Names of tables may be longer; this is enough to tell engines apart.
 const TABLE_NAME_LIMIT: usize = 64;
 
 const RAW: Hook = hook("filter", 0, -300);
-const INCOMING: Hook = hook("nat", 0, -100);
-const OUTGOING: Hook = hook("nat", 3, -100);
-const LEAVING: Hook = hook("nat", 4, 100);
+const PREROUTING: Hook = hook("nat", 0, -100);
+const OUTPUT: Hook = hook("nat", 3, -100);
+const POSTROUTING: Hook = hook("nat", 4, 100);
 const FORWARD: Hook = hook("filter", 2, 0);
 
 const fn hook(kind: &'static str, number: u32, priority: i32) -> Hook {
@@ -85,14 +85,14 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
         check_interface(&network.bridge.name)?;
     }
     let mut socket = open()?;
-    refuse_foreign(&mut socket, table)?;
+    reject_foreign_table(&mut socket, table)?;
     let mut transaction = Transaction::new(table);
     transaction.table();
-    transaction.map(&ANYWHERE);
-    transaction.map(&SOMEWHERE);
+    transaction.map(&WILDCARD_MAP);
+    transaction.map(&ADDRESS_MAP);
     if rules::has_ipv6(networks) {
-        transaction.map(&ANYWHERE6);
-        transaction.map(&SOMEWHERE6);
+        transaction.map(&WILDCARD_MAP6);
+        transaction.map(&ADDRESS_MAP6);
     }
     for (set, keys) in sets::elements(networks) {
         transaction.empty_set(set);
@@ -106,9 +106,9 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
         .map_err(NetworkError::kernel(format!(
             "making the nftables table {table:?}"
         )))?;
-    forwarding::switch_on(&mut socket, &forwarding::IPV4)?;
+    forwarding::enable(&mut socket, &forwarding::IPV4)?;
     if rules::has_ipv6(networks) {
-        forwarding::switch_on(&mut socket, &forwarding::IPV6)?;
+        forwarding::enable(&mut socket, &forwarding::IPV6)?;
     }
     Ok(())
 }
@@ -139,12 +139,12 @@ pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(),
         tracing::debug!(%error, "the table is made anew");
         return ensure_networks(table, networks);
     }
-    forwarding::switch_on(&mut socket, &forwarding::IPV4)
+    forwarding::enable(&mut socket, &forwarding::IPV4)
 }
 
 /// Whether the table has the elements of these networks, and as many rules as they need: somebody may have emptied it, or all
 /// tables of the host. More rules are their owner's.
-pub(crate) fn is_whole(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
+pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
     let mut socket = open()?;
     let wanted: usize = rules::chains(networks)
@@ -174,11 +174,11 @@ pub(crate) fn has_filter(family: u8) -> Result<bool, NetworkError> {
 
 /// The rules of a table, which may be anybody's.
 #[derive(Debug)]
-pub(crate) struct OtherRules(Vec<Vec<u8>>);
+pub(crate) struct TableRules(Vec<Vec<u8>>);
 
-impl OtherRules {
+impl TableRules {
     /// None without such a table.
-    pub(crate) fn of(table: &str) -> Result<Option<Self>, NetworkError> {
+    pub(crate) fn read(table: &str) -> Result<Option<Self>, NetworkError> {
         let rules = transaction::rules(&mut open()?, table).map_err(NetworkError::kernel(format!(
             "reading the rules of nftables table {table:?}"
         )))?;
@@ -186,7 +186,7 @@ impl OtherRules {
     }
 
     /// Whether one of them names an interface.
-    pub(crate) fn name(&self, interface: &str) -> bool {
+    pub(crate) fn mentions(&self, interface: &str) -> bool {
         // A rule compares with the whole name, so there is an end to it.
         let wanted = [interface.as_bytes(), b"\0"].concat();
         let mut rules = self.0.iter();
@@ -199,15 +199,15 @@ pub(crate) fn generation() -> Result<Option<u32>, NetworkError> {
     transaction::generation(&mut open()?).map_err(NetworkError::kernel("looking for changed rules"))
 }
 
-fn refuse_foreign(socket: &mut Socket, table: &str) -> Result<Owner, NetworkError> {
+fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, NetworkError> {
     let found = owner(socket, table).map_err(NetworkError::kernel(format!(
         "looking up nftables table {table:?}"
     )))?;
     match found {
-        Owner::Foreign => Err(NetworkError::TableTaken {
+        TableOwner::Foreign => Err(NetworkError::TableTaken {
             name: table.to_owned(),
         }),
-        Owner::Nobody | Owner::Ours => Ok(found),
+        TableOwner::Missing | TableOwner::Ours => Ok(found),
     }
 }
 
@@ -218,8 +218,8 @@ fn refuse_foreign(socket: &mut Socket, table: &str) -> Result<Owner, NetworkErro
 pub fn remove_table(table: &str) -> Result<(), NetworkError> {
     check_name("nftables table", table, TABLE_NAME_LIMIT)?;
     let mut socket = open()?;
-    match refuse_foreign(&mut socket, table)? {
-        Owner::Ours | Owner::Foreign => {
+    match reject_foreign_table(&mut socket, table)? {
+        TableOwner::Ours | TableOwner::Foreign => {
             let mut transaction = Transaction::new(table);
             transaction.delete_table();
             transaction
@@ -228,33 +228,33 @@ pub fn remove_table(table: &str) -> Result<(), NetworkError> {
                     "removing the nftables table {table:?}"
                 )))?;
         }
-        Owner::Nobody => {}
+        TableOwner::Missing => {}
     }
     Ok(())
 }
 
 /// Ports of one transaction: the kernel takes no longer message at once.
-const AT_ONCE: usize = 2048;
+const MAX_PORTS_PER_BATCH: usize = 2048;
 
 /// Publishes ports, all or none. One that is published as asked for already is left alone.
 ///
 /// # Errors
 /// [`NetworkError::PortTaken`] when the port of the host leads to another container.
-pub fn publish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
-    for (number, some) in ports.chunks(AT_ONCE).enumerate() {
-        if let Err(error) = publish_some(table, some) {
-            if let Err(error) = unpublish(table, &ports[..number * AT_ONCE]) {
+pub fn publish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
+    for (number, batch) in ports.chunks(MAX_PORTS_PER_BATCH).enumerate() {
+        if let Err(error) = publish_batch(table, batch) {
+            if let Err(error) = unpublish(table, &ports[..number * MAX_PORTS_PER_BATCH]) {
                 tracing::error!(%error, "ports that came to nothing are still published");
             }
             return Err(error);
         }
     }
     for ipv6 in [false, true] {
-        let datagrams = ports
+        let udp_ports = ports
             .iter()
             .filter(|port| port.protocol == Protocol::Udp && port.host_address.is_ipv6() == ipv6);
-        let datagrams = datagrams.map(|port| port.host_port).collect();
-        if let Err(error) = forget_datagrams(&datagrams, ipv6) {
+        let udp_ports = udp_ports.map(|port| port.host_port).collect();
+        if let Err(error) = flush_udp_flows(&udp_ports, ipv6) {
             // A kernel that tracks nothing has nothing to forget.
             tracing::debug!(%error, "old flows to a published port");
         }
@@ -262,21 +262,23 @@ pub fn publish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
     Ok(())
 }
 
-fn publish_some(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
+fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
     let mut socket = open()?;
     let mut transaction = Transaction::new(table);
     for map in MAPS {
-        transaction.add(map, &of_map(ports.iter(), map.name));
+        transaction.add(map, &elements_for_map(ports.iter(), map.name));
     }
     let Err(error) = transaction.commit(&mut socket) else {
         return Ok(());
     };
     if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EBUSY)) {
-        let there = list(&mut socket, table, &MAPS)?.into_iter();
-        let there: BTreeMap<_, Published> = there.map(|port| (place(&port), port)).collect();
-        let taken = ports
-            .iter()
-            .find(|port| there.get(&place(port)).is_some_and(|other| other != *port));
+        let existing = list(&mut socket, table, &MAPS)?.into_iter();
+        let existing: BTreeMap<_, PortForward> = existing.map(|port| (host_binding(&port), port)).collect();
+        let taken = ports.iter().find(|port| {
+            existing
+                .get(&host_binding(port))
+                .is_some_and(|other| other != *port)
+        });
         if let Some(port) = taken {
             return Err(NetworkError::PortTaken {
                 address: port.host_address,
@@ -290,14 +292,17 @@ fn publish_some(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
 }
 
 /// What only one container can have.
-fn place(port: &Published) -> (Protocol, IpAddr, u16) {
+fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
     (port.protocol, port.host_address, port.host_port)
 }
 
-fn of_map<'a>(ports: impl Iterator<Item = &'a Published>, map: &str) -> Vec<transaction::Element> {
+fn elements_for_map<'a>(
+    ports: impl Iterator<Item = &'a PortForward>,
+    map: &str,
+) -> Vec<transaction::Element> {
     ports
         .filter(|port| port.map().name == map)
-        .map(Published::element)
+        .map(PortForward::element)
         .collect()
 }
 
@@ -305,7 +310,7 @@ fn of_map<'a>(ports: impl Iterator<Item = &'a Published>, map: &str) -> Vec<tran
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn unpublish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
+pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
     if ports.is_empty() {
         return Ok(());
     }
@@ -314,13 +319,13 @@ pub fn unpublish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
         .into_iter()
         .filter(|map| ports.iter().any(|port| port.map().name == map.name))
         .collect();
-    let mut there = list(&mut socket, table, &maps)?;
-    let ports: BTreeSet<&Published> = ports.iter().collect();
-    there.retain(|port| ports.contains(port));
-    for some in there.chunks(AT_ONCE) {
+    let mut existing = list(&mut socket, table, &maps)?;
+    let ports: BTreeSet<&PortForward> = ports.iter().collect();
+    existing.retain(|port| ports.contains(port));
+    for batch in existing.chunks(MAX_PORTS_PER_BATCH) {
         let mut transaction = Transaction::new(table);
         for map in &maps {
-            transaction.remove(map, &of_map(some.iter(), map.name));
+            transaction.remove(map, &elements_for_map(batch.iter(), map.name));
         }
         transaction
             .commit(&mut socket)
@@ -335,7 +340,7 @@ pub fn unpublish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn list_published(table: &str) -> Result<Vec<Published>, NetworkError> {
+pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
     list(&mut open()?, table, &MAPS)
 }
 
@@ -343,11 +348,11 @@ fn list(
     socket: &mut Socket,
     table: &str,
     maps: &[&transaction::Map],
-) -> Result<Vec<Published>, NetworkError> {
+) -> Result<Vec<PortForward>, NetworkError> {
     let mut found = Vec::new();
     for map in maps {
         match elements(socket, table, map.name) {
-            Ok(elements) => found.extend(elements.iter().filter_map(Published::read)),
+            Ok(elements) => found.extend(elements.iter().filter_map(PortForward::read)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 return Err(NetworkError::kernel(format!(
@@ -372,7 +377,7 @@ pub fn unpublish_addresses(table: &str, addresses: &[IpAddr]) -> Result<(), Netw
 
 /// Makes a table as somebody else would.
 #[cfg(test)]
-pub(crate) fn make_foreign_table(table: &str) -> io::Result<()> {
+pub(crate) fn create_foreign_table(table: &str) -> io::Result<()> {
     let mut transaction = Transaction::new(table);
     transaction.foreign_table();
     transaction.commit(&mut open().map_err(io::Error::other)?)

@@ -8,7 +8,7 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Resource, getrlimit};
 
 use crate::protocol::{READY, encode_entered};
-use crate::stage::REPORT;
+use crate::stage::REPORT_FD;
 use crate::sys::{self, Forked, Namespaces};
 
 /// The number of processes of a user.
@@ -22,7 +22,7 @@ pub(crate) struct PidNamespaceFork {
     /// The standard input is to be its controlling terminal.
     terminal: bool,
     /// How many processes its user may have; for a moment there is one more.
-    processes: Option<(u64, u64)>,
+    nproc_limit: Option<(u64, u64)>,
 }
 
 impl PidNamespaceFork {
@@ -33,7 +33,7 @@ impl PidNamespaceFork {
     }
 
     /// A terminal belongs to a session, which begins with the new process.
-    pub(crate) fn wants_terminal(&mut self) {
+    pub(crate) fn defer_terminal(&mut self) {
         self.terminal = true;
     }
 
@@ -42,7 +42,7 @@ impl PidNamespaceFork {
         if resource != RLIMIT_NPROC {
             return sys::set_limit(resource, soft, hard);
         }
-        self.processes = Some((soft, hard));
+        self.nproc_limit = Some((soft, hard));
         let now = getrlimit(Resource::Nproc).maximum.unwrap_or(u64::MAX);
         let enough = hard.max(now);
         sys::set_limit(resource, enough, enough)
@@ -52,10 +52,10 @@ impl PidNamespaceFork {
     pub(crate) fn fork(self, namespaces: Namespaces) -> Result<(), Errno> {
         let (reader, writer) = self.ready_pipe.ok_or(Errno::BADF)?;
         match sys::fork_sibling(namespaces)? {
-            Forked::Old(pid) => {
+            Forked::Caller(pid) => {
                 let entered = encode_entered(pid.as_raw_nonzero().get());
                 // Without the word the other one does not go on: a process that the keeper does not know of.
-                if rustix::io::write(sys::standing(REPORT), &entered).is_ok() {
+                if rustix::io::write(sys::static_fd(REPORT_FD), &entered).is_ok() {
                     let _ = rustix::io::write(&writer, &READY);
                 }
                 sys::exit_now(0)
@@ -67,7 +67,7 @@ impl PidNamespaceFork {
         }
         drop(reader);
         rustix::process::setsid()?;
-        if let Some((soft, hard)) = self.processes {
+        if let Some((soft, hard)) = self.nproc_limit {
             sys::set_limit(RLIMIT_NPROC, soft, hard)?;
         }
         if self.terminal {

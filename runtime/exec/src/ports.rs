@@ -30,9 +30,9 @@ pub struct Reservation {
 #[derive(Debug)]
 pub enum RelaySocket {
     /// TCP; it listens.
-    Streams(TcpListener),
+    Tcp(TcpListener),
     /// UDP
-    Datagrams(UdpSocket),
+    Udp(UdpSocket),
 }
 
 impl Reservation {
@@ -63,12 +63,12 @@ impl Reservation {
             Protocol::Tcp => {
                 let listener = TcpListener::from(self.socket);
                 listener.set_nonblocking(true)?;
-                RelaySocket::Streams(listener)
+                RelaySocket::Tcp(listener)
             }
             Protocol::Udp => {
                 let socket = UdpSocket::from(self.socket);
                 socket.set_nonblocking(true)?;
-                RelaySocket::Datagrams(socket)
+                RelaySocket::Udp(socket)
             }
         };
         Ok((self.address, socket))
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_families_have_ports_of_their_own() {
+    fn ipv4_and_ipv6_ports_are_independent() {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             let six = reserve(protocol, Ipv6Addr::UNSPECIFIED, 0).unwrap();
             let port = six.port();
@@ -155,10 +155,7 @@ mod tests {
             );
             let (address, socket) = six.into_relay().unwrap();
             assert_eq!(address.port(), port);
-            assert_eq!(
-                protocol == Protocol::Tcp,
-                matches!(socket, RelaySocket::Streams(_))
-            );
+            assert_eq!(protocol == Protocol::Tcp, matches!(socket, RelaySocket::Tcp(_)));
             reserve(protocol, Ipv6Addr::LOCALHOST, port).unwrap_err();
             drop(socket);
             reserve(protocol, Ipv6Addr::LOCALHOST, port).unwrap();
@@ -166,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_port_is_nobody_elses() {
+    fn reserved_port_is_exclusive() {
         let first = reserve(Protocol::Tcp, Ipv4Addr::LOCALHOST, 0).unwrap();
         assert_ne!(first.port(), 0);
         let second = reserve(Protocol::Tcp, Ipv4Addr::UNSPECIFIED, first.port()).unwrap_err();
@@ -185,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_a_program_uses_is_taken() {
+    fn port_bound_by_another_program_is_taken() {
         let program = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = program.local_addr().unwrap().port();
         let error = reserve(Protocol::Tcp, Ipv4Addr::UNSPECIFIED, port).unwrap_err();
@@ -197,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_not_the_hosts_is_named() {
+    fn non_local_address_is_an_error() {
         let error = reserve(Protocol::Tcp, Ipv4Addr::new(203, 0, 113, 9), 0).unwrap_err();
         assert!(matches!(error, NetworkError::Port { .. }), "{error}");
     }

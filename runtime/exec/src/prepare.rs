@@ -12,9 +12,9 @@ use rustix::fs::{CWD, Dev, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use rustix::mount::{MountAttrFlags, OpenTreeFlags, open_tree};
 
-use crate::in_root::InRoot;
-use crate::lsm::Attribute;
-use crate::sys::{Block, Filter, Namespaces};
+use crate::in_root::InRootPath;
+use crate::lsm::LsmAttribute;
+use crate::sys::{CStringArray, Namespaces, SeccompFilter};
 
 /// The kernel's limit for host and domain names, in bytes.
 const NAME_LIMIT: usize = 64;
@@ -23,10 +23,10 @@ const NAME_LIMIT: usize = 64;
 const CONSOLE: &str = "/dev/console";
 
 /// Where processes are seen.
-const PROCESSES: &str = "/proc";
+const PROC_DIR: &str = "/proc";
 
 /// Where memory is shared.
-const SHARED_MEMORY: &str = "/dev/shm";
+const SHM_DIR: &str = "/dev/shm";
 
 /// Steps of one stage; a plan with more is refused.
 const MAX_STEPS: usize = 1024;
@@ -36,7 +36,7 @@ const MAX_GROUPS: usize = 65_536;
 
 /// A plan that is ready for the stage.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedPlan {
     /// The detached root file system; none for a process that enters a container.
     pub(crate) root: Option<OwnedFd>,
     /// See [`crate::gate`].
@@ -44,12 +44,12 @@ pub(crate) struct Prepared {
     pub(crate) steps: Vec<PreparedStep>,
 }
 
-impl Prepared {
+impl PreparedPlan {
     /// What becomes the command is another process than the one that begins.
-    pub(crate) fn is_born_later(&self) -> bool {
+    pub(crate) fn forks_again(&self) -> bool {
         self.steps.iter().any(|step| {
-            matches!(step, PreparedStep::BeBorn)
-                || matches!(step, PreparedStep::EnterUsers { namespaces, .. } if namespaces.with_processes())
+            matches!(step, PreparedStep::ForkIntoPidNamespace)
+                || matches!(step, PreparedStep::EnterUsers { namespaces, .. } if namespaces.has_pid())
         })
     }
 
@@ -76,8 +76,8 @@ pub(crate) enum PreparedStep {
     },
     /// By a process of the container; none for what was done before the birth.
     Share(Option<(Namespace, OwnedFd)>),
-    SharedProcesses(InRoot),
-    SharedMemory(InRoot),
+    SharedProcesses(InRootPath),
+    SharedMemory(InRootPath),
     EnterNetwork(OwnedFd),
     JoinCgroup(OwnedFd),
     UnshareCgroup,
@@ -85,11 +85,11 @@ pub(crate) enum PreparedStep {
     AttachRoot,
     Mount(Mount),
     MakeDirectory {
-        path: InRoot,
+        path: InRootPath,
         mode: Mode,
     },
     MakeNode {
-        path: InRoot,
+        path: InRootPath,
         mode: Mode,
         device: Dev,
         kind: FileType,
@@ -97,7 +97,7 @@ pub(crate) enum PreparedStep {
     },
     Symlink {
         text: CString,
-        path: InRoot,
+        path: InRootPath,
     },
     Bind(Bind),
     PivotRoot,
@@ -106,17 +106,17 @@ pub(crate) enum PreparedStep {
     Terminal {
         rows: u16,
         columns: u16,
-        console: Option<InRoot>,
+        console: Option<InRootPath>,
     },
     Hostname(Vec<u8>),
     Domainname(Vec<u8>),
     Sysctl {
-        path: InRoot,
+        path: InRootPath,
         value: Vec<u8>,
     },
-    ReadonlyPath(InRoot),
+    ReadonlyPath(InRootPath),
     MaskPath {
-        path: InRoot,
+        path: InRootPath,
         /// Of the empty directory.
         options: Vec<(CString, Option<CString>)>,
     },
@@ -129,18 +129,18 @@ pub(crate) enum PreparedStep {
     OomScoreAdj(Vec<u8>),
     Umask(Mode),
     WorkingDirectory {
-        path: InRoot,
+        path: InRootPath,
         existing: bool,
     },
     /// What AppArmor and SELinux are told of the command.
-    Attributes(Vec<Attribute>),
+    Attributes(Vec<LsmAttribute>),
     FileLabel {
-        path: InRoot,
+        path: InRootPath,
         label: CString,
     },
-    OwnStreams(Uid),
+    ChownStdio(Uid),
     NoNewPrivileges,
-    Seccomp(Filter),
+    Seccomp(SeccompFilter),
     DropBounding(u64),
     Credentials {
         user: Uid,
@@ -151,11 +151,11 @@ pub(crate) enum PreparedStep {
         permitted: u64,
         effective: u64,
     },
-    BeBorn,
+    ForkIntoPidNamespace,
     Exec {
         candidates: Vec<CString>,
-        arguments: Block,
-        environment: Block,
+        arguments: CStringArray,
+        environment: CStringArray,
     },
 }
 
@@ -197,13 +197,13 @@ impl PreparedStep {
             | Self::WorkingDirectory { .. }
             | Self::Attributes(_)
             | Self::FileLabel { .. }
-            | Self::OwnStreams(_)
+            | Self::ChownStdio(_)
             | Self::NoNewPrivileges
             | Self::Seccomp(_)
             | Self::DropBounding(_)
             | Self::Credentials { .. }
             | Self::Capabilities { .. }
-            | Self::BeBorn
+            | Self::ForkIntoPidNamespace
             | Self::Exec { .. } => None,
         }
     }
@@ -222,7 +222,7 @@ pub(crate) enum UserNamespace {
 pub(crate) struct Mount {
     pub(crate) kind: CString,
     pub(crate) source: CString,
-    pub(crate) target: InRoot,
+    pub(crate) target: InRootPath,
     pub(crate) strict: bool,
     pub(crate) attributes: MountAttrFlags,
     pub(crate) options: Vec<(CString, Option<CString>)>,
@@ -233,7 +233,7 @@ pub(crate) struct Mount {
 pub(crate) struct Bind {
     pub(crate) source: OwnedFd,
     pub(crate) directory: bool,
-    pub(crate) target: InRoot,
+    pub(crate) target: InRootPath,
     /// The attributes are for all of it.
     pub(crate) recursive: bool,
     pub(crate) attributes: MountAttrFlags,
@@ -242,7 +242,7 @@ pub(crate) struct Bind {
 
 /// Why a plan cannot be carried out.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum PrepareError {
     /// The plan as a whole.
     Plan(&'static str),
     /// One step, by its place, and what is wrong with it.
@@ -252,19 +252,19 @@ pub(crate) enum Refusal {
 }
 
 /// Checks the plan, opens what it needs of the host and lays everything out.
-pub(crate) fn prepare(plan: &Plan, mut given: PlanInputs) -> Result<Prepared, Refusal> {
-    check(plan, given.root.is_some())?;
+pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
+    check(plan, inputs.root.is_some())?;
     let mut steps = Vec::with_capacity(plan.stage.len());
     for (index, step) in plan.stage.iter().enumerate() {
-        let flat = flatten(step, plan, &mut given).map_err(|fault| match fault {
-            PrepareFault::Malformed(reason) => Refusal::Step(index, reason),
-            PrepareFault::Open(errno) => Refusal::Open(index, errno),
+        let flat = flatten(step, plan, &mut inputs).map_err(|fault| match fault {
+            PrepareFault::Malformed(reason) => PrepareError::Step(index, reason),
+            PrepareFault::Open(errno) => PrepareError::Open(index, errno),
         });
         steps.push(flat?);
     }
-    Ok(Prepared {
-        root: given.root,
-        gate: given.gate,
+    Ok(PreparedPlan {
+        root: inputs.root,
+        gate: inputs.gate,
         steps,
     })
 }
@@ -272,7 +272,9 @@ pub(crate) fn prepare(plan: &Plan, mut given: PlanInputs) -> Result<Prepared, Re
 /// What the process has of its own when it has entered what there is to enter.
 pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
     let all = [Namespace::Processes, Namespace::Ipc, Namespace::Names];
-    let shared = all.into_iter().filter(|kind| plan.shares(*kind).is_some());
+    let shared = all
+        .into_iter()
+        .filter(|kind| plan.shared_namespace(*kind).is_some());
     shared.fold(Namespaces::CONTAINER, Namespaces::without)
 }
 
@@ -290,27 +292,27 @@ pub(crate) struct PlanInputs {
     pub(crate) joined: Vec<(Namespace, OwnedFd)>,
 }
 
-fn check(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
+fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     if plan.version != PLAN_VERSION {
-        return Err(Refusal::Plan(
+        return Err(PrepareError::Plan(
             "the plan has a version that this keeper does not know",
         ));
     }
     if plan.stage.len() > MAX_STEPS {
-        return Err(Refusal::Plan("the plan has too many steps"));
+        return Err(PrepareError::Plan("the plan has too many steps"));
     }
-    if plan.enters().is_some() {
-        return check_entering(plan, has_root);
+    if plan.exec_target().is_some() {
+        return check_exec_plan(plan, has_root);
     }
     if !has_root {
-        return Err(Refusal::Plan("the root is missing"));
+        return Err(PrepareError::Plan("the root is missing"));
     }
-    let place = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
-    let attached = place(|step| matches!(step, StageStep::AttachRoot));
-    let pivoted = place(|step| matches!(step, StageStep::PivotRoot));
-    let private = place(|step| matches!(step, StageStep::PrivateMounts));
-    let executed = place(|step| matches!(step, StageStep::Exec(_)));
-    let users = place(|step| matches!(step, StageStep::EnterUsers { .. }));
+    let position = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
+    let attached = position(|step| matches!(step, StageStep::AttachRoot));
+    let pivoted = position(|step| matches!(step, StageStep::PivotRoot));
+    let private = position(|step| matches!(step, StageStep::PrivateMounts));
+    let executed = position(|step| matches!(step, StageStep::Exec(_)));
+    let users = position(|step| matches!(step, StageStep::EnterUsers { .. }));
     // What comes before is done with all rights of the host.
     let before = |step: &StageStep| {
         matches!(
@@ -319,25 +321,25 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
         )
     };
     if users.is_some_and(|users| !plan.stage[..users].iter().all(before)) {
-        return Err(Refusal::Plan(
+        return Err(PrepareError::Plan(
             "the plan does more than it may before it enters the user namespace",
         ));
     }
     let in_order = private.is_some() && private < attached && attached < pivoted && pivoted < executed;
     if !in_order || executed.map(|index| index + 1) != Some(plan.stage.len()) {
-        return Err(Refusal::Plan(
+        return Err(PrepareError::Plan(
             "the plan does not make mounts private, attach the root, pivot and end with exec, in this order",
         ));
     }
     let [before @ .., _] = plan.stage.as_slice() else {
         return Ok(());
     };
-    let fits = match plan.shares(Namespace::Processes) {
-        Some(Some(_)) => is_born_late(before),
+    let is_valid = match plan.shared_namespace(Namespace::Processes) {
+        Some(Some(_)) => forks_last(before),
         Some(None) | None => !before.contains(&StageStep::BeBorn),
     };
-    if !fits {
-        return Err(Refusal::Plan(
+    if !is_valid {
+        return Err(PrepareError::Plan(
             "the process begins among those of another container too early, or not at all",
         ));
     }
@@ -345,7 +347,7 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
 }
 
 /// A process that is added to a container changes nothing of it, and opens nothing of the host once it is inside.
-fn check_entering(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
+fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let entered = |step: &StageStep| matches!(step, StageStep::EnterContainer { .. });
     let before = |step: &StageStep| {
         matches!(
@@ -375,16 +377,16 @@ fn check_entering(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
                 | StageStep::BeBorn
         )
     };
-    let place = plan.stage.iter().position(entered).unwrap_or_default();
-    let (first, rest) = plan.stage.split_at(place);
-    let fits = match rest {
+    let position = plan.stage.iter().position(entered).unwrap_or_default();
+    let (first, rest) = plan.stage.split_at(position);
+    let is_valid = match rest {
         [_, middle @ .., StageStep::Exec(_)] => {
-            first.iter().all(before) && middle.iter().all(after) && is_born_late(middle)
+            first.iter().all(before) && middle.iter().all(after) && forks_last(middle)
         }
         _ => false,
     };
-    if has_root || !fits || !plan.host.is_empty() {
-        return Err(Refusal::Plan(
+    if has_root || !is_valid || !plan.host.is_empty() {
+        return Err(PrepareError::Plan(
             "the plan enters a container and does more than to run a command in it",
         ));
     }
@@ -392,8 +394,8 @@ fn check_entering(plan: &Plan, has_root: bool) -> Result<(), Refusal> {
 }
 
 /// Once, and then nothing is left but rights to be given up.
-fn is_born_late(steps: &[StageStep]) -> bool {
-    let gives_up = |step: &StageStep| {
+fn forks_last(steps: &[StageStep]) -> bool {
+    let drops_privileges = |step: &StageStep| {
         matches!(
             step,
             StageStep::Seccomp { .. }
@@ -402,8 +404,8 @@ fn is_born_late(steps: &[StageStep]) -> bool {
                 | StageStep::Capabilities { .. }
         )
     };
-    let birth = steps.iter().position(|step| *step == StageStep::BeBorn);
-    birth.is_some_and(|birth| steps[birth + 1..].iter().all(gives_up))
+    let fork_index = steps.iter().position(|step| *step == StageStep::BeBorn);
+    fork_index.is_some_and(|fork_index| steps[fork_index + 1..].iter().all(drops_privileges))
 }
 
 enum PrepareFault {
@@ -417,22 +419,22 @@ impl From<Errno> for PrepareFault {
     }
 }
 
-fn inside(path: &Path) -> Result<InRoot, PrepareFault> {
-    InRoot::new(path).ok_or(PrepareFault::Malformed("the path is not absolute and clean"))
+fn in_root_path(path: &Path) -> Result<InRootPath, PrepareFault> {
+    InRootPath::new(path).ok_or(PrepareFault::Malformed("the path is not absolute and clean"))
 }
 
-fn text(text: impl Into<Vec<u8>>) -> Result<CString, PrepareFault> {
+fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, PrepareFault> {
     CString::new(text).map_err(|_| PrepareFault::Malformed("a text has a zero byte in it"))
 }
 
 /// A word for a security module: what could be taken for more than one is none.
-fn whole(word: &str) -> Result<&str, PrepareFault> {
-    if word.is_empty() || word.contains(['\0', '\n']) {
+fn checked_lsm_value(value: &str) -> Result<&str, PrepareFault> {
+    if value.is_empty() || value.contains(['\0', '\n']) {
         return Err(PrepareFault::Malformed(
             "the profile or label is empty, or has a line's end in it",
         ));
     }
-    Ok(word)
+    Ok(value)
 }
 
 fn rlimit(limit: &Rlimit) -> PreparedStep {
@@ -441,30 +443,34 @@ fn rlimit(limit: &Rlimit) -> PreparedStep {
 }
 
 fn process_label(label: &str) -> Result<PreparedStep, PrepareFault> {
-    Ok(PreparedStep::Attributes(Attribute::label(whole(label)?).into()))
+    Ok(PreparedStep::Attributes(
+        LsmAttribute::label(checked_lsm_value(label)?).into(),
+    ))
 }
 
 fn apparmor_profile(name: &str) -> Result<PreparedStep, PrepareFault> {
-    Ok(PreparedStep::Attributes(vec![Attribute::profile(whole(name)?)]))
+    Ok(PreparedStep::Attributes(vec![LsmAttribute::profile(
+        checked_lsm_value(name)?,
+    )]))
 }
 
 fn mask_path(path: &Path, label: Option<&str>) -> Result<PreparedStep, PrepareFault> {
     let label = label.map(|label| option(&MountOption::new("context", label)));
     Ok(PreparedStep::MaskPath {
-        path: inside(path)?,
+        path: in_root_path(path)?,
         options: label.into_iter().collect::<Result<_, _>>()?,
     })
 }
 
 fn file_label(path: &Path, label: &str) -> Result<PreparedStep, PrepareFault> {
     Ok(PreparedStep::FileLabel {
-        path: inside(path)?,
-        label: text(whole(label)?)?,
+        path: in_root_path(path)?,
+        label: c_string(checked_lsm_value(label)?)?,
     })
 }
 
-fn texts(list: &[String]) -> Result<Vec<CString>, PrepareFault> {
-    list.iter().map(|entry| text(entry.as_str())).collect()
+fn c_strings(list: &[String]) -> Result<Vec<CString>, PrepareFault> {
+    list.iter().map(|entry| c_string(entry.as_str())).collect()
 }
 
 fn name(name: &str) -> Result<Vec<u8>, PrepareFault> {
@@ -474,14 +480,14 @@ fn name(name: &str) -> Result<Vec<u8>, PrepareFault> {
     Ok(name.as_bytes().to_vec())
 }
 
-fn flatten(step: &StageStep, plan: &Plan, given: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
     Ok(match step {
-        StageStep::Share { namespace, .. } => PreparedStep::Share(take(*namespace, &mut given.joined)),
-        StageStep::SharedProcesses => PreparedStep::SharedProcesses(inside(Path::new(PROCESSES))?),
-        StageStep::SharedMemory => PreparedStep::SharedMemory(inside(Path::new(SHARED_MEMORY))?),
-        StageStep::EnterContainer { root, .. } => enter_container(root.is_some(), given)?,
-        StageStep::EnterUsers { with, .. } => enter_users(with.is_some(), plan, given)?,
-        StageStep::EnterNetwork => enter_network(given)?,
+        StageStep::Share { namespace, .. } => PreparedStep::Share(take(*namespace, &mut inputs.joined)),
+        StageStep::SharedProcesses => PreparedStep::SharedProcesses(in_root_path(Path::new(PROC_DIR))?),
+        StageStep::SharedMemory => PreparedStep::SharedMemory(in_root_path(Path::new(SHM_DIR))?),
+        StageStep::EnterContainer { root, .. } => enter_container(root.is_some(), inputs)?,
+        StageStep::EnterUsers { with, .. } => enter_users(with.is_some(), plan, inputs)?,
+        StageStep::EnterNetwork => enter_network(inputs)?,
         StageStep::JoinCgroup { tasks } => {
             let flags = OFlags::WRONLY | OFlags::CLOEXEC;
             PreparedStep::JoinCgroup(rustix::fs::open(tasks, flags, Mode::empty())?)
@@ -491,13 +497,13 @@ fn flatten(step: &StageStep, plan: &Plan, given: &mut PlanInputs) -> Result<Prep
         StageStep::AttachRoot => PreparedStep::AttachRoot,
         StageStep::Mount(mount) => PreparedStep::Mount(new_mount(mount)?),
         StageStep::MakeDirectory { path, mode } => PreparedStep::MakeDirectory {
-            path: inside(path)?,
+            path: in_root_path(path)?,
             mode: Mode::from_raw_mode(*mode),
         },
         StageStep::MakeNode(node) => make_node(node)?,
         StageStep::Symlink { text: link, path } => PreparedStep::Symlink {
-            text: text(link.as_str())?,
-            path: inside(path)?,
+            text: c_string(link.as_str())?,
+            path: in_root_path(path)?,
         },
         StageStep::Bind(mount) => PreparedStep::Bind(bind(mount)?),
         StageStep::PivotRoot => PreparedStep::PivotRoot,
@@ -506,52 +512,52 @@ fn flatten(step: &StageStep, plan: &Plan, given: &mut PlanInputs) -> Result<Prep
         StageStep::Terminal { size, console } => PreparedStep::Terminal {
             rows: size.rows,
             columns: size.columns,
-            console: console.then(|| inside(Path::new(CONSOLE))).transpose()?,
+            console: console.then(|| in_root_path(Path::new(CONSOLE))).transpose()?,
         },
         StageStep::Hostname { name: text } => PreparedStep::Hostname(name(text)?),
         StageStep::Domainname { name: text } => PreparedStep::Domainname(name(text)?),
         StageStep::Sysctl { name, value } => PreparedStep::Sysctl {
             // Put together as text: joining an absolute name would lead out of `sys`.
-            path: inside(Path::new(&format!("/sys/{name}")))?,
+            path: in_root_path(Path::new(&format!("/sys/{name}")))?,
             value: value.as_bytes().to_vec(),
         },
-        StageStep::ReadonlyPath { path } => PreparedStep::ReadonlyPath(inside(path)?),
+        StageStep::ReadonlyPath { path } => PreparedStep::ReadonlyPath(in_root_path(path)?),
         StageStep::MaskPath { path, label } => mask_path(path, label.as_deref())?,
-        StageStep::SessionKeyring { name } => PreparedStep::SessionKeyring(text(name.as_str())?),
+        StageStep::SessionKeyring { name } => PreparedStep::SessionKeyring(c_string(name.as_str())?),
         StageStep::Rlimit(limit) => rlimit(limit),
         StageStep::OomScoreAdj { value } => PreparedStep::OomScoreAdj(value.to_string().into_bytes()),
         StageStep::Umask { mode } => PreparedStep::Umask(Mode::from_raw_mode(*mode)),
         StageStep::WorkingDirectory { path, existing } => PreparedStep::WorkingDirectory {
-            path: inside(path)?,
+            path: in_root_path(path)?,
             existing: *existing,
         },
-        StageStep::OwnStreams { uid } => PreparedStep::OwnStreams(Uid::from_raw(*uid)),
+        StageStep::OwnStreams { uid } => PreparedStep::ChownStdio(Uid::from_raw(*uid)),
         StageStep::ProcessLabel { label } => process_label(label)?,
         StageStep::FileLabel { path, label } => file_label(path, label)?,
         StageStep::AppArmorProfile { profile } => apparmor_profile(profile)?,
         StageStep::NoNewPrivileges => PreparedStep::NoNewPrivileges,
-        StageStep::Seccomp { program } => PreparedStep::Seccomp(Filter::unpack(program)),
+        StageStep::Seccomp { program } => PreparedStep::Seccomp(SeccompFilter::unpack(program)),
         StageStep::DropBounding { keep } => PreparedStep::DropBounding(*keep),
-        StageStep::Credentials(who) => credentials(who)?,
+        StageStep::Credentials(ids) => credentials(ids)?,
         StageStep::Capabilities { permitted, effective } => PreparedStep::Capabilities {
             permitted: *permitted,
             effective: *effective,
         },
-        StageStep::BeBorn => PreparedStep::BeBorn,
+        StageStep::BeBorn => PreparedStep::ForkIntoPidNamespace,
         StageStep::Exec(command) => exec(command)?,
     })
 }
 
-fn enter_container(users: bool, given: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
-    let process = given.container.take();
+fn enter_container(users: bool, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+    let process = inputs.container.take();
     Ok(PreparedStep::EnterContainer {
         process: process.ok_or(PrepareFault::Malformed("the container is entered already"))?,
         users,
     })
 }
 
-fn enter_users(of_other: bool, plan: &Plan, given: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
-    let users = given.users.take();
+fn enter_users(of_other: bool, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+    let users = inputs.users.take();
     let users = users.ok_or(PrepareFault::Malformed("no user namespace was made"))?;
     Ok(PreparedStep::EnterUsers {
         users: if of_other {
@@ -563,23 +569,23 @@ fn enter_users(of_other: bool, plan: &Plan, given: &mut PlanInputs) -> Result<Pr
     })
 }
 
-fn enter_network(given: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
-    let network = given.network.take();
+fn enter_network(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+    let network = inputs.network.take();
     let network = network.ok_or(PrepareFault::Malformed("no network namespace was made"))?;
     Ok(PreparedStep::EnterNetwork(network))
 }
 
 /// The process whose namespace of this kind is shared; none for the host's.
 fn take(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>) -> Option<(Namespace, OwnedFd)> {
-    let place = joined.iter().position(|(other, _)| *other == kind)?;
-    Some(joined.swap_remove(place))
+    let position = joined.iter().position(|(other, _)| *other == kind)?;
+    Some(joined.swap_remove(position))
 }
 
 fn new_mount(mount: &NewMount) -> Result<Mount, PrepareFault> {
     Ok(Mount {
-        kind: text(mount.kind.as_str())?,
-        source: text(mount.source.as_str())?,
-        target: inside(&mount.target)?,
+        kind: c_string(mount.kind.as_str())?,
+        source: c_string(mount.source.as_str())?,
+        target: in_root_path(&mount.target)?,
         strict: mount.strict,
         attributes: attributes(mount.flags),
         options: mount.options.iter().map(option).collect::<Result<_, _>>()?,
@@ -588,7 +594,7 @@ fn new_mount(mount: &NewMount) -> Result<Mount, PrepareFault> {
 
 fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
     Ok(PreparedStep::MakeNode {
-        path: inside(&node.path)?,
+        path: in_root_path(&node.path)?,
         mode: Mode::from_raw_mode(node.mode),
         device: rustix::fs::makedev(node.major, node.minor),
         kind: if node.block {
@@ -603,7 +609,7 @@ fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
 }
 
 fn bind(mount: &HostMount) -> Result<Bind, PrepareFault> {
-    let target = inside(&mount.target)?;
+    let target = in_root_path(&mount.target)?;
     let (source, directory) = open_source(&mount.source, mount.recursive)?;
     Ok(Bind {
         source,
@@ -615,8 +621,8 @@ fn bind(mount: &HostMount) -> Result<Bind, PrepareFault> {
     })
 }
 
-fn credentials(who: &Credentials) -> Result<PreparedStep, PrepareFault> {
-    let Credentials { uid, gid, groups } = who;
+fn credentials(ids: &Credentials) -> Result<PreparedStep, PrepareFault> {
+    let Credentials { uid, gid, groups } = ids;
     // The kernel takes the highest number for "leave it as it is", which is root here.
     if [*uid, *gid].iter().chain(groups).any(|id| *id == u32::MAX) || groups.len() > MAX_GROUPS {
         return Err(PrepareFault::Malformed("a user or group is out of range"));
@@ -630,15 +636,15 @@ fn credentials(who: &Credentials) -> Result<PreparedStep, PrepareFault> {
 
 fn exec(command: &Command) -> Result<PreparedStep, PrepareFault> {
     Ok(PreparedStep::Exec {
-        candidates: texts(&command.candidates)?,
-        arguments: Block::new(texts(&command.argv)?),
-        environment: Block::new(texts(&command.env)?),
+        candidates: c_strings(&command.candidates)?,
+        arguments: CStringArray::new(c_strings(&command.argv)?),
+        environment: CStringArray::new(c_strings(&command.env)?),
     })
 }
 
 fn option(option: &MountOption) -> Result<(CString, Option<CString>), PrepareFault> {
-    let value = option.value.as_deref().map(text).transpose()?;
-    Ok((text(option.key.as_str())?, value))
+    let value = option.value.as_deref().map(c_string).transpose()?;
+    Ok((c_string(option.key.as_str())?, value))
 }
 
 fn attributes(flags: MountFlags) -> MountAttrFlags {

@@ -13,7 +13,7 @@ use crate::error::ExecError;
 /// # Errors
 /// When it does not, or cannot be found out.
 pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecError> {
-    let (kinds, words): (&[&str], _) = match wanted {
+    let (kinds, description): (&[&str], _) = match wanted {
         Propagation::Private => return Ok(()),
         Propagation::Slave => (&["shared:", "master:"], "shared or slave"),
         Propagation::Shared => (&["shared:"], "shared"),
@@ -33,7 +33,7 @@ pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecErr
     Err(ExecError::Propagation {
         path: path.to_owned(),
         mount,
-        wanted: words,
+        wanted: description,
     })
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_counts() {
+    fn finds_nearest_enclosing_mount() {
         let text = "1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n2 1 0:5 / /mnt/a rw - tmpfs none rw\n\
             3 1 0:6 / /mnt/b\\040c rw master:4 - tmpfs none rw\n4 1 0:7 / /mnt/a rw shared:9 - tmpfs none rw\n";
         for (path, point, options) in [

@@ -9,25 +9,25 @@ use serde::{Deserialize, Serialize};
 pub(crate) const VERSION: u32 = 2;
 
 /// The longest message, in bytes; longer ones are cut by the kernel and refused. Plans travel as files.
-pub(crate) const MAX_MESSAGE: usize = 16 * 1024;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
-/// The longest id of a container, in bytes: keeps every message within [`MAX_MESSAGE`].
-pub(crate) const MAX_ID: usize = 128;
+/// The longest id of a container, in bytes: keeps every message within [`MAX_MESSAGE_BYTES`].
+pub(crate) const MAX_ID_BYTES: usize = 128;
 
 /// The longest reason in a failure, for the same purpose.
-const MAX_REASON: usize = 1024;
+const MAX_REASON_BYTES: usize = 1024;
 
 /// The daemon wants something.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
     /// Comes back with the answer.
     pub(crate) number: u64,
-    pub(crate) ask: Ask,
+    pub(crate) ask: KeeperCommand,
 }
 
 /// What the daemon wants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum KeeperCommand {
     /// The first message: [`Message::Known`] for each container comes before the answer.
     Hello {
         version: u32,
@@ -93,14 +93,14 @@ pub(crate) enum Message {
         number: u64,
         answer: Response,
     },
-    Known(Known),
-    /// Part of the greeting: the keeper knows [`Ask::StartUntil`] and [`Ask::Postpone`]. An earlier one would hang up on them.
+    Known(ContainerRecord),
+    /// Part of the greeting: the keeper knows [`KeeperCommand::StartUntil`] and [`KeeperCommand::Postpone`]. An earlier one would hang up on them.
     KeepsDeadlines,
-    /// The same for [`Ask::StartGated`].
+    /// The same for [`KeeperCommand::StartGated`].
     KnowsGates,
     Exited {
         id: String,
-        exit: Ended,
+        exit: ExitRecord,
     },
     /// Another daemon has come; the connection ends.
     Replaced,
@@ -119,7 +119,7 @@ pub(crate) enum Response {
         pid: i32,
         at: u64,
     },
-    Failed(Failure),
+    Failed(StartFailure),
     NotRunning,
     NoTerminal,
     TooManyClients,
@@ -127,19 +127,19 @@ pub(crate) enum Response {
 
 /// A container that the keeper holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct ContainerRecord {
     pub(crate) id: String,
     pub(crate) pid: i32,
     /// Nanoseconds since 1970.
     pub(crate) started_at: u64,
-    pub(crate) exit: Option<Ended>,
+    pub(crate) exit: Option<ExitRecord>,
     /// The container that it was added to.
     pub(crate) inside: Option<String>,
 }
 
 /// How a container ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ended {
+pub(crate) struct ExitRecord {
     /// The status, or 128 and the signal.
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
@@ -150,7 +150,7 @@ pub(crate) struct Ended {
 
 /// Why a container did not start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Failure {
+pub(crate) enum StartFailure {
     /// The plan as a whole.
     Plan { reason: String },
     /// A step that makes no sense.
@@ -192,11 +192,11 @@ impl KeeperStep {
     }
 }
 
-impl Failure {
+impl StartFailure {
     /// A reason of any length, cut.
     pub(crate) fn plan(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
-        let mut end = MAX_REASON.min(reason.len());
+        let mut end = MAX_REASON_BYTES.min(reason.len());
         while !reason.is_char_boundary(end) {
             end -= 1;
         }
@@ -222,25 +222,25 @@ pub(crate) const READY: [u8; 1] = [1];
 pub(crate) const TERMINAL: [u8; 1] = [2];
 
 /// What a stage says when a step fails.
-pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT] {
+pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT_BYTES] {
     let [a, b, c, d] = step.to_le_bytes();
     let [e, f, g, h] = errno.to_le_bytes();
     [a, b, c, d, e, f, g, h]
 }
 
 /// What a stage says when it has entered a container: the process that goes on, by its number here.
-pub(crate) fn encode_entered(pid: i32) -> [u8; ENTERED] {
+pub(crate) fn encode_entered(pid: i32) -> [u8; PID_BYTES] {
     pid.to_le_bytes()
 }
 
 /// The length of a fault, in bytes.
-const FAULT: usize = 8;
+const FAULT_BYTES: usize = 8;
 
 /// The length of a process number, in bytes.
-const ENTERED: usize = 4;
+const PID_BYTES: usize = 4;
 
 /// More than a stage ever says at once.
-pub(crate) const MAX_SAID: usize = 16;
+pub(crate) const MAX_STAGE_MESSAGE_BYTES: usize = 16;
 
 /// One message of a stage. The end of the connection without a fault says that it is the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

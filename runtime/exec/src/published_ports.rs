@@ -5,27 +5,27 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::netlink::NetworkError;
-use crate::nft::{self, Published};
+use crate::nft::{self, PortForward};
 use crate::ports;
 
 /// A published port, or several that follow each other on the host as inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PortRow {
-    pub(crate) first: Published,
+pub(crate) struct PublishedRange {
+    pub(crate) first: PortForward,
     /// So many follow.
     pub(crate) more: u16,
 }
 
-impl From<Published> for PortRow {
-    fn from(first: Published) -> Self {
+impl From<PortForward> for PublishedRange {
+    fn from(first: PortForward) -> Self {
         Self { first, more: 0 }
     }
 }
 
-impl PortRow {
+impl PublishedRange {
     /// Each of its ports; a row does not go beyond the last port of the host, nor of the container.
-    fn ports(self) -> impl Iterator<Item = Published> {
-        (0..=self.more).map(move |step| Published {
+    fn ports(self) -> impl Iterator<Item = PortForward> {
+        (0..=self.more).map(move |step| PortForward {
             host_port: self.first.host_port.saturating_add(step),
             port: self.first.port.saturating_add(step),
             ..self.first
@@ -42,14 +42,15 @@ impl PortRow {
     }
 
     /// The first port of the host that both have. Those of all addresses are those of each.
-    fn shared_with(&self, other: &Self) -> Option<u16> {
+    fn first_overlap(&self, other: &Self) -> Option<u16> {
         let (one, two) = (self.first.host_address, other.first.host_address);
-        let is_near =
+        let addresses_overlap =
             one == two || one.is_ipv4() == two.is_ipv4() && (one.is_unspecified() || two.is_unspecified());
         let first = self.first.host_port.max(other.first.host_port);
-        let last = |row: &Self| row.first.host_port.saturating_add(row.more);
-        let meet = first <= last(self).min(last(other)) && self.first.protocol == other.first.protocol;
-        (is_near && meet).then_some(first)
+        let last = |range: &Self| range.first.host_port.saturating_add(range.more);
+        let ports_overlap =
+            first <= last(self).min(last(other)) && self.first.protocol == other.first.protocol;
+        (addresses_overlap && ports_overlap).then_some(first)
     }
 }
 
@@ -58,7 +59,7 @@ impl PortRow {
 pub(crate) struct PublishedPorts {
     table: String,
     /// Held while ports return: one that is taken back meanwhile stays away.
-    wanted: Mutex<BTreeSet<PortRow>>,
+    wanted: Mutex<BTreeSet<PublishedRange>>,
 }
 
 impl PublishedPorts {
@@ -71,27 +72,28 @@ impl PublishedPorts {
     }
 
     /// As [`nft::publish`].
-    pub(crate) fn publish(&self, rows: &[PortRow]) -> Result<(), NetworkError> {
-        let new: Vec<PortRow> = {
+    pub(crate) fn publish(&self, ranges: &[PublishedRange]) -> Result<(), NetworkError> {
+        let new: Vec<PublishedRange> = {
             let mut wanted = self.lock();
-            let new = rows.iter().copied().filter(|row| !wanted.contains(row));
-            let new: Vec<PortRow> = new.collect();
-            new.iter().try_for_each(|row| check_rows(row, &wanted))?;
+            let new = ranges.iter().copied().filter(|range| !wanted.contains(range));
+            let new: Vec<PublishedRange> = new.collect();
+            new.iter().try_for_each(|range| check_overlap(range, &wanted))?;
             wanted.extend(&new);
             new
         };
-        nft::publish(&self.table, &each(rows)).inspect_err(|_| self.forget(&new))
+        nft::publish(&self.table, &expand_ranges(ranges)).inspect_err(|_| self.forget(&new))
     }
 
     /// As [`nft::unpublish`].
-    pub(crate) fn unpublish(&self, rows: &[PortRow]) -> Result<(), NetworkError> {
-        self.forget(rows);
-        nft::unpublish(&self.table, &each(rows))
+    pub(crate) fn unpublish(&self, ranges: &[PublishedRange]) -> Result<(), NetworkError> {
+        self.forget(ranges);
+        nft::unpublish(&self.table, &expand_ranges(ranges))
     }
 
     /// As [`nft::unpublish_addresses`].
     pub(crate) fn unpublish_addresses(&self, addresses: &[IpAddr]) -> Result<(), NetworkError> {
-        self.lock().retain(|row| !addresses.contains(&row.first.address));
+        self.lock()
+            .retain(|range| !addresses.contains(&range.first.address));
         nft::unpublish_addresses(&self.table, addresses)
     }
 
@@ -101,25 +103,25 @@ impl PublishedPorts {
         if wanted.is_empty() {
             return Ok(0);
         }
-        let there: BTreeSet<Published> = nft::list_published(&self.table)?.into_iter().collect();
-        let all = wanted.iter().flat_map(|row| row.ports());
-        let missing: Vec<Published> = all.filter(|port| !there.contains(port)).collect();
+        let existing: BTreeSet<PortForward> = nft::list_published(&self.table)?.into_iter().collect();
+        let all = wanted.iter().flat_map(|range| range.ports());
+        let missing: Vec<PortForward> = all.filter(|port| !existing.contains(port)).collect();
         nft::publish(&self.table, &missing)?;
         Ok(missing.len())
     }
 
     /// Whether a port of the host belongs to a row that no sockets hold.
-    pub(crate) fn is_in_row(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
+    pub(crate) fn is_in_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         let wanted = self.lock();
-        let mut rows = wanted.iter().filter(|row| row.more > 0);
-        rows.any(|row| {
-            let first = Published {
+        let mut ranges = wanted.iter().filter(|range| range.more > 0);
+        ranges.any(|range| {
+            let first = PortForward {
                 host_address: address,
                 host_port: port,
-                ..row.first
+                ..range.first
             };
-            let one = PortRow { first, more: 0 };
-            row.first.protocol.to_string() == protocol && row.shared_with(&one).is_some()
+            let one = PublishedRange { first, more: 0 };
+            range.first.protocol.to_string() == protocol && range.first_overlap(&one).is_some()
         })
     }
 
@@ -128,27 +130,27 @@ impl PublishedPorts {
         self.lock().clear();
     }
 
-    fn forget(&self, rows: &[PortRow]) {
+    fn forget(&self, ranges: &[PublishedRange]) {
         let mut wanted = self.lock();
-        for row in rows {
-            wanted.remove(row);
+        for range in ranges {
+            wanted.remove(range);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<PortRow>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<PublishedRange>> {
         // Every change is one insertion or removal.
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn each(rows: &[PortRow]) -> Vec<Published> {
-    rows.iter().flat_map(|row| row.ports()).collect()
+fn expand_ranges(ranges: &[PublishedRange]) -> Vec<PortForward> {
+    ranges.iter().flat_map(|range| range.ports()).collect()
 }
 
 /// No socket tells that a port of a row is taken: the rows that are there do.
-fn check_rows(new: &PortRow, wanted: &BTreeSet<PortRow>) -> Result<(), NetworkError> {
+fn check_overlap(new: &PublishedRange, wanted: &BTreeSet<PublishedRange>) -> Result<(), NetworkError> {
     let others = wanted.iter().filter(|other| new.more > 0 || other.more > 0);
-    let taken = others.filter_map(|other| new.shared_with(other)).min();
+    let taken = others.filter_map(|other| new.first_overlap(other)).min();
     taken.map_or(Ok(()), |port| {
         Err(NetworkError::PortTaken {
             address: new.first.host_address,
@@ -162,37 +164,37 @@ mod tests {
     use super::*;
     use crate::netlink::Protocol;
 
-    fn row(protocol: Protocol, at: &str, more: u16) -> PortRow {
+    fn range(protocol: Protocol, at: &str, more: u16) -> PublishedRange {
         let at: std::net::SocketAddr = at.parse().unwrap();
-        let first = Published {
+        let first = PortForward {
             protocol,
             host_address: at.ip(),
             host_port: at.port(),
             address: "172.29.0.2".parse().unwrap(),
             port: 1,
         };
-        PortRow { first, more }
+        PublishedRange { first, more }
     }
 
     #[test]
-    fn a_port_of_a_row_is_nobody_elses() {
-        let there = row(Protocol::Udp, "0.0.0.0:10000", 10_000);
-        let wanted = BTreeSet::from([there]);
+    fn overlap_with_published_range_is_rejected() {
+        let existing = range(Protocol::Udp, "0.0.0.0:10000", 10_000);
+        let wanted = BTreeSet::from([existing]);
         for (other, taken) in [
-            (row(Protocol::Udp, "127.0.0.1:15000", 0), Some(15_000)),
-            (row(Protocol::Udp, "127.0.0.1:9000", 5000), Some(10_000)),
-            (row(Protocol::Udp, "0.0.0.0:20000", 1), Some(20_000)),
-            (row(Protocol::Udp, "0.0.0.0:20001", 1), None),
-            (row(Protocol::Udp, "[::]:15000", 1), None),
-            (row(Protocol::Tcp, "0.0.0.0:15000", 1), None),
+            (range(Protocol::Udp, "127.0.0.1:15000", 0), Some(15_000)),
+            (range(Protocol::Udp, "127.0.0.1:9000", 5000), Some(10_000)),
+            (range(Protocol::Udp, "0.0.0.0:20000", 1), Some(20_000)),
+            (range(Protocol::Udp, "0.0.0.0:20001", 1), None),
+            (range(Protocol::Udp, "[::]:15000", 1), None),
+            (range(Protocol::Tcp, "0.0.0.0:15000", 1), None),
         ] {
-            let found = match check_rows(&other, &wanted) {
+            let found = match check_overlap(&other, &wanted) {
                 Err(NetworkError::PortTaken { port, .. }) => Some(port),
                 _ => None,
             };
             assert_eq!(found, taken, "{other:?}");
         }
-        assert_eq!(there.ports().last().unwrap().host_port, 20_000);
-        assert_eq!(there.ports().last().unwrap().port, 10_001);
+        assert_eq!(existing.ports().last().unwrap().host_port, 20_000);
+        assert_eq!(existing.ports().last().unwrap().port, 10_001);
     }
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
 /// What is added to the number of the signal that ended a process.
-const SIGNALLED: i32 = 128;
+const EXIT_SIGNAL_BASE: i32 = 128;
 
 /// The line of the counter, in both versions.
-const COUNTER: &str = "oom_kill";
+const OOM_KILL_KEY: &str = "oom_kill";
 
 /// The status of a process that ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
     let signal = ended.terminating_signal();
     let code = match (ended.exit_status(), signal) {
         (Some(code), _) => code,
-        (None, Some(signal)) => SIGNALLED + signal,
+        (None, Some(signal)) => EXIT_SIGNAL_BASE + signal,
         (None, None) => return None,
     };
     Some(Status { code, signal })
@@ -45,7 +45,7 @@ pub(crate) fn oom_kills(counter: Option<&Path>) -> u64 {
 
 fn parse(text: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.split_once(' '));
-    let (_, count) = lines.find(|(name, _)| *name == COUNTER)?;
+    let (_, count) = lines.find(|(name, _)| *name == OOM_KILL_KEY)?;
     count.trim().parse().ok()
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_counters_are_read() {
+    fn parses_v1_and_v2_oom_counters() {
         assert_eq!(parse("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"), Some(3));
         assert_eq!(
             parse("low 0\nhigh 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 0\n"),

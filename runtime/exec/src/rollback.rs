@@ -18,7 +18,7 @@ use crate::{conntrack, host, netlink};
 const NETWORK_GRACE: Duration = Duration::from_secs(1);
 
 /// The pause between two looks.
-const NETWORK_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Takes back these steps, the last first; a process that is still there is killed.
 ///
@@ -37,7 +37,7 @@ pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), 
     let ports: Vec<_> = steps.iter().filter_map(host::published).collect();
     let unpublished = table.unpublish(&ports).map_err(ExecError::from);
     let cgroups: Vec<&Path> = steps.iter().rev().filter_map(own_cgroup).collect();
-    unpublished.and(host::empty(&cgroups))
+    unpublished.and(host::kill_and_remove(&cgroups))
 }
 
 /// The slow part of [`undo`]: waits until the kernel has taken the network away. Its namespace ends with its processes.
@@ -48,8 +48,8 @@ pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), 
 pub(crate) fn disconnect_all(steps: &[HostStep]) -> Result<(), ExecError> {
     let disconnected = steps.iter().rev().filter_map(endpoint).map(disconnect);
     let outcome = disconnected.fold(Ok(()), Result::and);
-    let led: BTreeSet<IpAddr> = steps.iter().filter_map(gets_datagrams).collect();
-    led.into_iter().for_each(conntrack::forget);
+    let udp_targets: BTreeSet<IpAddr> = steps.iter().filter_map(udp_target).collect();
+    udp_targets.into_iter().for_each(conntrack::flush_flows);
     outcome
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn addresses(steps: &[HostStep]) -> impl Iterator<Item = IpAddr> {
 }
 
 /// Where a step leads the datagrams of a port.
-fn gets_datagrams(step: &HostStep) -> Option<IpAddr> {
+fn udp_target(step: &HostStep) -> Option<IpAddr> {
     let published = host::published(step)?;
     (published.first.protocol == Protocol::Udp).then_some(published.first.address)
 }
@@ -111,7 +111,7 @@ fn disconnect(endpoint: &Endpoint) -> Result<(), ExecError> {
     let interface = Path::new("/sys/class/net").join(&endpoint.host_interface);
     let deadline = Instant::now() + NETWORK_GRACE;
     while interface.exists() && Instant::now() < deadline {
-        thread::sleep(NETWORK_PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(netlink::disconnect(&endpoint.host_interface)?)
 }

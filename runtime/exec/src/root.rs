@@ -14,24 +14,24 @@ use rustix::mount::{
 };
 
 use crate::error::ExecError;
-use crate::in_root::{InRoot, Links};
-use crate::users::Users;
+use crate::in_root::{InRootPath, SymlinkPolicy};
+use crate::userns::UserRemap;
 
 #[cfg(test)]
 pub(crate) use overlay::mount_by_options;
 
 /// The most that is read of `passwd` and `group`, in bytes each; a container with more is refused.
-const MAX_ACCOUNTS: u64 = 1024 * 1024;
+const MAX_ACCOUNT_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Whatever changes is copied up whole, also where the kernel's own settings are others: a layer that refers to those below
 /// it by name is no layer of an image.
-pub(crate) const WHOLE_FILES: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")];
+pub(crate) const FULL_COPY_UP_OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")];
 
 /// The first kernel that takes one lower layer at a time.
-const SINGLE_LAYERS: (u32, u32) = (6, 5);
+const MIN_KERNEL_APPEND_LAYERS: (u32, u32) = (6, 5);
 
 /// The first one that takes a layer that is mounted nowhere.
-const DETACHED_LAYERS: (u32, u32) = (6, 15);
+const MIN_KERNEL_DETACHED_LAYERS: (u32, u32) = (6, 15);
 
 /// What overlay leaves behind in its work directory when it was mounted as volatile.
 const VOLATILE_MARK: &str = "work/incompat/volatile";
@@ -73,10 +73,10 @@ impl Root {
     /// When the kernel refuses, which it does for a layer that is not there.
     pub fn mount(layers: &RootLayers) -> Result<Self, ExecError> {
         if layers.volatile {
-            forget_volatile(&layers.work)?;
+            clear_volatile_marker(&layers.work)?;
         }
-        let mount = if kernel() >= SINGLE_LAYERS {
-            mount(layers, by_layer)
+        let mount = if kernel_version() >= MIN_KERNEL_APPEND_LAYERS {
+            mount(layers, append_lower_layers)
         } else {
             overlay::mount_by_options(layers, None)
         };
@@ -90,18 +90,18 @@ impl Root {
     ///
     /// # Errors
     /// As [`Root::mount`], and when a file system cannot show its files with other ids.
-    pub fn mount_for(layers: &RootLayers, users: &Users) -> Result<Self, ExecError> {
+    pub fn mount_idmapped(layers: &RootLayers, users: &UserRemap) -> Result<Self, ExecError> {
         if layers.volatile {
-            forget_volatile(&layers.work)?;
+            clear_volatile_marker(&layers.work)?;
         }
-        own_top(layers, users).map_err(ExecError::path("giving away", &layers.upper))?;
-        let mount = if kernel() >= DETACHED_LAYERS {
-            let shown = layers.lower.iter().map(|layer| users.shown(layer));
+        chown_upper(layers, users).map_err(ExecError::path("giving away", &layers.upper))?;
+        let mount = if kernel_version() >= MIN_KERNEL_DETACHED_LAYERS {
+            let idmapped = layers.lower.iter().map(|layer| users.idmapped_mount(layer));
             // They are needed until all is mounted.
-            let shown = shown.collect::<Result<Vec<_>, _>>();
-            shown.and_then(|shown| {
+            let idmapped = idmapped.collect::<Result<Vec<_>, _>>();
+            idmapped.and_then(|idmapped| {
                 mount(layers, |context, _| {
-                    shown
+                    idmapped
                         .iter()
                         .try_for_each(|layer| fsconfig_set_fd(context, "lowerdir+", layer))
                 })
@@ -129,13 +129,13 @@ impl Root {
     /// # Errors
     /// When it cannot be opened.
     pub fn directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
-        let Some(inside) = InRoot::new(path) else {
+        let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
         match inside.open(
             self.mount.as_fd(),
             OFlags::RDONLY | OFlags::DIRECTORY,
-            Links::Inside,
+            SymlinkPolicy::FollowInRoot,
         ) {
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
             found => Ok(Some(found?)),
@@ -154,13 +154,13 @@ impl Root {
     }
 
     fn read(&self, path: &str) -> Result<String, ExecError> {
-        let bytes = self.read_bytes(Path::new(path), MAX_ACCOUNTS);
+        let bytes = self.read_bytes(Path::new(path), MAX_ACCOUNT_FILE_BYTES);
         let bytes = bytes.map_err(ExecError::io(format!("reading {path} of the container")))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     pub(crate) fn read_bytes(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        let bytes = self.beginning(path, limit + 1)?.unwrap_or_default();
+        let bytes = self.read_prefix(path, limit + 1)?.unwrap_or_default();
         if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
             return Err(Errno::FBIG.into());
         }
@@ -171,13 +171,13 @@ impl Root {
     ///
     /// # Errors
     /// When it is no file, or cannot be read.
-    pub fn beginning(&self, path: &Path, count: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(inside) = InRoot::new(path) else {
+    pub fn read_prefix(&self, path: &Path, count: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
         // What waits for a writer, or becomes a terminal, must not hold the daemon up.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-        let file = match inside.open(self.mount.as_fd(), flags, Links::Inside) {
+        let file = match inside.open(self.mount.as_fd(), flags, SymlinkPolicy::FollowInRoot) {
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
             file => file?,
         };
@@ -224,7 +224,7 @@ fn root_of(process: &Path) -> io::Result<OwnedFd> {
 }
 
 /// The root directory is that of the upper layer. One that root of the host owns is new: no container can give it back.
-pub(crate) fn own_top(layers: &RootLayers, users: &Users) -> Result<(), Errno> {
+pub(crate) fn chown_upper(layers: &RootLayers, users: &UserRemap) -> Result<(), Errno> {
     let found = rustix::fs::stat(&layers.upper)?;
     let (user, group) = users.map().root();
     if found.st_uid != 0 {
@@ -246,7 +246,7 @@ fn mount(
     set_lower(&context, &layers.lower)?;
     fsconfig_set_string(&context, "upperdir", &layers.upper)?;
     fsconfig_set_string(&context, "workdir", &layers.work)?;
-    for (name, value) in WHOLE_FILES {
+    for (name, value) in FULL_COPY_UP_OPTIONS {
         fsconfig_set_string(&context, name, value)?;
     }
     if layers.volatile {
@@ -259,14 +259,14 @@ fn mount(
     rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
 }
 
-fn by_layer(context: &OwnedFd, lower: &[PathBuf]) -> Result<(), Errno> {
+fn append_lower_layers(context: &OwnedFd, lower: &[PathBuf]) -> Result<(), Errno> {
     lower
         .iter()
         .try_for_each(|layer| fsconfig_set_string(context, "lowerdir+", layer))
 }
 
 /// The kernel's number: one that is asked for what it cannot do writes an error into its log.
-fn kernel() -> (u32, u32) {
+fn kernel_version() -> (u32, u32) {
     let name = rustix::system::uname();
     let release = name.release().to_string_lossy();
     let mut numbers = release
@@ -280,7 +280,7 @@ fn kernel() -> (u32, u32) {
 ///
 /// # Errors
 /// When the disk refuses.
-pub fn forget_volatile(work: &Path) -> Result<(), ExecError> {
+pub fn clear_volatile_marker(work: &Path) -> Result<(), ExecError> {
     match fs::remove_dir_all(work.join(VOLATILE_MARK)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(ExecError::path("preparing", work)(error))
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hosts_root_is_nobodys() {
+    fn host_root_is_rejected() {
         let error = Root::of_process(std::process::id()).unwrap_err();
         let source = std::error::Error::source(&error).expect("a reason").to_string();
         assert_eq!(source, "it is the host's");

@@ -17,24 +17,24 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use berth_plan::Propagation;
 
 use crate::channel;
-use crate::in_root::{DIRECTORY_MODE, InRoot, Links};
+use crate::in_root::{DIRECTORY_MODE, InRootPath, SymlinkPolicy};
 use crate::lsm;
 use crate::prepare::{Bind, Mount, PreparedStep};
 use crate::protocol::TERMINAL;
-use crate::stage::{REPORT, Stage};
-use crate::sys::{self, Block, Namespaces};
+use crate::stage::{REPORT_FD, Stage};
+use crate::sys::{self, CStringArray, Namespaces};
 
 /// The device number of `/dev/null`.
-const NULL: (u32, u32) = (1, 3);
+const NULL_DEVICE: (u32, u32) = (1, 3);
 
 /// The device number of what makes terminals.
 const PTMX: (u32, u32) = (5, 2);
 
 /// The type of the file system of terminals.
-const DEVPTS: FsWord = 0x1cd1;
+const DEVPTS_MAGIC: FsWord = 0x1cd1;
 
 /// Inside of the root, and by nothing but directories.
-const STRICT: ResolveFlags = ResolveFlags::IN_ROOT
+const RESOLVE_STRICT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_SYMLINKS);
 
@@ -45,7 +45,7 @@ const PROC: &CStr = c"proc";
 const OOM_SCORE_ADJ: &[u8] = b"/oom_score_adj";
 
 /// More than the kernel has; the first that it does not know ends the loop.
-const CAPABILITIES: u32 = 64;
+const CAPABILITY_BITS: u32 = 64;
 
 /// The attributes of which a mount has exactly one.
 const ATIME: u64 = 0x70;
@@ -55,7 +55,7 @@ const SLAVE: u64 = 1 << 19;
 const SHARED: u64 = 1 << 20;
 
 /// Room for the path of a process's file in a procfs.
-pub(crate) const PROC_PATH: usize = 32;
+pub(crate) const PROC_PATH_BYTES: usize = 32;
 
 pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(), Errno> {
     match step {
@@ -63,34 +63,34 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::EnterUsers { users, namespaces } => stage.enter_users(users, *namespaces),
         PreparedStep::Share(None) => Ok(()),
         PreparedStep::Share(Some((kind, process))) => stage.share(*kind, process.as_fd()),
-        PreparedStep::SharedProcesses(path) => shared_processes(path, stage),
-        PreparedStep::SharedMemory(path) => shared_memory(path, stage),
+        PreparedStep::SharedProcesses(path) => attach_shared_proc(path, stage),
+        PreparedStep::SharedMemory(path) => attach_shared_shm(path, stage),
         PreparedStep::EnterNetwork(namespace) => enter_network(namespace),
         PreparedStep::JoinCgroup(tasks) => write(tasks.as_fd(), b"0"),
         PreparedStep::UnshareCgroup => sys::unshare(Namespaces::CGROUPS),
         PreparedStep::PrivateMounts => private_mounts(),
         PreparedStep::AttachRoot => attach_root(stage),
         PreparedStep::Mount(mount) => new_mount(mount, stage),
-        PreparedStep::MakeDirectory { path, mode } => {
-            path.directory(stage.root, *mode, Links::Inside).map(drop)
-        }
+        PreparedStep::MakeDirectory { path, mode } => path
+            .open_or_create_dir(stage.root, *mode, SymlinkPolicy::FollowInRoot)
+            .map(drop),
         PreparedStep::MakeNode {
             path,
             mode,
             device,
             kind,
             owner,
-        } => make_node(path, *mode, (*kind, *device), *owner, stage),
+        } => create_device_node(path, *mode, (*kind, *device), *owner, stage),
         PreparedStep::Symlink { text, path } => symlink(text, path, stage),
         PreparedStep::Bind(bind) => mount_bind(bind, stage),
         PreparedStep::PivotRoot => pivot_root(stage),
         PreparedStep::ReadonlyRoot => read_only(stage.root, false),
-        PreparedStep::NullInput => rustix::stdio::dup2_stdin(null(stage, OFlags::RDWR)?),
+        PreparedStep::NullInput => rustix::stdio::dup2_stdin(open_null(stage, OFlags::RDWR)?),
         PreparedStep::Terminal {
             rows,
             columns,
             console,
-        } => terminal(*rows, *columns, console.as_ref(), stage),
+        } => set_up_terminal(*rows, *columns, console.as_ref(), stage),
         PreparedStep::Hostname(name) => rustix::system::sethostname(name),
         PreparedStep::Domainname(name) => rustix::system::setdomainname(name),
         PreparedStep::Sysctl { path, value } => set_sysctl(path.relative(), value, stage),
@@ -101,17 +101,17 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
             Some(pid_fork) => pid_fork.limit(*resource, *soft, *hard),
             None => sys::set_limit(*resource, *soft, *hard),
         },
-        PreparedStep::OomScoreAdj(value) if stage.outside => own_oom_score_adj(value),
+        PreparedStep::OomScoreAdj(value) if stage.sees_host_fs => own_oom_score_adj(value),
         PreparedStep::OomScoreAdj(value) => {
-            let mut path = [0; PROC_PATH];
-            write_proc(of_this_process(OOM_SCORE_ADJ, &mut path)?, value, stage)
+            let mut path = [0; PROC_PATH_BYTES];
+            write_proc(own_proc_path(OOM_SCORE_ADJ, &mut path)?, value, stage)
         }
         PreparedStep::Umask(mode) => {
             rustix::process::umask(*mode);
             Ok(())
         }
         PreparedStep::WorkingDirectory { path, existing } => working_directory(path, *existing, stage),
-        PreparedStep::OwnStreams(user) => own_streams(*user),
+        PreparedStep::ChownStdio(user) => chown_stdio(*user),
         PreparedStep::Attributes(attributes) => {
             attributes.iter().try_for_each(|attribute| attribute.set(stage))
         }
@@ -121,7 +121,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::DropBounding(keep) => drop_bounding(*keep),
         PreparedStep::Credentials { user, group, groups } => become_user(*user, *group, groups),
         PreparedStep::Capabilities { permitted, effective } => set_capabilities(*permitted, *effective),
-        PreparedStep::BeBorn => stage.be_born(),
+        PreparedStep::ForkIntoPidNamespace => stage.fork_into_pid_namespace(),
         PreparedStep::Exec {
             candidates,
             arguments,
@@ -159,7 +159,7 @@ fn attach(mount: &OwnedFd, target: &OwnedFd) -> Result<(), Errno> {
 }
 
 /// A file system that is mounted nowhere yet.
-pub(crate) fn make_mount(
+pub(crate) fn create_mount(
     kind: &CStr,
     source: Option<&CStr>,
     options: &[(CString, Option<CString>)],
@@ -182,22 +182,24 @@ pub(crate) fn make_mount(
 }
 
 fn new_mount(mount: &Mount, stage: &mut Stage<'_>) -> Result<(), Errno> {
-    let made = make_mount(&mount.kind, Some(&mount.source), &mount.options, mount.attributes)?;
+    let created = create_mount(&mount.kind, Some(&mount.source), &mount.options, mount.attributes)?;
     let links = if mount.strict {
-        Links::Refused
+        SymlinkPolicy::Reject
     } else {
-        Links::Inside
+        SymlinkPolicy::FollowInRoot
     };
-    let target = mount.target.directory(stage.root, DIRECTORY_MODE, links)?;
-    attach(&made, &target)?;
+    let target = mount
+        .target
+        .open_or_create_dir(stage.root, DIRECTORY_MODE, links)?;
+    attach(&created, &target)?;
     if mount.kind.as_c_str() == PROC && stage.procfs.is_none() {
-        stage.procfs = Some(made);
+        stage.procfs = Some(created);
     }
     Ok(())
 }
 
-fn make_node(
-    path: &InRoot,
+fn create_device_node(
+    path: &InRootPath,
     mode: Mode,
     (kind, device): (FileType, Dev),
     owner: Option<(Uid, Gid)>,
@@ -215,7 +217,7 @@ fn make_node(
     Ok(())
 }
 
-fn symlink(text: &CStr, path: &InRoot, stage: &Stage<'_>) -> Result<(), Errno> {
+fn symlink(text: &CStr, path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
     let (parent, name) = path.parent(stage.root)?;
     rustix::fs::symlinkat(text, &parent, name)
 }
@@ -232,9 +234,11 @@ fn mount_bind(bind: &Bind, stage: &Stage<'_>) -> Result<(), Errno> {
     };
     sys::set_mount_attributes(bind.source.as_fd(), true, 0, 0, propagation)?;
     let target = if bind.directory {
-        bind.target.directory(stage.root, DIRECTORY_MODE, Links::Inside)?
+        bind.target
+            .open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?
     } else {
-        bind.target.file(stage.root, Links::Inside)?
+        bind.target
+            .open_or_create_file(stage.root, SymlinkPolicy::FollowInRoot)?
     };
     attach(&bind.source, &target)
 }
@@ -242,7 +246,7 @@ fn mount_bind(bind: &Bind, stage: &Stage<'_>) -> Result<(), Errno> {
 fn pivot_root(stage: &mut Stage<'_>) -> Result<(), Errno> {
     rustix::process::fchdir(stage.root)?;
     rustix::process::pivot_root(c".", c".")?;
-    stage.outside = false;
+    stage.sees_host_fs = false;
     rustix::mount::unmount(c".", UnmountFlags::DETACH)?;
     rustix::process::chdir(c"/")
 }
@@ -253,9 +257,9 @@ fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Errno> {
 }
 
 /// The container's `/dev/null`, which nobody can have exchanged for something else.
-fn null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
+fn open_null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC;
-    let null = rustix::fs::openat2(stage.root, c"dev/null", flags, Mode::empty(), STRICT)?;
+    let null = rustix::fs::openat2(stage.root, c"dev/null", flags, Mode::empty(), RESOLVE_STRICT)?;
     if is_null(&null)? {
         Ok(null)
     } else {
@@ -264,7 +268,7 @@ fn null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
 }
 
 fn is_null(file: impl AsFd) -> Result<bool, Errno> {
-    is_device(file, NULL)
+    is_device(file, NULL_DEVICE)
 }
 
 fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
@@ -274,11 +278,16 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
 }
 
 /// Makes a terminal in the container's own devpts; its other end goes to the keeper.
-fn terminal(rows: u16, columns: u16, console: Option<&InRoot>, stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn set_up_terminal(
+    rows: u16,
+    columns: u16,
+    console: Option<&InRootPath>,
+    stage: &mut Stage<'_>,
+) -> Result<(), Errno> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let master = rustix::fs::openat2(stage.root, c"dev/pts/ptmx", flags, Mode::empty(), STRICT)?;
+    let master = rustix::fs::openat2(stage.root, c"dev/pts/ptmx", flags, Mode::empty(), RESOLVE_STRICT)?;
     // Nothing that a container may have put in its place.
-    if !is_device(&master, PTMX)? || rustix::fs::fstatfs(&master)?.f_type != DEVPTS {
+    if !is_device(&master, PTMX)? || rustix::fs::fstatfs(&master)?.f_type != DEVPTS_MAGIC {
         return Err(Errno::NODEV);
     }
     rustix::pty::unlockpt(&master)?;
@@ -289,16 +298,16 @@ fn terminal(rows: u16, columns: u16, console: Option<&InRoot>, stage: &mut Stage
         rustix::termios::tcsetwinsize(&master, window(rows, columns))?;
     }
     if let Some(console) = console {
-        let target = console.file(stage.root, Links::Refused)?;
+        let target = console.open_or_create_file(stage.root, SymlinkPolicy::Reject)?;
         attach(&copy_mount(&slave, false)?, &target)?;
     }
-    let report = sys::standing(REPORT);
+    let report = sys::static_fd(REPORT_FD);
     channel::send(report, &TERMINAL, &[master.as_fd()], SendFlags::empty())?;
     rustix::stdio::dup2_stdin(&slave)?;
     rustix::stdio::dup2_stdout(&slave)?;
     rustix::stdio::dup2_stderr(&slave)?;
     if let Some(pid_fork) = &mut stage.pid_fork {
-        pid_fork.wants_terminal();
+        pid_fork.defer_terminal();
         return Ok(());
     }
     rustix::process::ioctl_tiocsctty(&slave)
@@ -322,7 +331,7 @@ fn own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
 }
 
 /// A file of this process in a procfs of its own pid namespace, by its number: a link could not be followed.
-pub(crate) fn of_this_process<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH]) -> Result<&'a CStr, Errno> {
+pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]) -> Result<&'a CStr, Errno> {
     let mut number = rustix::process::getpid().as_raw_nonzero().get().unsigned_abs();
     let mut digits = [0; 10];
     let mut count = 0;
@@ -332,37 +341,37 @@ pub(crate) fn of_this_process<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH]) ->
         count += 1;
     }
     let length = count + file.len();
-    if length >= PROC_PATH {
+    if length >= PROC_PATH_BYTES {
         return Err(Errno::NAMETOOLONG);
     }
-    for (place, digit) in digits[..count].iter().rev().enumerate() {
-        path[place] = *digit;
+    for (index, digit) in digits[..count].iter().rev().enumerate() {
+        path[index] = *digit;
     }
     path[count..length].copy_from_slice(file);
     CStr::from_bytes_until_nul(path).map_err(|_| Errno::INVAL)
 }
 
 /// What was taken when the process namespace was joined.
-fn shared_processes(path: &InRoot, stage: &mut Stage<'_>) -> Result<(), Errno> {
-    let processes = stage.processes.take().ok_or(Errno::NOENT)?;
+fn attach_shared_proc(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
+    let processes = stage.shared_proc.take().ok_or(Errno::NOENT)?;
     sys::set_mount_attributes(processes.as_fd(), false, 0, 0, PRIVATE)?;
-    let target = path.directory(stage.root, DIRECTORY_MODE, Links::Refused)?;
+    let target = path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::Reject)?;
     attach(&processes, &target)
 }
 
 /// What was taken when the IPC namespace was joined.
-fn shared_memory(path: &InRoot, stage: &mut Stage<'_>) -> Result<(), Errno> {
-    let memory = stage.memory.take().ok_or(Errno::NOENT)?;
+fn attach_shared_shm(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
+    let memory = stage.shared_shm.take().ok_or(Errno::NOENT)?;
     sys::set_mount_attributes(memory.as_fd(), false, 0, 0, PRIVATE)?;
-    let target = path.directory(stage.root, DIRECTORY_MODE, Links::Refused)?;
+    let target = path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::Reject)?;
     attach(&memory, &target)
 }
 
 /// Settings of IPv6 are slow to write while networks are made: the kernel tries for its lock again and again. One that is
 /// as wished already is left alone.
 fn set_sysctl(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Errno> {
-    const LONGEST: usize = 64;
-    let mut text = [0; LONGEST];
+    const MAX_VALUE_BYTES: usize = 64;
+    let mut text = [0; MAX_VALUE_BYTES];
     // What can only be written cannot be looked at.
     let is_set = open_proc(path, OFlags::RDONLY, stage)
         .and_then(|file| rustix::io::read(file, &mut text))
@@ -388,31 +397,31 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> R
     match stage.procfs.as_ref().map(open) {
         // Something of the container's is mounted over a part of it.
         None | Some(Err(Errno::XDEV)) => {
-            let made = make_mount(PROC, None, &[], MountAttrFlags::empty())?;
-            open(stage.procfs.insert(made))
+            let created = create_mount(PROC, None, &[], MountAttrFlags::empty())?;
+            open(stage.procfs.insert(created))
         }
         Some(opened) => opened,
     }
 }
 
 /// What is missing needs no protection.
-fn find(path: &InRoot, stage: &Stage<'_>) -> Result<Option<OwnedFd>, Errno> {
-    match path.open(stage.root, OFlags::PATH, Links::Refused) {
+fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd>, Errno> {
+    match path.open(stage.root, OFlags::PATH, SymlinkPolicy::Reject) {
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
         found => found.map(Some),
     }
 }
 
 /// Another mount of what is mounted there already.
-fn copy_mount(place: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
+fn copy_mount(source: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
     let mut flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
-    rustix::mount::open_tree(place, c"", flags)
+    rustix::mount::open_tree(source, c"", flags)
 }
 
-fn readonly_path(path: &InRoot, stage: &Stage<'_>) -> Result<(), Errno> {
-    let Some(target) = find(path, stage)? else {
+fn readonly_path(path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
+    let Some(target) = open_if_exists(path, stage)? else {
         return Ok(());
     };
     let copy = copy_mount(&target, true)?;
@@ -421,25 +430,25 @@ fn readonly_path(path: &InRoot, stage: &Stage<'_>) -> Result<(), Errno> {
 }
 
 fn mask_path(
-    path: &InRoot,
+    path: &InRootPath,
     options: &[(CString, Option<CString>)],
     stage: &mut Stage<'_>,
 ) -> Result<(), Errno> {
-    let Some(target) = find(path, stage)? else {
+    let Some(target) = open_if_exists(path, stage)? else {
         return Ok(());
     };
     let found = rustix::fs::fstat(&target)?;
     if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
-        return attach(&copy_mount(&null(stage, OFlags::PATH)?, false)?, &target);
+        return attach(&copy_mount(&open_null(stage, OFlags::PATH)?, false)?, &target);
     }
     // One file system for all of them. Only a mount that is attached can be copied on every kernel.
-    if let Some(empty) = &stage.empty {
+    if let Some(empty) = &stage.mask_mount {
         return attach(&copy_mount(empty, false)?, &target);
     }
     let read_only = MountAttrFlags::MOUNT_ATTR_RDONLY;
-    let empty = make_mount(c"tmpfs", Some(c"tmpfs"), options, read_only)?;
+    let empty = create_mount(c"tmpfs", Some(c"tmpfs"), options, read_only)?;
     attach(&empty, &target)?;
-    stage.empty = Some(empty);
+    stage.mask_mount = Some(empty);
     Ok(())
 }
 
@@ -451,11 +460,15 @@ fn session_keyring(name: &CStr) -> Result<(), Errno> {
     }
 }
 
-fn working_directory(path: &InRoot, existing: bool, stage: &Stage<'_>) -> Result<(), Errno> {
+fn working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Result<(), Errno> {
     let directory = if existing {
-        path.open(stage.root, OFlags::PATH | OFlags::DIRECTORY, Links::Inside)?
+        path.open(
+            stage.root,
+            OFlags::PATH | OFlags::DIRECTORY,
+            SymlinkPolicy::FollowInRoot,
+        )?
     } else {
-        path.directory(stage.root, DIRECTORY_MODE, Links::Inside)?
+        path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?
     };
     rustix::process::fchdir(&directory)?;
     if sys::working_directory_is_inside() {
@@ -466,7 +479,7 @@ fn working_directory(path: &InRoot, existing: bool, stage: &Stage<'_>) -> Result
 }
 
 /// `/dev/null` stays root's. Where streams cannot change hands they stay as they are.
-fn own_streams(user: Uid) -> Result<(), Errno> {
+fn chown_stdio(user: Uid) -> Result<(), Errno> {
     let (stdin, stdout, stderr) = (
         rustix::stdio::stdin(),
         rustix::stdio::stdout(),
@@ -485,7 +498,7 @@ fn own_streams(user: Uid) -> Result<(), Errno> {
 }
 
 fn drop_bounding(keep: u64) -> Result<(), Errno> {
-    for capability in (0..CAPABILITIES).filter(|capability| keep >> capability & 1 == 0) {
+    for capability in (0..CAPABILITY_BITS).filter(|capability| keep >> capability & 1 == 0) {
         match sys::drop_bounding(capability) {
             // The kernel has no more of them.
             Err(Errno::INVAL) => break,
@@ -514,7 +527,7 @@ fn set_capabilities(permitted: u64, effective: u64) -> Result<(), Errno> {
 }
 
 /// One that is there and may not be executed is reported only if no other one can.
-fn execute(candidates: &[CString], arguments: &Block, environment: &Block) -> Errno {
+fn execute(candidates: &[CString], arguments: &CStringArray, environment: &CStringArray) -> Errno {
     let mut found = Errno::NOENT;
     for candidate in candidates {
         match sys::execute(candidate, arguments, environment) {

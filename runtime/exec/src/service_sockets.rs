@@ -8,7 +8,7 @@ use berth_plan::ServicePort;
 
 use crate::host::protocol_of;
 use crate::netlink::{NetworkError, Protocol, in_namespace};
-use crate::nft::{self, Published};
+use crate::nft::{self, PortForward};
 use crate::ports::RelaySocket;
 
 /// A socket for a port of a service.
@@ -24,12 +24,12 @@ pub fn open_services(
     ports: &[ServicePort],
 ) -> Result<Vec<ServiceSocket>, NetworkError> {
     in_namespace(namespace, || {
-        let (mut sockets, mut led) = (Vec::new(), Vec::new());
+        let (mut sockets, mut forwards) = (Vec::new(), Vec::new());
         for port in ports {
             let opened = open(port);
             let (socket, at) =
                 opened.map_err(NetworkError::kernel("opening a socket for a linked service"))?;
-            led.push(Published {
+            forwards.push(PortForward {
                 protocol: protocol_of(port.protocol),
                 host_address: port.address.into(),
                 host_port: port.port,
@@ -38,7 +38,7 @@ pub fn open_services(
             });
             sockets.push((port.clone(), socket));
         }
-        nft::lead_services(&led)?;
+        nft::redirect_services(&forwards)?;
         Ok(sockets)
     })
 }
@@ -50,13 +50,13 @@ fn open(port: &ServicePort) -> std::io::Result<(RelaySocket, SocketAddr)> {
             let socket = TcpListener::bind(any)?;
             socket.set_nonblocking(true)?;
             let at = socket.local_addr()?;
-            Ok((RelaySocket::Streams(socket), at))
+            Ok((RelaySocket::Tcp(socket), at))
         }
         Protocol::Udp => {
             let socket = UdpSocket::bind(any)?;
             socket.set_nonblocking(true)?;
             let at = socket.local_addr()?;
-            Ok((RelaySocket::Datagrams(socket), at))
+            Ok((RelaySocket::Udp(socket), at))
         }
     }
 }

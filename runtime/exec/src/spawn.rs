@@ -18,7 +18,7 @@ pub struct UnblockedCommand<'a> {
     /// Found as a shell finds it.
     pub program: &'a OsStr,
     /// The words behind the program's name.
-    pub words: Vec<OsString>,
+    pub args: Vec<OsString>,
     /// Standard input, output and error; this process's own for none.
     pub streams: [Option<BorrowedFd<'a>>; 3],
     /// It leads a process group of its own: what a terminal sends does not reach it.
@@ -45,23 +45,17 @@ impl UnblockedCommand<'_> {
             }
         }
         let program = CString::new(self.program.as_encoded_bytes())?;
-        let words: Result<Vec<CString>, _> = self
-            .words
+        let args: Result<Vec<CString>, _> = self
+            .args
             .into_iter()
-            .map(|word| CString::new(word.into_vec()))
+            .map(|arg| CString::new(arg.into_vec()))
             .collect();
-        let mut words = words?;
-        words.insert(0, program.clone());
+        let mut args = args?;
+        args.insert(0, program.clone());
         let variables: Result<Vec<CString>, _> = std::env::vars_os()
             .map(|(name, value)| CString::new([name.into_vec(), value.into_vec()].join(&b'=')))
             .collect();
-        Ok(posix_spawnp(
-            &program,
-            &streams,
-            &attributes,
-            &words,
-            &variables?,
-        )?)
+        Ok(posix_spawnp(&program, &streams, &attributes, &args, &variables?)?)
     }
 }
 
@@ -75,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_blocks_nothing_whatever_its_parent_blocks() {
+    fn child_does_not_inherit_signal_mask() {
         SigSet::all().thread_block().expect("blocked signals");
         let (mut reader, writer) = std::io::pipe().expect("a pipe");
         let start = UnblockedCommand {
             program: OsStr::new("sh"),
-            words: ["-c", "grep SigBlk /proc/self/status; kill -PIPE $$"]
+            args: ["-c", "grep SigBlk /proc/self/status; kill -PIPE $$"]
                 .map(OsString::from)
                 .to_vec(),
             streams: [None, Some(writer.as_fd()), None],
@@ -88,18 +82,18 @@ mod tests {
         };
         let child = start.spawn().expect("a command");
         drop(writer);
-        let mut said = String::new();
-        reader.read_to_string(&mut said).expect("its output");
-        assert_eq!(said, "SigBlk:\t0000000000000000\n");
+        let mut output = String::new();
+        reader.read_to_string(&mut output).expect("its output");
+        assert_eq!(output, "SigBlk:\t0000000000000000\n");
         let ended = waitpid(child, None).expect("its end");
         assert_eq!(ended, WaitStatus::Signaled(child, Signal::SIGPIPE, false));
     }
 
     #[test]
-    fn a_program_that_is_missing_is_an_error() {
+    fn missing_program_is_an_error() {
         let start = UnblockedCommand {
             program: OsStr::new("/nowhere/a-program"),
-            words: Vec::new(),
+            args: Vec::new(),
             streams: [None; 3],
             has_own_group: false,
         };

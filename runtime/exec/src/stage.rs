@@ -14,26 +14,26 @@ use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType};
 
 use crate::gate;
 use crate::pidns_fork::PidNamespaceFork;
-use crate::prepare::{Prepared, PreparedStep, UserNamespace};
+use crate::prepare::{PreparedPlan, PreparedStep, UserNamespace};
 use crate::protocol::{READY, encode_fault};
 use crate::reexec::Reexec;
-use crate::run_step::{make_mount, run_step};
+use crate::run_step::{create_mount, run_step};
 use crate::sys::{self, Namespaces};
 
 /// Where the stage reports; the keeper never uses this number for anything else.
-pub(crate) const REPORT: RawFd = 3;
+pub(crate) const REPORT_FD: RawFd = 3;
 
 /// All other descriptors are this or higher.
-pub(crate) const FIRST_OTHER: RawFd = REPORT + 1;
+pub(crate) const FIRST_OTHER_FD: RawFd = REPORT_FD + 1;
 
 /// The root of a container that has been entered.
-const ROOT: RawFd = FIRST_OTHER;
+const ROOT_FD: RawFd = FIRST_OTHER_FD;
 
 /// The type of the file system that memory is shared in.
-const TMPFS: FsWord = 0x0102_1994;
+const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
 /// The type of the file system that shows processes.
-pub(crate) const PROCFS: FsWord = 0x9fa0;
+pub(crate) const PROCFS_MAGIC: FsWord = 0x9fa0;
 
 const RLIMIT_NOFILE: u32 = 7;
 
@@ -51,7 +51,7 @@ pub(crate) const BEFORE_STEPS: u32 = u32::MAX;
 /// Everything that a stage needs.
 #[derive(Debug)]
 pub(crate) struct Launch {
-    pub(crate) prepared: Prepared,
+    pub(crate) prepared: PreparedPlan,
     /// None: `/dev/null`, which the standard streams are already.
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: Option<OwnedFd>,
@@ -60,17 +60,17 @@ pub(crate) struct Launch {
     /// The limits of open files that the keeper was born with.
     pub(crate) open_files: (u64, u64),
     /// The stage begins as the program anew, not with the keeper's memory.
-    pub(crate) anew: Option<Reexec>,
+    pub(crate) reexec: Option<Reexec>,
 }
 
 impl Launch {
     /// The highest descriptor that the stage needs.
     pub(crate) fn last_descriptor(&self) -> RawFd {
         let streams = [&self.stdin, &self.stdout, &self.stderr].into_iter().flatten();
-        let anew = self.anew.iter().flat_map(Reexec::descriptors);
-        let all = streams.chain([&self.report]).chain(anew);
+        let reexec = self.reexec.iter().flat_map(Reexec::descriptors);
+        let all = streams.chain([&self.report]).chain(reexec);
         let numbers = all.chain(self.prepared.descriptors()).map(AsRawFd::as_raw_fd);
-        numbers.fold(REPORT, RawFd::max)
+        numbers.fold(REPORT_FD, RawFd::max)
     }
 }
 
@@ -80,50 +80,50 @@ pub(crate) struct Stage<'a> {
     /// The root file system. One that enters a container has none before.
     pub(crate) root: BorrowedFd<'a>,
     /// It still sees the host's files.
-    pub(crate) outside: bool,
+    pub(crate) sees_host_fs: bool,
     /// A procfs of the pid namespace of this process, looked at only where nothing is mounted over it. One that is mounted nowhere
     /// would do as well, but the kernel waits for all processors when it is closed.
     pub(crate) procfs: Option<OwnedFd>,
     /// An empty directory that nobody can write to.
-    pub(crate) empty: Option<OwnedFd>,
+    pub(crate) mask_mount: Option<OwnedFd>,
     /// `/dev/shm` of the container whose IPC namespace has been joined.
-    pub(crate) memory: Option<OwnedFd>,
+    pub(crate) shared_shm: Option<OwnedFd>,
     /// `/proc` of the container whose pid namespace has been joined.
-    pub(crate) processes: Option<OwnedFd>,
+    pub(crate) shared_proc: Option<OwnedFd>,
     /// What is left for another process, which goes on among those of a container.
     pub(crate) pid_fork: Option<PidNamespaceFork>,
     /// Nothing but the standard streams and the report is open.
-    alone: bool,
+    host_fds_closed: bool,
 }
 
 /// Runs in the new process. Comes back only after a failure, which has been reported then.
 pub(crate) fn run(launch: &Launch) {
-    if let Some(anew) = &launch.anew {
-        return anew.run(launch);
+    if let Some(reexec) = &launch.reexec {
+        return reexec.run(launch);
     }
-    let (step, errno) = match begin(launch) {
+    let (step, errno) = match initialize(launch) {
         Err(errno) => (BEFORE_STEPS, errno),
         Ok(()) => run_steps(&launch.prepared),
     };
     let fault = encode_fault(step, errno.raw_os_error());
     // Without a reader there is nobody to be told.
-    let _ = rustix::io::write(sys::standing(REPORT), &fault);
+    let _ = rustix::io::write(sys::static_fd(REPORT_FD), &fault);
 }
 
-fn begin(launch: &Launch) -> Result<(), Errno> {
+fn initialize(launch: &Launch) -> Result<(), Errno> {
     sys::reset_signals();
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    take_streams(launch)?;
-    sys::close_on_exec_from(REPORT.cast_unsigned())?;
-    keeper_lives()?;
+    install_streams(launch)?;
+    sys::close_on_exec_from(REPORT_FD.cast_unsigned())?;
+    check_keeper_alive()?;
     rustix::process::setsid()?;
     let (soft, hard) = launch.open_files;
     sys::set_limit(RLIMIT_NOFILE, soft, hard)?;
-    willing_to_die()
+    reset_oom_score()
 }
 
 /// Puts the standard streams and the report to where they belong.
-pub(crate) fn take_streams(launch: &Launch) -> Result<(), Errno> {
+pub(crate) fn install_streams(launch: &Launch) -> Result<(), Errno> {
     if let Some(stdin) = &launch.stdin {
         rustix::stdio::dup2_stdin(stdin)?;
     }
@@ -133,12 +133,12 @@ pub(crate) fn take_streams(launch: &Launch) -> Result<(), Errno> {
     if let Some(stderr) = &launch.stderr {
         rustix::stdio::dup2_stderr(stderr)?;
     }
-    sys::move_to(launch.report.as_fd(), REPORT)
+    sys::dup_to(launch.report.as_fd(), REPORT_FD)
 }
 
 /// The keeper may have ended before its end would have been this process's too.
-fn keeper_lives() -> Result<(), Errno> {
-    let report = sys::standing(REPORT);
+fn check_keeper_alive() -> Result<(), Errno> {
+    let report = sys::static_fd(REPORT_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
     let now = Timespec {
         tv_sec: 0,
@@ -153,36 +153,36 @@ fn keeper_lives() -> Result<(), Errno> {
 }
 
 /// The keeper is the last to be killed for memory; a container is not.
-fn willing_to_die() -> Result<(), Errno> {
+fn reset_oom_score() -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
     rustix::io::write(&file, b"0").map(drop)
 }
 
-fn run_steps(prepared: &Prepared) -> (u32, Errno) {
+fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
     let mut stage = Stage {
         root: prepared.root.as_ref().map_or(CWD, AsFd::as_fd),
-        outside: true,
+        sees_host_fs: true,
         procfs: None,
-        empty: None,
-        memory: None,
-        processes: None,
-        pid_fork: prepared.is_born_later().then(PidNamespaceFork::default),
-        alone: false,
+        mask_mount: None,
+        shared_shm: None,
+        shared_proc: None,
+        pid_fork: prepared.forks_again().then(PidNamespaceFork::default),
+        host_fds_closed: false,
     };
     let mut number = 0;
     let mut gate = prepared.gate.as_ref();
     for step in &prepared.steps {
         // A sysctl may be about the interface.
-        let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || gives_up_rights(step);
+        let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || drops_privileges(step);
         if let Some(gate) = gate.take_if(|_| needs_network)
-            && let Err(errno) = gate::pass(gate.as_fd())
+            && let Err(errno) = gate::wait(gate.as_fd())
         {
             return (number, errno);
         }
-        if !stage.alone
-            && gives_up_rights(step)
-            && let Err(errno) = stage.let_go()
+        if !stage.host_fds_closed
+            && drops_privileges(step)
+            && let Err(errno) = stage.detach_from_host()
         {
             return (number, errno);
         }
@@ -197,7 +197,7 @@ fn run_steps(prepared: &Prepared) -> (u32, Errno) {
 
 /// A copy of one mount of a process. Only who is in a mount namespace can copy of it: this process goes there and comes
 /// back, and looks at nothing else meanwhile. Whatever the container has put in its place is not given on.
-fn take_mount(process: BorrowedFd<'_>, path: &CStr, kind: FsWord) -> Result<OwnedFd, Errno> {
+fn clone_mount_from(process: BorrowedFd<'_>, path: &CStr, kind: FsWord) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     let own = rustix::fs::open(c"/proc/self/ns/mnt", flags, Mode::empty())?;
     rustix::thread::move_into_thread_name_spaces(process, ThreadNameSpaceType::MOUNT)?;
@@ -213,8 +213,8 @@ fn take_mount(process: BorrowedFd<'_>, path: &CStr, kind: FsWord) -> Result<Owne
 }
 
 /// `/proc` of a process, if it shows the processes of the namespace that has been joined, and no others.
-fn take_processes(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
-    let procfs = take_mount(process, c"/proc", PROCFS)?;
+fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
+    let procfs = clone_mount_from(process, c"/proc", PROCFS_MAGIC)?;
     let shown = rustix::fs::statat(&procfs, c"1/ns/pid", AtFlags::empty())?;
     let joined = rustix::fs::stat(c"/proc/self/ns/pid_for_children")?;
     if (shown.st_dev, shown.st_ino) != (joined.st_dev, joined.st_ino) {
@@ -240,10 +240,10 @@ fn become_root() -> Result<(), Errno> {
 
 fn die_with_keeper() -> Result<(), Errno> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    keeper_lives()
+    check_keeper_alive()
 }
 
-fn gives_up_rights(step: &PreparedStep) -> bool {
+fn drops_privileges(step: &PreparedStep) -> bool {
     matches!(
         step,
         PreparedStep::NoNewPrivileges
@@ -251,7 +251,7 @@ fn gives_up_rights(step: &PreparedStep) -> bool {
             | PreparedStep::DropBounding(_)
             | PreparedStep::Credentials { .. }
             | PreparedStep::Capabilities { .. }
-            | PreparedStep::BeBorn
+            | PreparedStep::ForkIntoPidNamespace
             | PreparedStep::Exec { .. }
     )
 }
@@ -269,15 +269,15 @@ impl Stage<'_> {
         }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(c"/", flags, Mode::empty())?;
-        if root.as_raw_fd() == ROOT {
+        if root.as_raw_fd() == ROOT_FD {
             let _ = root.into_raw_fd();
         } else {
-            sys::move_to(root.as_fd(), ROOT)?;
+            sys::dup_to(root.as_fd(), ROOT_FD)?;
             drop(root);
         }
-        sys::close_from((ROOT + 1).cast_unsigned())?;
-        self.root = sys::standing(ROOT);
-        self.outside = false;
+        sys::close_from((ROOT_FD + 1).cast_unsigned())?;
+        self.root = sys::static_fd(ROOT_FD);
+        self.sees_host_fs = false;
         Ok(())
     }
 
@@ -294,7 +294,7 @@ impl Stage<'_> {
             }
         }
         become_root()?;
-        if !namespaces.with_processes() {
+        if !namespaces.has_pid() {
             return sys::unshare(namespaces);
         }
         let mut pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
@@ -303,17 +303,17 @@ impl Stage<'_> {
         // A new process is not told of its parent's end.
         die_with_keeper()?;
         // The kernel gives none any more once something is mounted over a part of the one that is seen.
-        let procfs = make_mount(c"proc", None, &[], MountAttrFlags::empty());
+        let procfs = create_mount(c"proc", None, &[], MountAttrFlags::empty());
         self.procfs = Some(procfs?);
         Ok(())
     }
 
     /// Goes on as a process among those of the container.
-    pub(crate) fn be_born(&mut self) -> Result<(), Errno> {
+    pub(crate) fn fork_into_pid_namespace(&mut self) -> Result<(), Errno> {
         let pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.fork(Namespaces::NONE)?;
         // A keeper that has ended meanwhile ends this process too, by the signal for a pipe without a reader.
-        rustix::io::write(sys::standing(REPORT), &READY).map(drop)
+        rustix::io::write(sys::static_fd(REPORT_FD), &READY).map(drop)
     }
 
     /// Joins one namespace of a process, before the root is attached.
@@ -323,32 +323,32 @@ impl Stage<'_> {
             Namespace::Processes => {
                 // For those that are born later.
                 join(ThreadNameSpaceType::PROCESS_ID)?;
-                self.procfs = Some(take_processes(process)?);
-                self.processes = Some(take_processes(process)?);
+                self.procfs = Some(clone_proc_from(process)?);
+                self.shared_proc = Some(clone_proc_from(process)?);
                 Ok(())
             }
             Namespace::Names => join(ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME),
             Namespace::Network => join(ThreadNameSpaceType::NETWORK),
             Namespace::Ipc => {
                 join(ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION)?;
-                self.memory = Some(take_mount(process, c"/dev/shm", TMPFS)?);
+                self.shared_shm = Some(clone_mount_from(process, c"/dev/shm", TMPFS_MAGIC)?);
                 Ok(())
             }
         }
     }
 
     /// Closes everything of the host. From here on, or from its birth on, the process lives on without its keeper.
-    fn let_go(&mut self) -> Result<(), Errno> {
-        self.alone = true;
+    fn detach_from_host(&mut self) -> Result<(), Errno> {
+        self.host_fds_closed = true;
         self.procfs = None;
-        self.empty = None;
-        self.memory = None;
-        self.processes = None;
-        sys::close_from(FIRST_OTHER.cast_unsigned())?;
+        self.mask_mount = None;
+        self.shared_shm = None;
+        self.shared_proc = None;
+        sys::close_from(FIRST_OTHER_FD.cast_unsigned())?;
         if let Some(pid_fork) = &mut self.pid_fork {
             return pid_fork.prepare();
         }
         rustix::process::set_parent_process_death_signal(None)?;
-        rustix::io::write(sys::standing(REPORT), &READY).map(drop)
+        rustix::io::write(sys::static_fd(REPORT_FD), &READY).map(drop)
     }
 }

@@ -25,13 +25,13 @@ const LAST_SIGNAL: c_int = 64;
 const SIGNAL_SET_BYTES: usize = 8;
 
 /// Room for two system calls, many times over.
-const HOLDER_STACK: usize = 64 * 1024;
+const HOLDER_STACK_BYTES: usize = 64 * 1024;
 
 /// What every stack of these machines begins at.
 const STACK_ALIGNMENT: usize = 16;
 
 /// How long a holder waits to be ended. It is ended when its namespaces have been opened.
-const HOLDER_LIFE: Timespec = Timespec {
+const HOLDER_TIMEOUT: Timespec = Timespec {
     tv_sec: 10,
     tv_nsec: 0,
 };
@@ -84,13 +84,13 @@ impl Namespaces {
 
     /// There is one of processes among them.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) fn with_processes(self) -> bool {
+    pub(crate) fn has_pid(self) -> bool {
         self.0 & libc::CLONE_NEWPID as u64 != 0
     }
 
     /// There is a network among them.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) fn with_network(self) -> bool {
+    pub(crate) fn has_network(self) -> bool {
         self.0 & libc::CLONE_NEWNET as u64 != 0
     }
 
@@ -124,7 +124,7 @@ impl NamespaceHolder {
         reason = "the flags of namespaces are below 2^31"
     )]
     pub(crate) fn new(namespaces: Namespaces) -> Result<Self, Errno> {
-        let mut stack = vec![0_u8; HOLDER_STACK].into_boxed_slice();
+        let mut stack = vec![0_u8; HOLDER_STACK_BYTES].into_boxed_slice();
         let mut pidfd: c_int = -1;
         let flags = namespaces.0 as c_int | libc::CLONE_VM | libc::CLONE_PIDFD | libc::SIGCHLD;
         let past_end = stack.as_mut_ptr_range().end;
@@ -145,9 +145,9 @@ impl NamespaceHolder {
                 ptr::null_mut::<c_int>(),
             )
         };
-        let made = check(pid.into());
+        let created = check(pid.into());
         change_signal_mask(before)?;
-        made?;
+        created?;
         // SAFETY: the kernel has put a new descriptor here, which nobody else knows.
         let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
         Ok(Self {
@@ -170,7 +170,7 @@ impl Drop for NamespaceHolder {
 /// Waits, for a while. These calls touch neither `errno` nor anything else of the thread that made the process.
 extern "C" fn hold(_: *mut libc::c_void) -> c_int {
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-    let _ = rustix::event::poll(&mut [], Some(&HOLDER_LIFE));
+    let _ = rustix::event::poll(&mut [], Some(&HOLDER_TIMEOUT));
     0
 }
 
@@ -194,7 +194,7 @@ fn change_signal_mask(mask: u64) -> Result<u64, Errno> {
 #[derive(Debug)]
 pub(crate) enum Forked {
     /// The one that was there before, with the number of the new one.
-    Old(Pid),
+    Caller(Pid),
     /// The new one.
     New,
 }
@@ -211,7 +211,7 @@ pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
         return Ok(Forked::New);
     }
     let pid = i32::try_from(result).ok().and_then(Pid::from_raw);
-    pid.map(Forked::Old).ok_or(Errno::INVAL)
+    pid.map(Forked::Caller).ok_or(Errno::INVAL)
 }
 
 /// Ends the process without running anything else.
@@ -263,7 +263,7 @@ pub(crate) fn close_on_exec_from(first: c_uint) -> Result<(), Errno> {
 }
 
 /// Moves a descriptor to this number, closed on exec.
-pub(crate) fn move_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
+pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
     if fd.as_raw_fd() == number {
         return Ok(());
     }
@@ -272,7 +272,7 @@ pub(crate) fn move_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
 }
 
 /// Lends a descriptor that is open for as long as the process lives.
-pub(crate) fn standing(number: RawFd) -> BorrowedFd<'static> {
+pub(crate) fn static_fd(number: RawFd) -> BorrowedFd<'static> {
     // SAFETY: used for the standard streams, and for the report descriptor that the stage moved there.
     unsafe { BorrowedFd::borrow_raw(number) }
 }
@@ -289,7 +289,7 @@ pub(crate) fn set_mount_attributes(
 }
 
 /// `mount_setattr`: the mount behind `fd` shows the ids of a user namespace for those that are on disk.
-pub(crate) fn map_mount(fd: BorrowedFd<'_>, users: BorrowedFd<'_>) -> Result<(), Errno> {
+pub(crate) fn idmap_mount(fd: BorrowedFd<'_>, users: BorrowedFd<'_>) -> Result<(), Errno> {
     let users = u64::try_from(users.as_raw_fd()).map_err(|_| Errno::BADF)?;
     change_mount(fd, false, [libc::MOUNT_ATTR_IDMAP, 0, 0, users])
 }
@@ -316,9 +316,9 @@ fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Re
 /// The file that a unix socket is bound to, also one that has been deleted.
 pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     /// `SIOCUNIXFILE`
-    const FILE: u64 = 0x89e0;
+    const SIOCUNIXFILE: u64 = 0x89e0;
     // SAFETY: numbers only.
-    let file = check(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), FILE, 0) })?;
+    let file = check(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), SIOCUNIXFILE, 0) })?;
     let file = RawFd::try_from(file).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel has made a new descriptor, which nobody else knows.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
@@ -328,9 +328,9 @@ pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
 #[cfg(test)]
 pub(crate) fn owner_of_namespace(namespace: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     /// `NS_GET_USERNS`
-    const OWNER: u64 = 0xb701;
+    const NS_GET_USERNS: u64 = 0xb701;
     // SAFETY: numbers only.
-    let owner = check(unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), OWNER, 0) })?;
+    let owner = check(unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), NS_GET_USERNS, 0) })?;
     let owner = RawFd::try_from(owner).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel has made a new descriptor, which nobody else knows.
     Ok(unsafe { OwnedFd::from_raw_fd(owner) })
@@ -352,7 +352,7 @@ pub(crate) fn signal_process(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<(),
 }
 
 /// Whether the kernel knows a system call at all; `call` is made in a way that cannot succeed.
-pub(crate) fn knows(call: Probe) -> bool {
+pub(crate) fn has_syscall(call: Probe) -> bool {
     // SAFETY: null pointers and invalid descriptors: the kernel answers with an error before it does anything.
     let result = unsafe {
         match call {
@@ -400,20 +400,20 @@ pub(crate) enum Probe {
 
 /// A program for a filter of system calls, as the kernel takes it.
 #[derive(Debug)]
-pub(crate) struct Filter(Vec<libc::sock_filter>);
+pub(crate) struct SeccompFilter(Vec<libc::sock_filter>);
 
-impl Filter {
+impl SeccompFilter {
     /// Unpacks `code | jt << 16 | jf << 24 | k << 32`.
     #[allow(clippy::cast_possible_truncation, reason = "takes the instruction apart")]
     pub(crate) fn unpack(program: &[u64]) -> Self {
         Self(
             program
                 .iter()
-                .map(|word| libc::sock_filter {
-                    code: *word as u16,
-                    jt: (*word >> 16) as u8,
-                    jf: (*word >> 24) as u8,
-                    k: (*word >> 32) as u32,
+                .map(|packed| libc::sock_filter {
+                    code: *packed as u16,
+                    jt: (*packed >> 16) as u8,
+                    jf: (*packed >> 24) as u8,
+                    k: (*packed >> 32) as u32,
                 })
                 .collect(),
         )
@@ -452,13 +452,13 @@ impl Filter {
 }
 
 /// Strings with the array of pointers that `execve` takes.
-pub(crate) struct Block {
+pub(crate) struct CStringArray {
     /// What the pointers lead to; never changed after they were taken.
     _strings: Vec<CString>,
     pointers: Vec<*const c_char>,
 }
 
-impl Block {
+impl CStringArray {
     pub(crate) fn new(strings: Vec<CString>) -> Self {
         // The text of a CString stays where it is when the CString itself moves.
         let mut pointers: Vec<*const c_char> = strings.iter().map(|text| text.as_ptr()).collect();
@@ -470,14 +470,14 @@ impl Block {
     }
 }
 
-impl std::fmt::Debug for Block {
+impl std::fmt::Debug for CStringArray {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_list().entries(&self._strings).finish()
     }
 }
 
 /// Becomes another program; comes back only with the reason why not.
-pub(crate) fn execute(path: &CStr, arguments: &Block, environment: &Block) -> Errno {
+pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStringArray) -> Errno {
     // SAFETY: path and both arrays end as they must and live until the call returns, if it does.
     unsafe {
         libc::execve(

@@ -28,7 +28,7 @@ const USER: u32 = 64_999;
 const GROUP: u32 = 64_998;
 
 /// Descriptors that may be open.
-const FILES: u64 = 20;
+const MAX_OPEN_FILES: u64 = 20;
 
 /// What comes of an attempt.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ enum Outcome {
 
 /// How much was given up before the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SandboxLevel {
     /// Root and the host.
     Left,
     /// System calls too.
@@ -48,16 +48,19 @@ enum Stage {
 }
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().collect();
-    if let [_, mode, stage, what, place] = &words[..]
+    let args: Vec<String> = std::env::args().collect();
+    if let [_, mode, stage, operation, target] = &args[..]
         && mode == "__attempt"
     {
-        return attempt(stage, what, place);
+        return attempt(stage, operation, target);
     }
     let cases: [(&str, fn()); 3] = [
-        ("leaving_the_host", leaving_the_host),
-        ("sealed_calls", sealed_calls),
-        ("calls_that_end_it", calls_that_end_it),
+        ("leaving_the_host", isolated_from_host),
+        ("sealed_calls", seccomp_allows_only_socket_io),
+        (
+            "dangerous_syscalls_kill_the_process",
+            dangerous_syscalls_kill_the_process,
+        ),
     ];
     let trials = cases.map(|(name, case)| {
         libtest_mimic::Trial::test(name, move || {
@@ -70,9 +73,9 @@ fn main() -> ExitCode {
 }
 
 /// Starts this executable, which gives up what `stage` says and tries `what`.
-fn tried(stage: Stage, what: &str, place: &str) -> Outcome {
+fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["__attempt", &format!("{stage:?}"), what, place])
+        .args(["__attempt", &format!("{stage:?}"), operation, target])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -87,19 +90,19 @@ fn tried(stage: Stage, what: &str, place: &str) -> Outcome {
     match text.split_once(' ') {
         Some(("done", text)) => Outcome::Done(text.to_owned()),
         Some(("failed", number)) => Outcome::Failed(number.parse().ok().map(Errno::from_raw_os_error)),
-        _ => panic!("{what}: {text:?}, {}", output.status),
+        _ => panic!("{operation}: {text:?}, {}", output.status),
     }
 }
 
-fn attempt(stage: &str, what: &str, place: &str) -> ExitCode {
+fn attempt(stage: &str, operation: &str, target: &str) -> ExitCode {
     // The file is opened before: what is open stays so.
     let own = File::open("/proc/self/exe").unwrap();
     let (near, far) = UnixStream::pair().unwrap();
-    berth_exec::give_up_root(USER, GROUP, FILES).unwrap();
+    berth_exec::drop_privileges(USER, GROUP, MAX_OPEN_FILES).unwrap();
     if stage == "Sealed" {
-        berth_exec::filter_calls().unwrap();
+        berth_exec::install_seccomp_filter().unwrap();
     }
-    match what_comes(what, place, &own, (&near, &far)) {
+    match perform(operation, target, &own, (&near, &far)) {
         Ok(text) => print!("done {text}"),
         Err(error) => print!("failed {}", error.raw_os_error().unwrap_or_default()),
     }
@@ -107,15 +110,15 @@ fn attempt(stage: &str, what: &str, place: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn what_comes(
-    what: &str,
-    place: &str,
+fn perform(
+    operation: &str,
+    target: &str,
     own: &File,
     (near, far): (&UnixStream, &UnixStream),
 ) -> io::Result<String> {
     let none = String::new();
     let stream = |flags| socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None);
-    match what {
+    match operation {
         "read" => {
             let mut text = String::new();
             io::stdin().read_to_string(&mut text)?;
@@ -132,14 +135,14 @@ fn what_comes(
         )?),
         "copy" => drop(near.try_clone()?),
         "copies" => {
-            let copies: io::Result<Vec<_>> = (0..FILES).map(|_| near.try_clone()).collect();
+            let copies: io::Result<Vec<_>> = (0..MAX_OPEN_FILES).map(|_| near.try_clone()).collect();
             drop(copies?);
         }
         "list" => return Ok(std::fs::read_dir("/")?.count().to_string()),
-        "open" => drop(File::open(place)?),
+        "open" => drop(File::open(target)?),
         "make" => drop(File::create("/file")?),
-        "tcp" => drop(TcpStream::connect(place)?),
-        "unix" => drop(UnixStream::connect(place)?),
+        "tcp" => drop(TcpStream::connect(target)?),
+        "unix" => drop(UnixStream::connect(target)?),
         "listen" => drop(TcpListener::bind("127.0.0.1:0")?),
         "netlink" => drop::<OwnedFd>(socket(AddressFamily::NETLINK, SocketType::RAW, None)?),
         "waiting pair" => drop(stream(SocketFlags::empty())?),
@@ -162,7 +165,7 @@ fn what_comes(
         }
         "namespace" => nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWUSER)?,
         "memory file" => drop(rustix::fs::memfd_create("x", rustix::fs::MemfdFlags::empty())?),
-        "signal" => kill(Pid::from_raw(place.parse().unwrap()), Signal::SIGURG)?,
+        "signal" => kill(Pid::from_raw(target.parse().unwrap()), Signal::SIGURG)?,
         "mount" => rustix::mount::mount_change("/", rustix::mount::MountPropagationFlags::PRIVATE)?,
         other => panic!("no such attempt: {other}"),
     }
@@ -170,11 +173,11 @@ fn what_comes(
 }
 
 /// Checks attempts of one stage: name, place, what has to come of it.
-fn check(stage: Stage, attempts: &[(&str, &str, Outcome)]) {
-    for (what, place, wanted) in attempts {
-        let outcome = tried(stage, what, place);
-        assert_eq!(&outcome, wanted, "{stage:?}: {what} {place}");
-        println!("ok     {stage:?}: {what}");
+fn check(stage: SandboxLevel, attempts: &[(&str, &str, Outcome)]) {
+    for (operation, target, wanted) in attempts {
+        let outcome = run_sandboxed(stage, operation, target);
+        assert_eq!(&outcome, wanted, "{stage:?}: {operation} {target}");
+        println!("ok     {stage:?}: {operation}");
     }
 }
 
@@ -186,7 +189,7 @@ fn failed(errno: Errno) -> Outcome {
     Outcome::Failed(Some(errno))
 }
 
-fn leaving_the_host() {
+fn isolated_from_host() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = port.local_addr().unwrap().to_string();
     let directory = tempfile::tempdir().unwrap();
@@ -195,7 +198,7 @@ fn leaving_the_host() {
     let path = path.to_string_lossy().into_owned();
     let me = std::process::id().to_string();
     check(
-        Stage::Left,
+        SandboxLevel::Left,
         &[
             ("read", "", Outcome::Done("input".to_owned())),
             ("list", "", Outcome::Done("0".to_owned())),
@@ -214,9 +217,9 @@ fn leaving_the_host() {
     );
 }
 
-fn sealed_calls() {
+fn seccomp_allows_only_socket_io() {
     check(
-        Stage::Sealed,
+        SandboxLevel::Sealed,
         &[
             ("read", "", Outcome::Done("input".to_owned())),
             ("talk", "", done()),
@@ -225,7 +228,7 @@ fn sealed_calls() {
             ("copy", "", done()),
         ],
     );
-    for what in [
+    for operation in [
         "list",
         "make",
         "tcp",
@@ -241,14 +244,17 @@ fn sealed_calls() {
         "program",
         "limits",
     ] {
-        check(Stage::Sealed, &[(what, "127.0.0.1:1", failed(Errno::PERM))]);
+        check(
+            SandboxLevel::Sealed,
+            &[(operation, "127.0.0.1:1", failed(Errno::PERM))],
+        );
     }
-    check(Stage::Sealed, &[("open", "/", failed(Errno::PERM))]);
+    check(SandboxLevel::Sealed, &[("open", "/", failed(Errno::PERM))]);
 }
 
-fn calls_that_end_it() {
+fn dangerous_syscalls_kill_the_process() {
     let me = std::process::id().to_string();
-    for what in [
+    for operation in [
         "become",
         "handle",
         "namespace",
@@ -258,6 +264,6 @@ fn calls_that_end_it() {
         "root again",
     ] {
         let signal = Signal::SIGSYS as i32;
-        check(Stage::Sealed, &[(what, &me, Outcome::Killed(signal))]);
+        check(SandboxLevel::Sealed, &[(operation, &me, Outcome::Killed(signal))]);
     }
 }

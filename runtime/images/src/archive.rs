@@ -8,7 +8,7 @@ mod sparse;
 use std::io::{self, Read};
 
 use crate::error::ArchiveError;
-use sparse::Holes;
+use sparse::PaxSparse;
 pub(crate) use sparse::Sparse;
 
 const BLOCK: usize = 512;
@@ -26,7 +26,7 @@ const OCTAL_LIMIT: u64 = 1 << 33;
 const RECORD_LIMIT: usize = 1000;
 
 /// The prefix of extended attributes in PAX records.
-const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";
+const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// What an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(crate) struct Entry {
 pub(crate) struct Archive<R> {
     reader: R,
     /// Bytes of the content of the current entry that have not been read.
-    left: u64,
+    remaining: u64,
     /// Bytes behind the content, up to the next block.
     padding: u64,
 }
@@ -85,7 +85,7 @@ impl<R: Read> Archive<R> {
     pub(crate) fn new(reader: R) -> Self {
         Self {
             reader,
-            left: 0,
+            remaining: 0,
             padding: 0,
         }
     }
@@ -104,10 +104,10 @@ impl<R: Read> Archive<R> {
             };
             let size = unsigned(&header[124..136])?;
             match header[156] {
-                b'x' => set(&mut extensions.records, records(&self.extension(size)?)?)?,
-                b'g' => refuse_global(&records(&self.extension(size)?)?)?,
-                b'L' => set(&mut extensions.long_name, text(self.extension(size)?))?,
-                b'K' => set(&mut extensions.long_link, text(self.extension(size)?))?,
+                b'x' => set_once(&mut extensions.records, records(&self.extension(size)?)?)?,
+                b'g' => reject_global_records(&records(&self.extension(size)?)?)?,
+                b'L' => set_once(&mut extensions.long_name, until_nul(self.extension(size)?))?,
+                b'K' => set_once(&mut extensions.long_link, until_nul(self.extension(size)?))?,
                 _ => return self.entry(&header, size, extensions).map(Some),
             }
         }
@@ -119,20 +119,20 @@ impl<R: Read> Archive<R> {
         size: u64,
         extensions: Extensions,
     ) -> Result<Entry, ArchiveError> {
-        let (mut entry, told) = entry(header, size, extensions)?;
+        let (mut entry, pax_sparse) = entry(header, size, extensions)?;
         let old = (header[156] == b'S')
             .then(|| self.parts_in_headers(header))
             .transpose()?;
-        self.expect(entry.size);
-        let sparse = match (old, told) {
-            (Some(_), Holes::Parts(_) | Holes::InContent(_)) => {
+        self.start_content(entry.size);
+        let sparse = match (old, pax_sparse) {
+            (Some(_), PaxSparse::Parts(_) | PaxSparse::InContent(_)) => {
                 return Err(ArchiveError::Header("two descriptions of a sparse file"));
             }
-            (old, Holes::Nothing) => old,
-            (None, Holes::Parts(parts)) => Some(parts),
-            (None, Holes::InContent(length)) => Some(self.parts_in_content(length)?),
+            (old, PaxSparse::NotSparse) => old,
+            (None, PaxSparse::Parts(parts)) => Some(parts),
+            (None, PaxSparse::InContent(length)) => Some(self.parts_in_content(length)?),
         };
-        entry.sparse = sparse.map(|sparse| sparse.checked(self.left)).transpose()?;
+        entry.sparse = sparse.map(|sparse| sparse.checked(self.remaining)).transpose()?;
         Ok(entry)
     }
 
@@ -146,8 +146,8 @@ impl<R: Read> Archive<R> {
         self.reader
     }
 
-    fn expect(&mut self, size: u64) {
-        self.left = size;
+    fn start_content(&mut self, size: u64) {
+        self.remaining = size;
         self.padding = size.next_multiple_of(BLOCK as u64) - size;
     }
 
@@ -165,7 +165,7 @@ impl<R: Read> Archive<R> {
                 "{EXTENSION_LIMIT} bytes in an extension header"
             )));
         }
-        self.expect(size);
+        self.start_content(size);
         let mut bytes = Vec::new();
         self.content()
             .read_to_end(&mut bytes)
@@ -215,17 +215,17 @@ pub(crate) struct Content<'a, R> {
 impl<R: Read> Read for Content<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let archive = &mut *self.archive;
-        if archive.left == 0 || buffer.is_empty() {
+        if archive.remaining == 0 || buffer.is_empty() {
             return Ok(0);
         }
-        let length = (&mut archive.reader).take(archive.left).read(buffer)?;
+        let length = (&mut archive.reader).take(archive.remaining).read(buffer)?;
         if length == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "it ends within an entry",
             ));
         }
-        archive.left -= length as u64;
+        archive.remaining -= length as u64;
         Ok(length)
     }
 }
@@ -243,8 +243,8 @@ fn truncated() -> ArchiveError {
     ))
 }
 
-fn set<T>(place: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
-    match place.replace(value) {
+fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
+    match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(ArchiveError::Header(
             "two extension headers of one kind for one entry",
@@ -265,7 +265,11 @@ fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
     }
 }
 
-fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Entry, Holes), ArchiveError> {
+fn entry(
+    header: &[u8; BLOCK],
+    size: u64,
+    extensions: Extensions,
+) -> Result<(Entry, PaxSparse), ArchiveError> {
     let records = extensions.records.unwrap_or_default();
     let record = |name: &str| {
         records
@@ -273,21 +277,21 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
             .find(|(key, _)| key == name.as_bytes())
             .map(|(_, value)| value)
     };
-    let told = sparse::told(&records)?;
+    let pax_sparse = sparse::from_pax_records(&records)?;
     let path = match sparse::name(&records) {
-        Some(real) => name(Some(real), None, Vec::new())?,
-        None => name(record("path"), extensions.long_name, header_path(header))?,
+        Some(real) => resolved_name(Some(real), None, Vec::new())?,
+        None => resolved_name(record("path"), extensions.long_name, header_path(header))?,
     };
-    let link = name(
+    let link = resolved_name(
         record("linkpath"),
         extensions.long_link,
-        text(header[157..257].to_vec()),
+        until_nul(header[157..257].to_vec()),
     )?;
     let kind = kind(header[156], &path);
-    if !matches!((&told, kind), (Holes::Nothing, _) | (_, Kind::File)) {
+    if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, Kind::File)) {
         return Err(ArchiveError::Header("holes in what is not a file"));
     }
-    let size = whole_size(record("size"), size)?;
+    let size = effective_size(record("size"), size)?;
     if size != 0 && !matches!(kind, Kind::File | Kind::Unknown) {
         return Err(ArchiveError::Header("content for an entry that is not a file"));
     }
@@ -319,30 +323,34 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         },
         attributes: records
             .iter()
-            .filter_map(|(key, value)| Some((key.strip_prefix(ATTRIBUTE)?.to_vec(), value.clone())))
+            .filter_map(|(key, value)| Some((key.strip_prefix(XATTR_PREFIX)?.to_vec(), value.clone())))
             .collect(),
         path,
         link,
         sparse: None,
     };
-    Ok((entry, told))
+    Ok((entry, pax_sparse))
 }
 
 /// The length that counts: an extension says it where the digits of a header cannot.
-fn whole_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveError> {
+fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveError> {
     let Some(value) = record else { return Ok(size) };
-    let told = decimal(value)?;
-    if i64::try_from(told).is_err() {
+    let pax_size = decimal(value)?;
+    if i64::try_from(pax_size).is_err() {
         return Err(BAD_RECORD);
     }
-    if told != size && size != 0 && told < OCTAL_LIMIT {
+    if pax_size != size && size != 0 && pax_size < OCTAL_LIMIT {
         return Err(ArchiveError::Header("two sizes for one entry"));
     }
-    Ok(told)
+    Ok(pax_size)
 }
 
 /// One name out of the three places where it can stand; two extensions must agree.
-fn name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>) -> Result<Vec<u8>, ArchiveError> {
+fn resolved_name(
+    record: Option<&Vec<u8>>,
+    long: Option<Vec<u8>>,
+    short: Vec<u8>,
+) -> Result<Vec<u8>, ArchiveError> {
     let name = match (record, long) {
         (Some(record), Some(long)) if *record != long => {
             return Err(ArchiveError::Header("two names for one entry"));
@@ -361,13 +369,13 @@ fn name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>) -> Resu
 }
 
 fn header_path(header: &[u8; BLOCK]) -> Vec<u8> {
-    let name = text(header[0..100].to_vec());
+    let name = until_nul(header[0..100].to_vec());
     let prefix = match (&header[257..263], &header[508..512]) {
         (b"ustar\0", b"tar\0") => &header[345..476],
         (b"ustar\0", _) => &header[345..500],
         _ => &[],
     };
-    let mut path = text(prefix.to_vec());
+    let mut path = until_nul(prefix.to_vec());
     if !path.is_empty() {
         path.push(b'/');
     }
@@ -376,7 +384,7 @@ fn header_path(header: &[u8; BLOCK]) -> Vec<u8> {
 }
 
 /// What is in front of the first zero byte.
-fn text(mut bytes: Vec<u8>) -> Vec<u8> {
+fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     bytes.truncate(end);
     bytes
@@ -492,12 +500,12 @@ fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
         bytes = &bytes[length..];
     }
     // An empty value takes a record back; attributes may well be empty.
-    found.retain(|(key, value)| !value.is_empty() || key.starts_with(ATTRIBUTE));
+    found.retain(|(key, value)| !value.is_empty() || key.starts_with(XATTR_PREFIX));
     Ok(found)
 }
 
 /// Some readers apply global records to entries and some do not: those that matter are refused.
-fn refuse_global(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ArchiveError> {
+fn reject_global_records(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ArchiveError> {
     let matters = |key: &[u8]| {
         matches!(key, b"path" | b"linkpath" | b"size" | b"uid" | b"gid") || key.starts_with(b"GNU.")
     };

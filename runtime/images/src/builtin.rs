@@ -12,16 +12,16 @@ use std::sync::{Mutex, PoisonError};
 
 use berth_wire::docker::{Empty, ImageConfig, Words};
 
-use crate::digest::Parts;
+use crate::digest::LengthPrefixedHasher;
 use crate::error::ImageError;
-use crate::pack::own_digest;
+use crate::pack::canonical_digest;
 use crate::reference::Reference;
-use crate::store::{Document, Image, ImageStore};
-use crate::unpack::Unpacked;
+use crate::store::{ConfigDocument, Image, ImageStore};
+use crate::unpack::UnpackedLayer;
 use libraries::Libraries;
 
 /// The executable, or the running program where that was replaced or removed meanwhile.
-fn present(executable: &Path) -> &Path {
+fn existing_or_self(executable: &Path) -> &Path {
     if executable.exists() {
         executable
     } else {
@@ -34,25 +34,25 @@ fn present(executable: &Path) -> &Path {
 ///
 /// # Errors
 /// When the executable or a library cannot be read, or the disk refuses.
-pub fn place_program(executable: &Path, directory: &Path) -> io::Result<()> {
-    let executable = present(executable);
-    let unfinished = directory.with_extension("new");
-    crate::erase(&unfinished)?;
-    fs::create_dir_all(&unfinished)?;
-    fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o755))?;
+pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
+    let executable = existing_or_self(executable);
+    let staging = directory.with_extension("new");
+    crate::erase(&staging)?;
+    fs::create_dir_all(&staging)?;
+    fs::set_permissions(&staging, fs::Permissions::from_mode(0o755))?;
     let libraries = Libraries::find(executable)?;
-    fs::copy(executable, unfinished.join("run"))?;
+    fs::copy(executable, staging.join("run"))?;
     let loader = libraries::loader(executable)?;
-    fs::copy(loader.as_deref().unwrap_or(executable), unfinished.join("loader"))?;
-    let flat = |path: &Path| path.file_name().map(|name| unfinished.join(name));
+    fs::copy(loader.as_deref().unwrap_or(executable), staging.join("loader"))?;
+    let flat = |path: &Path| path.file_name().map(|name| staging.join(name));
     for (inside, file) in &libraries.files {
-        if let Some(place) = flat(inside) {
-            fs::copy(file, place)?;
+        if let Some(destination) = flat(inside) {
+            fs::copy(file, destination)?;
         }
     }
     for (inside, target) in &libraries.links {
-        if let (Some(place), Some(name)) = (flat(inside), target.file_name()) {
-            match std::os::unix::fs::symlink(name, place) {
+        if let (Some(destination), Some(name)) = (flat(inside), target.file_name()) {
+            match std::os::unix::fs::symlink(name, destination) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 Ok(()) | Err(_) => {}
             }
@@ -60,11 +60,11 @@ pub fn place_program(executable: &Path, directory: &Path) -> io::Result<()> {
     }
     // Containers that run have the old one open.
     crate::erase(directory)?;
-    fs::rename(&unfinished, directory)
+    fs::rename(&staging, directory)
 }
 
 /// Where the executable is inside.
-const INSIDE: &str = "/bin/berth";
+const EXECUTABLE_PATH: &str = "/bin/berth";
 
 /// The hidden command that serves the greeting.
 const COMMAND: &str = "__hello";
@@ -72,7 +72,7 @@ const COMMAND: &str = "__hello";
 const PORT: &str = "80/tcp";
 
 /// The label that tells from which executable the image was made.
-const ORIGIN: &str = "berth.origin";
+const ORIGIN_LABEL: &str = "berth.origin";
 
 const ACCOUNTS: [(&str, &str); 2] = [
     (
@@ -92,7 +92,7 @@ pub(crate) struct Builtin {
     name: Reference,
     executable: PathBuf,
     /// Whether it has been seen to since this store was opened.
-    is_made: Mutex<bool>,
+    is_built: Mutex<bool>,
 }
 
 impl ImageStore {
@@ -103,9 +103,9 @@ impl ImageStore {
     /// When `reference` is no name for an image.
     pub fn with_builtin(mut self, executable: &Path, reference: &str) -> Result<Self, ImageError> {
         self.builtin = Some(Builtin {
-            name: Reference::parse_new(reference)?,
+            name: Reference::parse_tag_target(reference)?,
             executable: executable.to_owned(),
-            is_made: Mutex::new(false),
+            is_built: Mutex::new(false),
         });
         Ok(self)
     }
@@ -115,29 +115,29 @@ impl ImageStore {
     /// # Errors
     /// As [`ImageStore::list`].
     pub fn outdated_builtins(&self) -> Result<Vec<Image>, ImageError> {
-        let mut found = self.present()?;
-        found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(ORIGIN));
+        let mut found = self.list_existing()?;
+        found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(ORIGIN_LABEL));
         // What others made of one has its labels, too, and further steps.
         found.retain(|image| self.history(&image.id).is_ok_and(|steps| steps.len() == 1));
         Ok(found)
     }
 
     /// To be called before anybody looks for an image by a text, or without one at all images.
-    pub(crate) fn make_builtin_for(&self, text: Option<&str>) -> Result<(), ImageError> {
-        let is_meant = |builtin: &&Builtin| {
+    pub(crate) fn ensure_builtin_for(&self, text: Option<&str>) -> Result<(), ImageError> {
+        let matches_name = |builtin: &&Builtin| {
             text.is_none_or(|text| {
                 let parsed = Reference::parse(text);
                 parsed.is_ok_and(|name| name.name() == builtin.name.name())
             })
         };
-        let Some(builtin) = self.builtin.as_ref().filter(is_meant) else {
+        let Some(builtin) = self.builtin.as_ref().filter(matches_name) else {
             return Ok(());
         };
         // After a panic it is made by the next one who asks.
-        let mut is_made = builtin.is_made.lock().unwrap_or_else(PoisonError::into_inner);
-        if !*is_made {
-            ensure(self, present(&builtin.executable), &builtin.name)?;
-            *is_made = true;
+        let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*is_built {
+            ensure(self, existing_or_self(&builtin.executable), &builtin.name)?;
+            *is_built = true;
         }
         Ok(())
     }
@@ -153,28 +153,28 @@ fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(),
         ))
     };
     let origin = origin(executable).map_err(failed())?;
-    if let Some(image) = store.named(name) {
-        let from = image.config.labels.get(ORIGIN);
+    if let Some(image) = store.image_by_name(name) {
+        let from = image.config.labels.get(ORIGIN_LABEL);
         if from.is_none_or(|from| *from == origin && store.check_layers(&image).is_ok()) {
             return Ok(());
         }
     }
     let libraries = Libraries::find(executable).map_err(failed())?;
-    let place = store.temporary();
-    let result = fill(&place, executable, &libraries)
+    let dir = store.temp_path();
+    let result = build_layer(&dir, executable, &libraries)
         .map_err(failed())
         .and_then(|layer| {
-            let document = Document::new(config(&origin, &libraries), "built in", &layer.diff_id);
-            store.add(&place, layer, Some(name.clone()), document)
+            let document = ConfigDocument::new(config(&origin, &libraries), "built in", &layer.diff_id);
+            store.add_layer_and_image(&dir, layer, Some(name.clone()), document)
         });
-    store.forget(&place);
+    store.remove_temp(&dir);
     result.map(drop)
 }
 
 /// Changes whenever the file does, without reading it.
 fn origin(executable: &Path) -> io::Result<String> {
     let found = fs::metadata(executable)?;
-    let mut parts = Parts::default();
+    let mut parts = LengthPrefixedHasher::default();
     for number in [
         found.dev().cast_signed(),
         found.ino().cast_signed(),
@@ -195,23 +195,23 @@ fn config(origin: &str, libraries: &Libraries) -> ImageConfig {
         env.push(format!("LD_LIBRARY_PATH={path}"));
     }
     ImageConfig {
-        cmd: Some(Words(vec![INSIDE.to_owned(), COMMAND.to_owned()])),
+        cmd: Some(Words(vec![EXECUTABLE_PATH.to_owned(), COMMAND.to_owned()])),
         env,
         exposed_ports: BTreeMap::from([(PORT.to_owned(), Empty)]),
-        labels: BTreeMap::from([(ORIGIN.to_owned(), origin.to_owned())]),
+        labels: BTreeMap::from([(ORIGIN_LABEL.to_owned(), origin.to_owned())]),
         ..ImageConfig::default()
     }
 }
 
 /// Fills a layer.
-fn fill(place: &Path, executable: &Path, libraries: &Libraries) -> io::Result<Unpacked> {
+fn build_layer(dir: &Path, executable: &Path, libraries: &Libraries) -> io::Result<UnpackedLayer> {
     let mut layer = Layer {
-        root: place.join("diff"),
+        root: dir.join("diff"),
         size: 0,
     };
     fs::create_dir_all(&layer.root)?;
     fs::set_permissions(&layer.root, fs::Permissions::from_mode(PROGRAM_MODE))?;
-    layer.copy(executable, Path::new(INSIDE), PROGRAM_MODE)?;
+    layer.copy(executable, Path::new(EXECUTABLE_PATH), PROGRAM_MODE)?;
     for (path, text) in ACCOUNTS {
         layer.file(&mut text.as_bytes(), Path::new(path), FILE_MODE)?;
     }
@@ -221,10 +221,10 @@ fn fill(place: &Path, executable: &Path, libraries: &Libraries) -> io::Result<Un
     for (inside, target) in &libraries.links {
         layer.link(target, inside)?;
     }
-    Ok(Unpacked {
-        diff_id: own_digest(&layer.root)?,
+    Ok(UnpackedLayer {
+        diff_id: canonical_digest(&layer.root)?,
         size: layer.size,
-        undescribed: Vec::new(),
+        implicit_dirs: Vec::new(),
     })
 }
 
@@ -239,17 +239,17 @@ impl Layer {
     }
 
     fn file(&mut self, content: &mut impl Read, inside: &Path, mode: u32) -> io::Result<()> {
-        let mut file = File::create(self.place(inside)?)?;
+        let mut file = File::create(self.prepare_path(inside)?)?;
         self.size += io::copy(content, &mut file)?;
         file.set_permissions(fs::Permissions::from_mode(mode))
     }
 
     fn link(&mut self, target: &Path, inside: &Path) -> io::Result<()> {
-        symlink(target, self.place(inside)?)
+        symlink(target, self.prepare_path(inside)?)
     }
 
     /// Where a path of the container is in the layer; its directories are made.
-    fn place(&mut self, inside: &Path) -> io::Result<PathBuf> {
+    fn prepare_path(&mut self, inside: &Path) -> io::Result<PathBuf> {
         let relative = inside.strip_prefix("/").map_err(io::Error::other)?;
         let mut path = self.root.clone();
         for part in relative.parent().into_iter().flat_map(Path::components) {

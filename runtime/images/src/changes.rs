@@ -1,19 +1,19 @@
 //! Changes to an image's configuration, written as lines of a Dockerfile.
 
-mod words;
+mod lexer;
 
 use berth_wire::docker::{Empty, HealthConfig, ImageConfig, PathSet, Words};
 use berth_wire::signal;
 
 use crate::dockerfile::json_list;
-use words::Word;
-use words::{Scope, split, whole};
+use lexer::ShellToken;
+use lexer::{ExpansionScope, single_token, split};
 
 /// The most ports that one range may name.
-const RANGE_LIMIT: usize = 65_536;
+const MAX_PORTS_PER_RANGE: usize = 65_536;
 
 /// The shortest time of a health check, in nanoseconds.
-const SHORTEST: i64 = 1_000_000;
+const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
 
 /// A change that cannot be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,54 +57,55 @@ pub fn change(
     let (name, text) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let text = text.trim();
     let variables = [arguments, config.env.as_slice()].concat();
-    let scope = Scope {
+    let scope = ExpansionScope {
         variables: &variables,
         escape,
     };
     match name.to_ascii_uppercase().as_str() {
-        "CMD" => config.cmd = Some(command("CMD", text, config.shell.as_deref())?),
-        "ENTRYPOINT" => config.entrypoint = Some(command("ENTRYPOINT", text, config.shell.as_deref())?),
+        "CMD" => config.cmd = Some(parse_command("CMD", text, config.shell.as_deref())?),
+        "ENTRYPOINT" => config.entrypoint = Some(parse_command("ENTRYPOINT", text, config.shell.as_deref())?),
         "ENV" => {
-            for (key, value) in pairs("ENV", text, scope)? {
+            for (key, value) in parse_key_values("ENV", text, scope)? {
                 set_variable(&mut config.env, &key, &value);
             }
         }
-        "LABEL" => config.labels.extend(pairs("LABEL", text, scope)?),
+        "LABEL" => config.labels.extend(parse_key_values("LABEL", text, scope)?),
         "EXPOSE" => {
             // A variable may stand for several of them, or for none.
-            let words = words_of("EXPOSE", text, scope)?;
-            for word in words.iter().flat_map(|word| word.split_whitespace()) {
-                expose(&mut config.exposed_ports, word).ok_or_else(|| wrong("EXPOSE", "not a port", word))?;
+            let args = parse_arg_strings("EXPOSE", text, scope)?;
+            for word in args.iter().flat_map(|word| word.split_whitespace()) {
+                expose(&mut config.exposed_ports, word)
+                    .ok_or_else(|| invalid_arguments("EXPOSE", "not a port", word))?;
             }
         }
         "VOLUME" => {
             let paths = match json_list(text) {
                 Some(paths) => {
-                    let paths = paths.iter().map(|path| words::expand(path, scope));
+                    let paths = paths.iter().map(|path| lexer::expand(path, scope));
                     let paths: Result<Vec<String>, _> = paths.collect();
-                    paths.map_err(|reason| wrong("VOLUME", reason, text))?
+                    paths.map_err(|reason| invalid_arguments("VOLUME", reason, text))?
                 }
-                None => words_of("VOLUME", text, scope)?,
+                None => parse_arg_strings("VOLUME", text, scope)?,
             };
             if paths.is_empty() {
-                return Err(wrong("VOLUME", "arguments are missing", text));
+                return Err(invalid_arguments("VOLUME", "arguments are missing", text));
             }
             for path in paths {
                 if path.trim().is_empty() {
-                    return Err(wrong("VOLUME", "an empty path", text));
+                    return Err(invalid_arguments("VOLUME", "an empty path", text));
                 }
                 config.volumes.insert(path, Empty);
             }
         }
-        "USER" => config.user = one_text("USER", text, scope)?,
+        "USER" => config.user = parse_single_arg("USER", text, scope)?,
         "WORKDIR" => {
-            let path = one_text("WORKDIR", text, scope)?;
-            config.working_dir = joined(&config.working_dir, &path);
+            let path = parse_single_arg("WORKDIR", text, scope)?;
+            config.working_dir = resolve_workdir(&config.working_dir, &path);
         }
         "STOPSIGNAL" => {
-            let signal = one_text("STOPSIGNAL", text, scope)?;
+            let signal = parse_single_arg("STOPSIGNAL", text, scope)?;
             if signal::number(&signal).is_none() {
-                return Err(wrong("STOPSIGNAL", "not a signal", &signal));
+                return Err(invalid_arguments("STOPSIGNAL", "not a signal", &signal));
             }
             config.stop_signal = signal;
         }
@@ -115,7 +116,7 @@ pub fn change(
     Ok(())
 }
 
-fn wrong(instruction: &'static str, reason: &'static str, text: &str) -> ChangeError {
+fn invalid_arguments(instruction: &'static str, reason: &'static str, text: &str) -> ChangeError {
     ChangeError::Arguments {
         instruction,
         reason,
@@ -127,9 +128,9 @@ fn wrong(instruction: &'static str, reason: &'static str, text: &str) -> ChangeE
 ///
 /// # Errors
 /// When a quote or a brace does not end.
-pub fn split_words(text: &str, variables: &[String], escape: char) -> Result<Vec<String>, &'static str> {
-    let words = split(text, Scope { variables, escape })?;
-    Ok(words.into_iter().map(|word| word.text).collect())
+pub fn shell_split(text: &str, variables: &[String], escape: char) -> Result<Vec<String>, &'static str> {
+    let tokens = split(text, ExpansionScope { variables, escape })?;
+    Ok(tokens.into_iter().map(|word| word.text).collect())
 }
 
 /// A text with the values of its variables in their place.
@@ -137,83 +138,108 @@ pub fn split_words(text: &str, variables: &[String], escape: char) -> Result<Vec
 /// # Errors
 /// When a brace does not end.
 pub fn expand(text: &str, variables: &[String], escape: char) -> Result<String, &'static str> {
-    words::expand(text, Scope { variables, escape })
+    lexer::expand(text, ExpansionScope { variables, escape })
 }
 
 /// A here-document with the values of its variables in their place.
 ///
 /// # Errors
 /// When a brace does not end.
-pub fn expand_document(text: &str, variables: &[String]) -> Result<String, &'static str> {
+pub fn expand_heredoc(text: &str, variables: &[String]) -> Result<String, &'static str> {
     // What the file has for its lines is none here.
     let escape = '\\';
-    words::document(text, Scope { variables, escape })
+    lexer::expand_heredoc(text, ExpansionScope { variables, escape })
 }
 
 /// What takes a command that is one text.
-const SHELL: [&str; 2] = ["/bin/sh", "-c"];
+const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// A list in JSON is the command itself; anything else goes to the shell.
-fn command(instruction: &'static str, text: &str, shell: Option<&[String]>) -> Result<Words, ChangeError> {
+fn parse_command(
+    instruction: &'static str,
+    text: &str,
+    shell: Option<&[String]>,
+) -> Result<Words, ChangeError> {
     if text.is_empty() {
-        return Err(wrong(instruction, "arguments are missing", text));
+        return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
-    Ok(Words(json_list(text).unwrap_or_else(|| in_shell(text, shell))))
+    Ok(Words(
+        json_list(text).unwrap_or_else(|| shell_command(text, shell)),
+    ))
 }
 
 /// The command that has a shell run a text.
 #[must_use]
-pub fn in_shell(text: &str, shell: Option<&[String]>) -> Vec<String> {
-    let mut words = shell.map_or_else(|| SHELL.map(ToOwned::to_owned).to_vec(), <[String]>::to_vec);
-    words.push(text.to_owned());
-    words
+pub fn shell_command(text: &str, shell: Option<&[String]>) -> Vec<String> {
+    let mut argv = shell.map_or_else(
+        || DEFAULT_SHELL.map(ToOwned::to_owned).to_vec(),
+        <[String]>::to_vec,
+    );
+    argv.push(text.to_owned());
+    argv
 }
 
-fn words(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<Vec<Word>, ChangeError> {
-    let found = split(text, scope).map_err(|reason| wrong(instruction, reason, text))?;
-    if found.is_empty() {
-        return Err(wrong(instruction, "arguments are missing", text));
+fn parse_args(
+    instruction: &'static str,
+    text: &str,
+    scope: ExpansionScope<'_>,
+) -> Result<Vec<ShellToken>, ChangeError> {
+    let args = split(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))?;
+    if args.is_empty() {
+        return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
-    Ok(found)
+    Ok(args)
 }
 
-fn words_of(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<Vec<String>, ChangeError> {
-    Ok(words(instruction, text, scope)?
+fn parse_arg_strings(
+    instruction: &'static str,
+    text: &str,
+    scope: ExpansionScope<'_>,
+) -> Result<Vec<String>, ChangeError> {
+    Ok(parse_args(instruction, text, scope)?
         .into_iter()
         .map(|word| word.text)
         .collect())
 }
 
 /// All of it, with its blanks; it is empty where its variables are.
-fn one_text(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<String, ChangeError> {
+fn parse_single_arg(
+    instruction: &'static str,
+    text: &str,
+    scope: ExpansionScope<'_>,
+) -> Result<String, ChangeError> {
     if text.is_empty() {
-        return Err(wrong(instruction, "arguments are missing", text));
+        return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
     if text.starts_with("--") {
-        return Err(wrong(instruction, "unknown flag", text));
+        return Err(invalid_arguments(instruction, "unknown flag", text));
     }
-    whole(text, scope).map_err(|reason| wrong(instruction, reason, text))
+    single_token(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))
 }
 
 /// `KEY=VALUE …`, or the old form `KEY VALUE` where the value is the rest of the line.
-fn pairs(
+fn parse_key_values(
     instruction: &'static str,
     text: &str,
-    scope: Scope<'_>,
+    scope: ExpansionScope<'_>,
 ) -> Result<Vec<(String, String)>, ChangeError> {
-    let found = words(instruction, text, scope)?;
-    if found[0].equals.is_none() {
+    let args = parse_args(instruction, text, scope)?;
+    if args[0].equals_offset.is_none() {
         let (key, value) = text
             .split_once(char::is_whitespace)
-            .ok_or_else(|| wrong(instruction, "KEY=VALUE is required", text))?;
-        let value = whole(value.trim(), scope).map_err(|reason| wrong(instruction, reason, text))?;
+            .ok_or_else(|| invalid_arguments(instruction, "KEY=VALUE is required", text))?;
+        let value = single_token(value.trim(), scope)
+            .map_err(|reason| invalid_arguments(instruction, reason, text))?;
         return Ok(vec![(key.to_owned(), value)]);
     }
-    found
-        .into_iter()
-        .map(|word| match word.equals {
+    args.into_iter()
+        .map(|word| match word.equals_offset {
             Some(at) if at > 0 => Ok((word.text[..at].to_owned(), word.text[at + 1..].to_owned())),
-            Some(_) | None => Err(wrong(instruction, "KEY=VALUE is required", &word.text)),
+            Some(_) | None => Err(invalid_arguments(
+                instruction,
+                "KEY=VALUE is required",
+                &word.text,
+            )),
         })
         .collect()
 }
@@ -228,9 +254,9 @@ fn set_variable(env: &mut Vec<String>, key: &str, value: &str) {
 }
 
 /// `80`, `53/udp`, `8000-8010/tcp`. A port of the host before it, as in `8080:80`, means nothing for an image.
-fn expose(ports: &mut PathSet, word: &str) -> Option<()> {
-    let word = word.rsplit(':').next().unwrap_or(word);
-    let (range, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
+fn expose(ports: &mut PathSet, spec: &str) -> Option<()> {
+    let spec = spec.rsplit(':').next().unwrap_or(spec);
+    let (range, protocol) = spec.split_once('/').unwrap_or((spec, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
         return None;
@@ -247,21 +273,21 @@ fn expose(ports: &mut PathSet, word: &str) -> Option<()> {
     if first > last {
         return None;
     }
-    for port in (first..=last).take(RANGE_LIMIT) {
+    for port in (first..=last).take(MAX_PORTS_PER_RANGE) {
         ports.insert(format!("{port}/{protocol}"), Empty);
     }
     Some(())
 }
 
 /// A relative path goes on from the one before; `.` and `..` are worked out.
-fn joined(before: &str, path: &str) -> String {
-    let whole = if path.starts_with('/') {
+fn resolve_workdir(current: &str, path: &str) -> String {
+    let absolute = if path.starts_with('/') {
         path.to_owned()
     } else {
-        format!("{before}/{path}")
+        format!("{current}/{path}")
     };
     let mut parts: Vec<&str> = Vec::new();
-    for part in whole.split('/') {
+    for part in absolute.split('/') {
         match part {
             "" | "." => {}
             ".." => {
@@ -280,8 +306,10 @@ fn on_build(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
         .unwrap_or_default()
         .to_ascii_uppercase();
     match trigger.as_str() {
-        "" => Err(wrong("ONBUILD", "arguments are missing", text)),
-        "ONBUILD" | "FROM" | "MAINTAINER" => Err(wrong("ONBUILD", "not allowed as a trigger", text)),
+        "" => Err(invalid_arguments("ONBUILD", "arguments are missing", text)),
+        "ONBUILD" | "FROM" | "MAINTAINER" => {
+            Err(invalid_arguments("ONBUILD", "not allowed as a trigger", text))
+        }
         _ => {
             config.on_build.get_or_insert_default().push(text.to_owned());
             Ok(())
@@ -295,13 +323,13 @@ fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     let mut rest = text;
     while let Some(option) = rest.strip_prefix("--") {
         let (option, after) = option.split_once(char::is_whitespace).unwrap_or((option, ""));
-        let bad = || wrong("HEALTHCHECK", "not an option", option);
+        let bad = || invalid_arguments("HEALTHCHECK", "not an option", option);
         let (name, value) = option.split_once('=').ok_or_else(bad)?;
         match name {
-            "interval" => check.interval = duration(value).ok_or_else(bad)?,
-            "timeout" => check.timeout = duration(value).ok_or_else(bad)?,
-            "start-period" => check.start_period = duration(value).ok_or_else(bad)?,
-            "start-interval" => check.start_interval = duration(value).ok_or_else(bad)?,
+            "interval" => check.interval = parse_health_duration(value).ok_or_else(bad)?,
+            "timeout" => check.timeout = parse_health_duration(value).ok_or_else(bad)?,
+            "start-period" => check.start_period = parse_health_duration(value).ok_or_else(bad)?,
+            "start-interval" => check.start_interval = parse_health_duration(value).ok_or_else(bad)?,
             "retries" => check.retries = value.parse::<u32>().map(i64::from).map_err(|_| bad())?,
             _ => return Err(bad()),
         }
@@ -317,14 +345,14 @@ fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
                 None => vec!["CMD-SHELL".to_owned(), arguments.to_owned()],
             };
         }
-        _ => return Err(wrong("HEALTHCHECK", "NONE or CMD is required", text)),
+        _ => return Err(invalid_arguments("HEALTHCHECK", "NONE or CMD is required", text)),
     }
     Ok(check)
 }
 
 /// `1m30s`, `1.5s`, in nanoseconds; nothing is looked at more often than each millisecond.
-fn duration(text: &str) -> Option<i64> {
-    berth_wire::duration::nanoseconds(text).filter(|time| *time == 0 || *time >= SHORTEST)
+fn parse_health_duration(text: &str) -> Option<i64> {
+    berth_wire::duration::nanoseconds(text).filter(|time| *time == 0 || *time >= MIN_HEALTH_DURATION_NANOS)
 }
 
 #[cfg(test)]

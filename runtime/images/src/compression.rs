@@ -11,14 +11,14 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// Memory for reading xz, in bytes: its highest level takes 65 MiB.
-const XZ_MEMORY: u64 = 256 << 20;
+const XZ_MEMORY_LIMIT: u64 = 256 << 20;
 
 /// Read ahead from the source, which may pause before it gives more.
-const READ_AHEAD: usize = 16 * 1024;
+const INPUT_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Pieces that are inflated before somebody takes them, and their length.
-const PIECES: usize = 4;
-const PIECE: usize = 256 * 1024;
+const READ_AHEAD_CHUNKS: usize = 4;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// How an archive is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,11 +31,13 @@ pub(crate) enum Compression {
 }
 
 /// A reader of what an archive holds.
-pub(crate) type Plain<'a> = Box<dyn Read + Send + 'a>;
+pub(crate) type DecompressedReader<'a> = Box<dyn Read + Send + 'a>;
 
 /// Finds out how an archive is compressed, and takes that away.
-pub(crate) fn inflate<'a>(mut source: impl Read + Send + 'a) -> io::Result<(Compression, Plain<'a>)> {
-    let magic = magic(&mut source)?;
+pub(crate) fn decompress<'a>(
+    mut source: impl Read + Send + 'a,
+) -> io::Result<(Compression, DecompressedReader<'a>)> {
+    let magic = read_magic(&mut source)?;
     let compression = match magic.as_slice() {
         [0x1f, 0x8b, ..] => Compression::Gzip,
         [b'B', b'Z', b'h', ..] => Compression::Bzip2,
@@ -44,48 +46,48 @@ pub(crate) fn inflate<'a>(mut source: impl Read + Send + 'a) -> io::Result<(Comp
         _ => Compression::None,
     };
     let source = io::Cursor::new(magic).chain(source);
-    let source = BufReader::with_capacity(READ_AHEAD, source);
-    let plain: Plain<'a> = match compression {
+    let source = BufReader::with_capacity(INPUT_BUFFER_BYTES, source);
+    let decoder: DecompressedReader<'a> = match compression {
         Compression::None => Box::new(source),
         Compression::Gzip => Box::new(MultiGzDecoder::new(source)),
         Compression::Bzip2 => Box::new(MultiBzDecoder::new(source)),
         Compression::Xz => {
-            let stream = Stream::new_stream_decoder(XZ_MEMORY, CONCATENATED)?;
+            let stream = Stream::new_stream_decoder(XZ_MEMORY_LIMIT, CONCATENATED)?;
             Box::new(XzDecoder::new_stream(source, stream))
         }
-        Compression::Zstd => Box::new(Frames::new(source)),
+        Compression::Zstd => Box::new(ZstdReader::new(source)),
     };
-    Ok((compression, plain))
+    Ok((compression, decoder))
 }
 
 /// The bytes that tell compressions apart; fewer only when there are no more.
-fn magic(source: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_magic(source: &mut impl Read) -> io::Result<Vec<u8>> {
     /// That of xz is the longest.
-    const LONGEST: u64 = 6;
+    const MAX_MAGIC_BYTES: u64 = 6;
     let mut bytes = Vec::new();
-    source.take(LONGEST).read_to_end(&mut bytes)?;
+    source.take(MAX_MAGIC_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Reads zstd, which may come in several frames, some of which say nothing.
-struct Frames<R> {
+struct ZstdReader<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,
     /// A frame has begun.
-    is_open: bool,
+    in_frame: bool,
 }
 
-impl<R: Read> Frames<R> {
+impl<R: Read> ZstdReader<R> {
     fn new(source: BufReader<R>) -> Self {
         Self {
             source,
             decoder: FrameDecoder::new(),
-            is_open: false,
+            in_frame: false,
         }
     }
 
     /// Begins the next frame; false at the end.
-    fn begin(&mut self) -> io::Result<bool> {
+    fn start_frame(&mut self) -> io::Result<bool> {
         use std::io::BufRead as _;
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.reset(&mut self.source) {
@@ -103,13 +105,13 @@ impl<R: Read> Frames<R> {
     }
 }
 
-impl<R: Read> Read for Frames<R> {
+impl<R: Read> Read for ZstdReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            if !self.is_open && !self.begin()? {
+            if !self.in_frame && !self.start_frame()? {
                 return Ok(0);
             }
-            self.is_open = true;
+            self.in_frame = true;
             while self.decoder.can_collect() == 0 && !self.decoder.is_finished() {
                 let decoded = self
                     .decoder
@@ -120,33 +122,36 @@ impl<R: Read> Read for Frames<R> {
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
             }
-            self.is_open = false;
+            self.in_frame = false;
         }
     }
 }
 
 /// Lets `take` read what a thread of its own reads from `source` in the meantime.
-pub(crate) fn ahead<T>(mut source: impl Read + Send, take: impl FnOnce(Pieces) -> T) -> T {
-    let (sender, pieces) = sync_channel(PIECES);
+pub(crate) fn with_read_ahead<T>(
+    mut source: impl Read + Send,
+    consume: impl FnOnce(ReadAheadReader) -> T,
+) -> T {
+    let (sender, chunks) = sync_channel(READ_AHEAD_CHUNKS);
     std::thread::scope(|scope| {
         scope.spawn(move || read_ahead(&mut source, &sender));
-        take(Pieces {
-            pieces,
-            piece: io::Cursor::default(),
+        consume(ReadAheadReader {
+            chunks,
+            chunk: io::Cursor::default(),
         })
     })
 }
 
 fn read_ahead(source: &mut impl Read, sender: &SyncSender<io::Result<Vec<u8>>>) {
     loop {
-        let mut piece = Vec::with_capacity(PIECE);
-        let read = source.take(PIECE as u64).read_to_end(&mut piece);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let read = source.take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
         let is_last = match &read {
-            Ok(count) => *count < PIECE,
+            Ok(count) => *count < CHUNK_BYTES,
             Err(_) => true,
         };
         // Whoever takes them may have seen enough.
-        if sender.send(read.map(|_| piece)).is_err() || is_last {
+        if sender.send(read.map(|_| chunk)).is_err() || is_last {
             return;
         }
     }
@@ -154,20 +159,20 @@ fn read_ahead(source: &mut impl Read, sender: &SyncSender<io::Result<Vec<u8>>>) 
 
 /// Reads what a thread has read ahead.
 #[derive(Debug)]
-pub(crate) struct Pieces {
-    pieces: Receiver<io::Result<Vec<u8>>>,
-    piece: io::Cursor<Vec<u8>>,
+pub(crate) struct ReadAheadReader {
+    chunks: Receiver<io::Result<Vec<u8>>>,
+    chunk: io::Cursor<Vec<u8>>,
 }
 
-impl Read for Pieces {
+impl Read for ReadAheadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let count = self.piece.read(buffer)?;
+            let count = self.chunk.read(buffer)?;
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
             }
-            match self.pieces.recv() {
-                Ok(piece) => self.piece = io::Cursor::new(piece?),
+            match self.chunks.recv() {
+                Ok(chunk) => self.chunk = io::Cursor::new(chunk?),
                 Err(_) => return Ok(0),
             }
         }

@@ -8,49 +8,54 @@ use std::os::unix::ffi::OsStrExt;
 
 use rustix::fs::{Dir, Mode, OFlags};
 
-use crate::compression::inflate;
+use crate::compression::decompress;
 use crate::digest;
 use crate::error::ArchiveError;
-use crate::pack::{PackMode, end_archive, pack_chosen, pack_file};
-use crate::patterns::{Ignored, name_fits};
-use crate::place_files::{Extract, extract, through_pipe};
+use crate::extraction::{ExtractOptions, extract, pipe_archive};
+use crate::pack::{PackMode, end_archive, pack_file, pack_filtered};
+use crate::patterns::{IgnoreRules, name_matches};
 
 /// What is copied.
 #[derive(Debug)]
-pub enum Source {
+pub enum CopySource {
     /// What is in a directory.
-    Contents(OwnedFd, Choice),
+    Contents(OwnedFd, CopyFilter),
     /// A file, link or device of a directory, by its name there, and the name that it gets.
     File(OwnedFd, Vec<u8>, Vec<u8>),
 }
 
 /// What of a directory is copied, by paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Choice {
+pub struct CopyFilter {
     /// Only these, with the directories that they are in; everything if there are none.
-    pub only: Vec<Vec<u8>>,
+    pub included: Vec<Vec<u8>>,
     /// Not these, nor what is in them.
-    pub left_out: Vec<Vec<u8>>,
+    pub excluded: Vec<Vec<u8>>,
 }
 
-impl Choice {
+impl CopyFilter {
     /// Leaves out what patterns say, in the way of `.dockerignore`.
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn leave_out(&mut self, directory: &OwnedFd, ignored: &Ignored) -> io::Result<()> {
-        self.leave_out_below(directory, "", ignored)
+    pub fn exclude_matching(&mut self, directory: &OwnedFd, ignored: &IgnoreRules) -> io::Result<()> {
+        self.exclude_recursive(directory, "", ignored)
     }
 
-    fn leave_out_below(&mut self, directory: &OwnedFd, below: &str, ignored: &Ignored) -> io::Result<()> {
-        for name in path_names(directory, "*")? {
-            let path = format!("{below}{}", name.to_string_lossy());
+    fn exclude_recursive(
+        &mut self,
+        directory: &OwnedFd,
+        prefix: &str,
+        ignored: &IgnoreRules,
+    ) -> io::Result<()> {
+        for name in matching_names(directory, "*")? {
+            let path = format!("{prefix}{}", name.to_string_lossy());
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::RDONLY | OFlags::CLOEXEC;
             let inner = rustix::fs::openat(directory, name.as_bytes(), flags, Mode::empty()).ok();
-            if ignored.has(&path) && !(inner.is_some() && ignored.takes_back()) {
-                self.left_out.push([below.as_bytes(), name.as_bytes()].concat());
+            if ignored.excludes(&path) && !(inner.is_some() && ignored.has_negations()) {
+                self.excluded.push([prefix.as_bytes(), name.as_bytes()].concat());
             } else if let Some(inner) = inner {
-                self.leave_out_below(&inner, &format!("{path}/"), ignored)?;
+                self.exclude_recursive(&inner, &format!("{path}/"), ignored)?;
             }
         }
         Ok(())
@@ -61,14 +66,14 @@ fn slices(paths: &[Vec<u8>]) -> Vec<&[u8]> {
     paths.iter().map(Vec::as_slice).collect()
 }
 
-impl Source {
-    fn pack(&self, manner: PackMode, writer: &mut dyn Write) -> io::Result<()> {
+impl CopySource {
+    fn pack(&self, mode: PackMode, writer: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Contents(directory, choice) => {
-                let choice = (slices(&choice.only), slices(&choice.left_out));
-                pack_chosen(directory, manner, (&choice.0, &choice.1), writer)?;
+            Self::Contents(directory, filter) => {
+                let filter = (slices(&filter.included), slices(&filter.excluded));
+                pack_filtered(directory, mode, (&filter.0, &filter.1), writer)?;
             }
-            Self::File(parent, name, shown) => pack_file(parent, name, shown, (manner, None), writer)?,
+            Self::File(parent, name, dest_name) => pack_file(parent, name, dest_name, (mode, None), writer)?,
         }
         end_archive(writer)
     }
@@ -77,10 +82,10 @@ impl Source {
     ///
     /// # Errors
     /// When it cannot be read, or not be written there.
-    pub fn copy(&self, to: OwnedFd, how: Extract) -> Result<(), ArchiveError> {
-        through_pipe(
+    pub fn copy(&self, to: OwnedFd, options: ExtractOptions) -> Result<(), ArchiveError> {
+        pipe_archive(
             |writer| self.pack(PackMode::Everything, writer),
-            |reader| extract(reader, to, how),
+            |reader| extract(reader, to, options),
             ArchiveError::Read,
         )
     }
@@ -97,37 +102,37 @@ impl Source {
 }
 
 /// A block of an archive.
-const BLOCK: usize = 512;
+const TAR_BLOCK_BYTES: usize = 512;
 
 /// Where the sum of its first block stands.
-const SUM: std::ops::Range<usize> = 148..156;
+const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
 /// Whether a file is an archive, compressed or not.
 ///
 /// # Errors
 /// When it cannot be read.
 pub fn is_archive(file: File) -> io::Result<bool> {
-    let mut block = [0; BLOCK];
-    let read = inflate(file).and_then(|(_, mut plain)| plain.read_exact(&mut block));
+    let mut block = [0; TAR_BLOCK_BYTES];
+    let read = decompress(file).and_then(|(_, mut plain)| plain.read_exact(&mut block));
     if let Err(error) = read {
         // What is shorter, or looks compressed and is not, is a file like others.
-        let is_content = [
+        let format_errors = [
             io::ErrorKind::UnexpectedEof,
             io::ErrorKind::InvalidData,
             io::ErrorKind::InvalidInput,
             io::ErrorKind::Other,
         ];
-        return if is_content.contains(&error.kind()) {
+        return if format_errors.contains(&error.kind()) {
             Ok(false)
         } else {
             Err(error)
         };
     }
-    let digits = String::from_utf8_lossy(&block[SUM]).into_owned();
-    let said = u32::from_str_radix(digits.trim_matches(['\0', ' ']), 8);
-    block[SUM].fill(b' ');
+    let digits = String::from_utf8_lossy(&block[CHECKSUM_FIELD]).into_owned();
+    let stored_sum = u32::from_str_radix(digits.trim_matches(['\0', ' ']), 8);
+    block[CHECKSUM_FIELD].fill(b' ');
     let sum = block.iter().map(|byte| u32::from(*byte)).sum();
-    Ok(said == Ok(sum))
+    Ok(stored_sum == Ok(sum))
 }
 
 /// Opens a plain file of a directory; none if it is no such file. No link is followed, and nothing is waited for.
@@ -145,11 +150,11 @@ pub fn open_file(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<File>> {
 ///
 /// # Errors
 /// When it cannot be read.
-pub fn path_names(directory: &OwnedFd, pattern: &str) -> io::Result<Vec<OsString>> {
+pub fn matching_names(directory: &OwnedFd, pattern: &str) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned();
-        if name != "." && name != ".." && name_fits(pattern, &name.to_string_lossy()) {
+        if name != "." && name != ".." && name_matches(pattern, &name.to_string_lossy()) {
             names.push(name);
         }
     }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ring::digest::{Context, SHA256};
 
 /// The text form of a digest: `sha256:` and 64 digits.
-pub fn of(bytes: &[u8]) -> String {
-    text(ring::digest::digest(&SHA256, bytes).as_ref())
+pub fn sha256(bytes: &[u8]) -> String {
+    digest_string(ring::digest::digest(&SHA256, bytes).as_ref())
 }
 
 /// A SHA-256 that is not finished. A pull spends most of its time here, and ring's is the faster one where the processor
@@ -34,11 +34,11 @@ impl Sha256 {
     }
 
     fn finish(self) -> String {
-        text(self.0.finish().as_ref())
+        digest_string(self.0.finish().as_ref())
     }
 }
 
-fn text(digest: &[u8]) -> String {
+fn digest_string(digest: &[u8]) -> String {
     use std::fmt::Write as _;
     let mut text = String::with_capacity("sha256:".len() + 2 * digest.len());
     text.push_str("sha256:");
@@ -50,9 +50,9 @@ fn text(digest: &[u8]) -> String {
 
 /// A hash that takes parts, none of which can run into the next.
 #[derive(Debug, Default)]
-pub(crate) struct Parts(Sha256);
+pub(crate) struct LengthPrefixedHasher(Sha256);
 
-impl Parts {
+impl LengthPrefixedHasher {
     /// Adds a part with its length.
     pub(crate) fn add(&mut self, part: &[u8]) {
         self.0.update(&part.len().to_be_bytes());
@@ -104,37 +104,37 @@ impl<W: Write> Write for Writer<W> {
 
 /// What has been read of a source so far, told while its reader belongs to somebody else.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Tally(Arc<Mutex<(Sha256, u64)>>);
+pub(crate) struct SharedDigest(Arc<Mutex<(Sha256, u64)>>);
 
-impl Tally {
+impl SharedDigest {
     /// Reads `inner` and counts it here.
-    pub(crate) fn reader<R>(&self, inner: R) -> Tallied<R> {
-        Tallied {
+    pub(crate) fn reader<R>(&self, inner: R) -> SharedDigestReader<R> {
+        SharedDigestReader {
             inner,
-            tally: self.clone(),
+            digest: self.clone(),
         }
     }
 
     /// The digest and the length of all that was read.
-    pub(crate) fn read(&self) -> (String, u64) {
-        let tally = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (tally.0.clone().finish(), tally.1)
+    pub(crate) fn digest_and_length(&self) -> (String, u64) {
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (state.0.clone().finish(), state.1)
     }
 }
 
 /// A reader whose bytes are counted elsewhere.
 #[derive(Debug)]
-pub(crate) struct Tallied<R> {
+pub(crate) struct SharedDigestReader<R> {
     inner: R,
-    tally: Tally,
+    digest: SharedDigest,
 }
 
-impl<R: Read> Read for Tallied<R> {
+impl<R: Read> Read for SharedDigestReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        let mut tally = self.tally.0.lock().unwrap_or_else(PoisonError::into_inner);
-        tally.0.update(&buffer[..count]);
-        tally.1 += count as u64;
+        let mut state = self.digest.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.0.update(&buffer[..count]);
+        state.1 += count as u64;
         Ok(count)
     }
 }
@@ -172,14 +172,14 @@ impl<R: Read> Read for Reader<R> {
 mod tests {
     use std::io::Read;
 
-    use super::{Reader, of};
+    use super::{Reader, sha256};
 
     #[test]
-    fn the_digest_is_that_of_what_was_read() {
+    fn reader_hashes_the_bytes_read() {
         let mut reader = Reader::new(&b"abc"[..]);
         reader.read_to_end(&mut Vec::new()).unwrap();
         let digest = reader.finish();
-        assert_eq!(digest, of(b"abc"));
+        assert_eq!(digest, sha256(b"abc"));
         assert_eq!(
             digest,
             "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"

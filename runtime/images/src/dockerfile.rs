@@ -7,15 +7,15 @@ mod lines;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::changes::split_words;
+use crate::changes::shell_split;
 use crate::text::decode;
 
 pub use here_document::HereDocument;
-use here_document::take_documents;
-use lines::{Lines, directives};
+use here_document::read_heredocs;
+use lines::{Lines, parse_directives};
 
 /// The longest text that is read, in bytes.
-pub const LONGEST_DOCKERFILE: usize = 4 << 20;
+pub const MAX_DOCKERFILE_BYTES: usize = 4 << 20;
 
 /// A text that is no Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,7 @@ pub struct Instruction {
     /// All that follows, in one line.
     pub arguments: String,
     /// The texts that follow `<<NAME`.
-    pub documents: Vec<HereDocument>,
+    pub heredocs: Vec<HereDocument>,
 }
 
 macro_rules! keywords {
@@ -116,7 +116,7 @@ impl Keyword {
     }
 
     /// Whether `<<` begins a text of several lines.
-    fn takes_documents(self) -> bool {
+    fn accepts_heredocs(self) -> bool {
         matches!(self, Self::Add | Self::Copy | Self::Run)
     }
 }
@@ -138,7 +138,7 @@ impl fmt::Display for Instruction {
 impl Instruction {
     /// The arguments if they are a list in JSON.
     #[must_use]
-    pub fn list(&self) -> Option<Vec<String>> {
+    pub fn json_arguments(&self) -> Option<Vec<String>> {
         json_list(&self.arguments)
     }
 
@@ -166,32 +166,32 @@ fn json_list_of<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>> {
 }
 
 /// Flags that say nothing without a value.
-const WITH_VALUE: [&str; 9] = [
+const FLAGS_REQUIRING_VALUE: [&str; 9] = [
     "checksum", "chmod", "chown", "exclude", "from", "mount", "network", "platform", "security",
 ];
 
 /// Flags that count each time.
-const SEVERAL_TIMES: [&str; 2] = ["exclude", "mount"];
+const REPEATABLE_FLAGS: [&str; 2] = ["exclude", "mount"];
 
 /// What is wrong with a flag that follows others.
-fn wrong_flag(name: &str, value: Option<&str>, before: &[(String, Option<String>)]) -> Option<String> {
-    if value.is_none() && WITH_VALUE.contains(&name) {
+fn flag_error(name: &str, value: Option<&str>, previous: &[(String, Option<String>)]) -> Option<String> {
+    if value.is_none() && FLAGS_REQUIRING_VALUE.contains(&name) {
         return Some(format!("missing a value on flag: {name}"));
     }
-    let is_again = !SEVERAL_TIMES.contains(&name) && before.iter().any(|(other, _)| other == name);
-    is_again.then(|| format!("duplicate flag specified: {name}"))
+    let is_duplicate = !REPEATABLE_FLAGS.contains(&name) && previous.iter().any(|(other, _)| other == name);
+    is_duplicate.then(|| format!("duplicate flag specified: {name}"))
 }
 
 /// What is wrong with arguments that only look right.
-fn wrong_arguments(keyword: Keyword, text: &str, escape: char) -> Option<&'static str> {
+fn arguments_error(keyword: Keyword, text: &str, escape: char) -> Option<&'static str> {
     let takes_lists = [Keyword::Add, Keyword::Copy, Keyword::Shell, Keyword::Volume].contains(&keyword)
         || [Keyword::Cmd, Keyword::Entrypoint, Keyword::Run].contains(&keyword);
     if takes_lists && json_list(text).is_none() && json_list_of::<serde::de::IgnoredAny>(text).is_some() {
         return Some("when using JSON array syntax, arrays must be comprised of strings only");
     }
     let has_no_name = || {
-        let words = split_words(text, &[], escape).unwrap_or_default();
-        words.iter().any(|word| word.starts_with('='))
+        let args = shell_split(text, &[], escape).unwrap_or_default();
+        args.iter().any(|word| word.starts_with('='))
     };
     (keyword == Keyword::Arg && has_no_name()).then_some("names can not be blank")
 }
@@ -203,11 +203,16 @@ impl Dockerfile {
     /// With the line that cannot be understood.
     pub fn parse(text: &str) -> Result<Self, DockerfileError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let directives = directives(text)?;
+        let directives = parse_directives(text)?;
         let mut lines = Lines::new(text, directives.escape);
         let mut instructions = Vec::new();
-        while let Some((line, whole)) = lines.next_whole() {
-            instructions.push(read(line, &whole, &mut lines, directives.escape)?);
+        while let Some((line, logical_line)) = lines.next_logical_line() {
+            instructions.push(parse_instruction(
+                line,
+                &logical_line,
+                &mut lines,
+                directives.escape,
+            )?);
         }
         if instructions.is_empty() {
             return Err(DockerfileError {
@@ -230,7 +235,7 @@ impl Dockerfile {
         let read = Self::parse(&decode(bytes))?;
         let unknown = read.instructions.iter().find(|instruction| {
             let is_unknown = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
-            let mut documents = instruction.documents.iter();
+            let mut documents = instruction.heredocs.iter();
             instruction.keyword != Keyword::Maintainer
                 && (is_unknown(&instruction.arguments)
                     || documents.any(|document| is_unknown(&document.content)))
@@ -253,25 +258,27 @@ impl Dockerfile {
     /// When it is none.
     pub fn parse_one(text: &str) -> Result<Instruction, DockerfileError> {
         let (first, documents) = text.trim().split_once('\n').unwrap_or((text.trim(), ""));
-        read(1, first, &mut Lines::new(documents, '\\'), '\\')
+        parse_instruction(1, first, &mut Lines::new(documents, '\\'), '\\')
     }
 }
 
-fn read(
+fn parse_instruction(
     line: usize,
-    whole: &str,
+    logical_line: &str,
     lines: &mut Lines<'_>,
     escape: char,
 ) -> Result<Instruction, DockerfileError> {
     let failed = |reason: String| DockerfileError { line, reason };
-    let (word, rest) = whole.split_once(char::is_whitespace).unwrap_or((whole, ""));
+    let (word, rest) = logical_line
+        .split_once(char::is_whitespace)
+        .unwrap_or((logical_line, ""));
     let keyword: Keyword = word
         .parse()
         .map_err(|()| failed(format!("unknown instruction: {}", word.to_uppercase())))?;
     let mut rest = rest.trim();
     let mut flags = Vec::new();
     while let Some(flag) = rest.strip_prefix("--").filter(|_| keyword.takes_flags()) {
-        let (flag, after) = flag_of(flag, escape);
+        let (flag, after) = split_flag(flag, escape);
         // `--` alone ends them.
         rest = after;
         if flag.is_empty() {
@@ -281,7 +288,7 @@ fn read(
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (flag, None),
         };
-        if let Some(reason) = wrong_flag(&name, value.as_deref(), &flags) {
+        if let Some(reason) = flag_error(&name, value.as_deref(), &flags) {
             return Err(failed(format!("{keyword}: {reason}")));
         }
         flags.push((name, value));
@@ -289,7 +296,7 @@ fn read(
     if rest.is_empty() && keyword != Keyword::Cmd {
         return Err(failed(format!("{keyword} requires at least one argument")));
     }
-    if let Some(reason) = wrong_arguments(keyword, rest, escape) {
+    if let Some(reason) = arguments_error(keyword, rest, escape) {
         return Err(failed(format!("{keyword}: {reason}")));
     }
     let nested = rest
@@ -297,9 +304,9 @@ fn read(
         .next()
         .unwrap_or_default()
         .parse::<Keyword>();
-    let of_trigger = keyword == Keyword::OnBuild && nested.is_ok_and(Keyword::takes_documents);
-    let documents = if (keyword.takes_documents() || of_trigger) && json_list(rest).is_none() {
-        take_documents(rest, lines, escape).map_err(failed)?
+    let trigger_accepts_heredocs = keyword == Keyword::OnBuild && nested.is_ok_and(Keyword::accepts_heredocs);
+    let documents = if (keyword.accepts_heredocs() || trigger_accepts_heredocs) && json_list(rest).is_none() {
+        read_heredocs(rest, lines, escape).map_err(failed)?
     } else {
         Vec::new()
     };
@@ -308,22 +315,22 @@ fn read(
         keyword,
         flags,
         arguments: rest.to_owned(),
-        documents,
+        heredocs: documents,
     })
 }
 
 /// The text of a flag up to the first blank outside of quotes, without these, and what follows it.
-fn flag_of(text: &str, escape: char) -> (String, &str) {
+fn split_flag(text: &str, escape: char) -> (String, &str) {
     let mut flag = String::new();
     let mut quote = None;
-    let mut letters = text.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match (letter, quote) {
-            (letter, None) if letter.is_whitespace() => return (flag, text[at..].trim_start()),
-            ('"' | '\'', None) => quote = Some(letter),
-            (letter, Some(open)) if letter == open => quote = None,
-            (letter, _) if letter == escape => flag.extend(letters.next().map(|(_, next)| next)),
-            (letter, _) => flag.push(letter),
+    let mut chars = text.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match (ch, quote) {
+            (ch, None) if ch.is_whitespace() => return (flag, text[at..].trim_start()),
+            ('"' | '\'', None) => quote = Some(ch),
+            (ch, Some(open)) if ch == open => quote = None,
+            (ch, _) if ch == escape => flag.extend(chars.next().map(|(_, next)| next)),
+            (ch, _) => flag.push(ch),
         }
     }
     (flag, "")

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 /// A directory of the same name may stand in the way of one that is moved; the count goes on for ever, this many times
 /// in a row would be somebody playing.
-const NAME_TRIES: u32 = 1000;
+const MAX_RENAME_ATTEMPTS: u32 = 1000;
 
 /// Removes a directory with all that is in it, however it looks inside; one that is not there is no error. A symlink is
 /// removed, not followed.
@@ -26,7 +26,7 @@ pub fn erase(path: &Path) -> io::Result<()> {
     };
     let mut moved = 0_u32;
     // Every round takes one level away: the children of its directories come up into the base.
-    while empty(&base, &mut moved)? {}
+    while remove_one_level(&base, &mut moved)? {}
     drop(base);
     std::fs::remove_dir(path)
 }
@@ -37,7 +37,7 @@ fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix:
 }
 
 /// Removes what is in `base`; true when something may be left.
-fn empty(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
+fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
     let mut found = false;
     for (name, kind) in entries(base)? {
         found = true;
@@ -76,7 +76,7 @@ fn entries(directory: &OwnedFd) -> io::Result<Vec<(CString, FileType)>> {
 }
 
 fn move_up(from: &OwnedFd, name: &CStr, base: &OwnedFd, moved: &mut u32) -> io::Result<()> {
-    for _ in 0..NAME_TRIES {
+    for _ in 0..MAX_RENAME_ATTEMPTS {
         *moved = moved.wrapping_add(1);
         match renameat(from, name, base, format!(".erase-{moved}")) {
             Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
@@ -96,9 +96,9 @@ mod tests {
     use super::{erase, open};
 
     #[test]
-    fn a_tree_of_any_depth_goes_away() {
-        let place = tempfile::tempdir().unwrap();
-        let tree = place.path().join("tree");
+    fn removes_very_deep_tree() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let tree = temp_dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
         let mut directory = open(rustix::fs::CWD, &tree).unwrap();
         // Deeper than the longest path and than the usual limit of open files.
@@ -113,8 +113,8 @@ mod tests {
 
     #[test]
     fn symlinks_are_not_followed() {
-        let place = tempfile::tempdir().unwrap();
-        let (tree, kept) = (place.path().join("tree"), place.path().join("kept"));
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (tree, kept) = (temp_dir.path().join("tree"), temp_dir.path().join("kept"));
         fs::create_dir_all(tree.join("a/.erase-1/b")).unwrap();
         fs::create_dir_all(tree.join(".erase-2")).unwrap();
         fs::write(tree.join(".erase-3"), "").unwrap();

@@ -55,7 +55,7 @@ pub enum ImageError {
     #[error(
         "conflict: unable to delete {id} (must be forced) - image is referenced in multiple repositories"
     )]
-    SeveralNames {
+    MultipleReferences {
         /// The short id of the image.
         id: String,
     },
@@ -70,13 +70,13 @@ pub enum ImageError {
     Digest(String),
     /// What came is not an image.
     #[error("this is no image: {0}")]
-    NoImage(String),
+    InvalidImage(String),
     /// It is there for others only.
     #[error("no matching manifest for linux/{0} in the manifest list entries")]
-    OtherPlatform(String),
+    NoMatchingPlatform(String),
     /// What came is not what was promised.
     #[error("{what}: {found} came instead of {wanted}")]
-    OtherContent {
+    DigestMismatch {
         /// What it should be.
         what: &'static str,
         /// The digest that was promised.
@@ -97,7 +97,7 @@ pub enum ImageError {
     },
     /// The names of images cannot be read.
     #[error("{path:?} is damaged: delete it, and the images stay and lose their names")]
-    NamesDamaged {
+    CorruptNamesFile {
         /// The file.
         path: PathBuf,
     },
@@ -141,43 +141,47 @@ impl ImageError {
     #[must_use]
     pub fn kind(&self) -> ImageErrorKind {
         match self {
-            Self::NotFound(_) | Self::OtherPlatform(_) => ImageErrorKind::NotFound,
+            Self::NotFound(_) | Self::NoMatchingPlatform(_) => ImageErrorKind::NotFound,
             Self::Ambiguous(_)
             | Self::Reference(_)
             | Self::Change(_)
             | Self::Digest(_)
-            | Self::NoImage(_)
-            | Self::OtherContent { .. } => ImageErrorKind::BadRequest,
+            | Self::InvalidImage(_)
+            | Self::DigestMismatch { .. } => ImageErrorKind::BadRequest,
             Self::NameInUse { .. }
             | Self::InUse { .. }
-            | Self::SeveralNames { .. }
+            | Self::MultipleReferences { .. }
             | Self::HasChildren { .. } => ImageErrorKind::Conflict,
             Self::Archive(error) => match error {
                 ArchiveError::Write { .. } => ImageErrorKind::Internal,
                 ArchiveError::Read(_)
-                | ArchiveError::Saved
+                | ArchiveError::DockerSaveArchive
                 | ArchiveError::Header(_)
-                | ArchiveError::Refused { .. }
+                | ArchiveError::EntryRejected { .. }
                 | ArchiveError::Limit(_) => ImageErrorKind::BadRequest,
             },
-            Self::Format { .. } | Self::NamesDamaged { .. } | Self::LayerMissing { .. } | Self::Io { .. } => {
-                ImageErrorKind::Internal
-            }
+            Self::Format { .. }
+            | Self::CorruptNamesFile { .. }
+            | Self::LayerMissing { .. }
+            | Self::Io { .. } => ImageErrorKind::Internal,
         }
     }
 
     /// Whether what came is at fault: another try with the same bytes ends in the same way. A full disk is no such fault.
     #[must_use]
-    pub fn is_of_content(&self) -> bool {
+    pub fn is_content_error(&self) -> bool {
         match self {
-            Self::Digest(_) | Self::NoImage(_) | Self::OtherPlatform(_) | Self::OtherContent { .. } => true,
+            Self::Digest(_)
+            | Self::InvalidImage(_)
+            | Self::NoMatchingPlatform(_)
+            | Self::DigestMismatch { .. } => true,
             Self::Archive(error) => match error {
                 // The kernel has no number for what a decoder says.
                 ArchiveError::Read(source) => source.raw_os_error().is_none(),
-                ArchiveError::Write { source, .. } => !is_of_host(source),
-                ArchiveError::Saved
+                ArchiveError::Write { source, .. } => !is_host_error(source),
+                ArchiveError::DockerSaveArchive
                 | ArchiveError::Header(_)
-                | ArchiveError::Refused { .. }
+                | ArchiveError::EntryRejected { .. }
                 | ArchiveError::Limit(_) => true,
             },
             Self::NotFound(_)
@@ -186,10 +190,10 @@ impl ImageError {
             | Self::Change(_)
             | Self::NameInUse { .. }
             | Self::InUse { .. }
-            | Self::SeveralNames { .. }
+            | Self::MultipleReferences { .. }
             | Self::HasChildren { .. }
             | Self::Format { .. }
-            | Self::NamesDamaged { .. }
+            | Self::CorruptNamesFile { .. }
             | Self::LayerMissing { .. }
             | Self::Io { .. } => false,
         }
@@ -203,8 +207,8 @@ impl ImageError {
 }
 
 /// Whether the host cannot take any file just now; other refusals are about a certain one.
-fn is_of_host(error: &io::Error) -> bool {
-    let lacking = [
+fn is_host_error(error: &io::Error) -> bool {
+    let host_errnos = [
         Errno::NOSPC,
         Errno::DQUOT,
         Errno::IO,
@@ -214,7 +218,7 @@ fn is_of_host(error: &io::Error) -> bool {
         Errno::NFILE,
     ];
     error.kind() == io::ErrorKind::StorageFull
-        || lacking
+        || host_errnos
             .iter()
             .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
@@ -229,13 +233,13 @@ pub enum ArchiveError {
     #[error(
         "it holds images, not the files of one: docker export CONTAINER makes an archive that can be imported"
     )]
-    Saved,
+    DockerSaveArchive,
     /// A header of the archive makes no sense.
     #[error("{0}")]
     Header(&'static str),
     /// An entry must not be unpacked.
     #[error("entry {path:?} {reason}")]
-    Refused {
+    EntryRejected {
         /// The entry's name.
         path: String,
         /// Why.

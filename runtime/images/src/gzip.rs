@@ -13,139 +13,145 @@ use flate2::{Compression, Crc};
 const LEVEL: Compression = Compression::new(2);
 
 /// Compressed on its own. Longer ones make archives hardly shorter; with other ones they would have other digests.
-const BLOCK: usize = 256 * 1024;
+const BLOCK_BYTES: usize = 256 * 1024;
 
 /// Threads of one archive: more than this are faster than any disk.
-const MOST_WORKERS: usize = 8;
+const MAX_WORKERS: usize = 8;
 
 /// Blocks that each of them has at once, so that none waits for another.
-const AHEAD: usize = 2;
+const BLOCKS_PER_WORKER: usize = 2;
 
 /// Magic number, deflate, no name, no time, no level, an unknown system.
-const HEAD: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 /// An empty last block.
-const END: [u8; 2] = [3, 0];
+const FINAL_BLOCK: [u8; 2] = [3, 0];
 
 /// A block that has been compressed.
-struct Packed {
+struct CompressedBlock {
     bytes: Vec<u8>,
-    sum: Crc,
+    crc: Crc,
 }
 
 /// A thread that compresses one block after the other.
 struct Worker {
     blocks: Sender<Vec<u8>>,
-    packed: Receiver<io::Result<Packed>>,
+    compressed: Receiver<io::Result<CompressedBlock>>,
 }
 
 impl Worker {
     fn start() -> io::Result<Self> {
-        let ((blocks, taken), (done, packed)) = (channel::<Vec<u8>>(), channel());
+        let ((blocks, input), (output, compressed)) = (channel::<Vec<u8>>(), channel());
         // It ends when nobody has blocks for it any more.
         thread::Builder::new().name("gzip".to_owned()).spawn(move || {
             let mut encoder = DeflateEncoder::new(Vec::new(), LEVEL);
-            for block in taken {
-                if done.send(pack(&mut encoder, &block)).is_err() {
+            for block in input {
+                if output.send(compress_block(&mut encoder, &block)).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Self { blocks, packed })
+        Ok(Self { blocks, compressed })
     }
 }
 
 /// Compresses a block, so that another one can follow.
-fn pack(encoder: &mut DeflateEncoder<Vec<u8>>, block: &[u8]) -> io::Result<Packed> {
-    let mut sum = Crc::new();
-    sum.update(block);
+fn compress_block(encoder: &mut DeflateEncoder<Vec<u8>>, block: &[u8]) -> io::Result<CompressedBlock> {
+    let mut crc = Crc::new();
+    crc.update(block);
     encoder.write_all(block)?;
     encoder.flush()?;
     let bytes = std::mem::take(encoder.get_mut());
     // The next one must not refer to this one: somebody else may have it.
     encoder.reset(Vec::new())?;
-    Ok(Packed { bytes, sum })
+    Ok(CompressedBlock { bytes, crc })
 }
 
 /// Compresses what is written.
 pub(crate) struct GzipWriter<W> {
     inner: W,
-    most: usize,
+    max_workers: usize,
     workers: Vec<Worker>,
     /// The numbers of those who have a block, the first block first.
-    busy: VecDeque<usize>,
-    next: usize,
+    in_flight: VecDeque<usize>,
+    next_worker: usize,
     block: Vec<u8>,
-    sum: Crc,
+    crc: Crc,
 }
 
 impl<W: Write> GzipWriter<W> {
     /// Writes to `inner`, beginning with the head.
     pub(crate) fn new(mut inner: W) -> io::Result<Self> {
-        inner.write_all(&HEAD)?;
+        inner.write_all(&GZIP_HEADER)?;
         Ok(Self {
             inner,
-            most: thread::available_parallelism()
+            max_workers: thread::available_parallelism()
                 .map_or(1, usize::from)
-                .min(MOST_WORKERS),
+                .min(MAX_WORKERS),
             workers: Vec::new(),
-            busy: VecDeque::new(),
-            next: 0,
-            block: Vec::with_capacity(BLOCK),
-            sum: Crc::new(),
+            in_flight: VecDeque::new(),
+            next_worker: 0,
+            block: Vec::with_capacity(BLOCK_BYTES),
+            crc: Crc::new(),
         })
     }
 
     /// Ends the stream. Without it, what was written is not whole.
     pub(crate) fn finish(mut self) -> io::Result<W> {
         if !self.block.is_empty() {
-            self.hand_out()?;
+            self.dispatch_block()?;
         }
-        while !self.busy.is_empty() {
-            self.take_back()?;
+        while !self.in_flight.is_empty() {
+            self.write_oldest_block()?;
         }
-        self.inner.write_all(&END)?;
-        self.inner.write_all(&self.sum.sum().to_le_bytes())?;
-        self.inner.write_all(&self.sum.amount().to_le_bytes())?;
+        self.inner.write_all(&FINAL_BLOCK)?;
+        self.inner.write_all(&self.crc.sum().to_le_bytes())?;
+        self.inner.write_all(&self.crc.amount().to_le_bytes())?;
         Ok(self.inner)
     }
 
     /// Gives the block to the next worker; they take turns.
-    fn hand_out(&mut self) -> io::Result<()> {
-        if self.busy.len() == self.most * AHEAD {
-            self.take_back()?;
+    fn dispatch_block(&mut self) -> io::Result<()> {
+        if self.in_flight.len() == self.max_workers * BLOCKS_PER_WORKER {
+            self.write_oldest_block()?;
         }
-        if self.next == self.workers.len() {
+        if self.next_worker == self.workers.len() {
             self.workers.push(Worker::start()?);
         }
-        let block = std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK));
-        self.workers[self.next].blocks.send(block).map_err(|_| lost())?;
-        self.busy.push_back(self.next);
-        self.next = (self.next + 1) % self.most;
+        let block = std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK_BYTES));
+        self.workers[self.next_worker]
+            .blocks
+            .send(block)
+            .map_err(|_| worker_failed())?;
+        self.in_flight.push_back(self.next_worker);
+        self.next_worker = (self.next_worker + 1) % self.max_workers;
         Ok(())
     }
 
     /// Writes the oldest block that is not yet written.
-    fn take_back(&mut self) -> io::Result<()> {
-        let Some(worker) = self.busy.pop_front() else {
+    fn write_oldest_block(&mut self) -> io::Result<()> {
+        let Some(worker) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        let packed = self.workers[worker].packed.recv().map_err(|_| lost())??;
-        self.sum.combine(&packed.sum);
-        self.inner.write_all(&packed.bytes)
+        let compressed = self.workers[worker]
+            .compressed
+            .recv()
+            .map_err(|_| worker_failed())??;
+        self.crc.combine(&compressed.crc);
+        self.inner.write_all(&compressed.bytes)
     }
 }
 
-fn lost() -> io::Error {
+fn worker_failed() -> io::Error {
     io::Error::other("a thread that compresses has failed")
 }
 
 impl<W: Write> Write for GzipWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(BLOCK - self.block.len());
+        let count = bytes.len().min(BLOCK_BYTES - self.block.len());
         self.block.extend_from_slice(&bytes[..count]);
-        if self.block.len() == BLOCK {
-            self.hand_out()?;
+        if self.block.len() == BLOCK_BYTES {
+            self.dispatch_block()?;
         }
         Ok(count)
     }
@@ -164,31 +170,31 @@ mod tests {
 
     use super::*;
 
-    fn packed(plain: &[u8], workers: usize) -> Vec<u8> {
+    fn compress(plain: &[u8], workers: usize) -> Vec<u8> {
         let mut writer = GzipWriter::new(Vec::new()).unwrap();
-        writer.most = workers;
-        for piece in plain.chunks(100_000) {
-            writer.write_all(piece).unwrap();
+        writer.max_workers = workers;
+        for chunk in plain.chunks(100_000) {
+            writer.write_all(chunk).unwrap();
         }
         writer.finish().unwrap()
     }
 
     #[test]
-    fn what_is_compressed_in_blocks_is_one_stream() {
+    fn parallel_output_is_one_deterministic_gzip_stream() {
         let text: Vec<u8> = (0..3_000_000_u32)
             .flat_map(|number| (number / 7).to_le_bytes())
             .collect();
-        for length in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, text.len()] {
+        for length in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, text.len()] {
             let (plain, mut found) = (&text[..length], Vec::new());
-            let packed = packed(plain, 1);
+            let compressed = compress(plain, 1);
             // This one reads the first stream only, and checks its sum.
-            let mut decoder = GzDecoder::new(packed.as_slice());
+            let mut decoder = GzDecoder::new(compressed.as_slice());
             decoder.read_to_end(&mut found).unwrap();
             assert!(found == plain, "{length}");
             assert!(decoder.into_inner().is_empty(), "{length}");
-            assert!(length < BLOCK || packed.len() < length / 2, "{length}");
+            assert!(length < BLOCK_BYTES || compressed.len() < length / 2, "{length}");
             assert!(
-                packed == self::packed(plain, 3),
+                compressed == self::compress(plain, 3),
                 "{length}: the same bytes on each machine"
             );
         }

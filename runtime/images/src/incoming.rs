@@ -8,24 +8,24 @@ use berth_wire::oci::{
     Descriptor, MAX_DOCUMENT, MAX_LAYERS, Manifest, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, is_digest,
 };
 
-use crate::compression::{Compression, ahead, inflate};
-use crate::digest::{self, Tally};
+use crate::compression::{Compression, decompress, with_read_ahead};
+use crate::digest::{self, SharedDigest};
 use crate::error::{ArchiveError, ImageError};
 use crate::gzip::GzipWriter;
-use crate::pack::own_digest;
+use crate::pack::canonical_digest;
 use crate::reference::Reference;
-use crate::store::{Document, Image, ImageStore, NewImage, Pin};
-use crate::unpack::Unpacked;
+use crate::store::{ConfigDocument, Image, ImageStore, LayerPin, NewImage};
+use crate::unpack::UnpackedLayer;
 
 /// An image whose layers are still to come, or some of them.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct IncomingImage {
     id: String,
-    document: Document,
+    document: ConfigDocument,
     bytes: Vec<u8>,
     manifest: Option<Vec<u8>>,
     layers: Vec<IncomingLayer>,
-    _pin: Pin,
+    _pin: LayerPin,
 }
 
 /// A layer of it.
@@ -37,7 +37,7 @@ pub struct IncomingLayer {
     pub archive: Option<Descriptor>,
 }
 
-impl Incoming {
+impl IncomingImage {
     /// The id that the image is going to have.
     #[must_use]
     pub fn id(&self) -> &str {
@@ -57,19 +57,23 @@ impl ImageStore {
     ///
     /// # Errors
     /// When they are not those of an image, or do not go together.
-    pub fn expect(&self, config: Vec<u8>, manifest: Option<Vec<u8>>) -> Result<Incoming, ImageError> {
-        let no_image = |reason: String| ImageError::NoImage(reason);
+    pub fn start_ingest(
+        &self,
+        config: Vec<u8>,
+        manifest: Option<Vec<u8>>,
+    ) -> Result<IncomingImage, ImageError> {
+        let invalid = |reason: String| ImageError::InvalidImage(reason);
         if config.len() > MAX_DOCUMENT {
-            return Err(no_image(format!(
+            return Err(invalid(format!(
                 "its configuration has more than {MAX_DOCUMENT} bytes"
             )));
         }
-        let document: Document = serde_json::from_slice(&config)
-            .map_err(|error| no_image(format!("its configuration cannot be read ({error})")))?;
-        let id = digest::of(&config);
+        let document: ConfigDocument = serde_json::from_slice(&config)
+            .map_err(|error| invalid(format!("its configuration cannot be read ({error})")))?;
+        let id = digest::sha256(&config);
         let diff_ids = document.layers();
         if diff_ids.len() > MAX_LAYERS {
-            return Err(no_image(format!(
+            return Err(invalid(format!(
                 "it has {} layers, the limit is {MAX_LAYERS}",
                 diff_ids.len()
             )));
@@ -86,10 +90,10 @@ impl ImageStore {
             .collect();
         if let Some(manifest) = &manifest {
             let manifest: Manifest = serde_json::from_slice(manifest)
-                .map_err(|error| no_image(format!("its manifest cannot be read ({error})")))?;
-            check("configuration", &manifest.config.digest, &id)?;
+                .map_err(|error| invalid(format!("its manifest cannot be read ({error})")))?;
+            verify_digest("configuration", &manifest.config.digest, &id)?;
             if manifest.layers.len() != layers.len() {
-                return Err(no_image(format!(
+                return Err(invalid(format!(
                     "its manifest names {} layers, its configuration {}",
                     manifest.layers.len(),
                     layers.len()
@@ -102,7 +106,7 @@ impl ImageStore {
                 layer.archive = Some(archive);
             }
         }
-        Ok(Incoming {
+        Ok(IncomingImage {
             _pin: self.pin(diff_ids),
             id,
             document,
@@ -114,7 +118,7 @@ impl ImageStore {
 
     /// Whether a layer is there, or has to be taken.
     #[must_use]
-    pub fn lacks(&self, layer: &IncomingLayer) -> bool {
+    pub fn needs_layer(&self, layer: &IncomingLayer) -> bool {
         !self.has_layer(&layer.diff_id)
     }
 
@@ -122,65 +126,65 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the archive is refused, is not what was promised, or the disk does not take it.
-    pub fn take_layer(
+    pub fn ingest_layer(
         &self,
         layer: &IncomingLayer,
         archive: impl Read + Send,
         file: &Path,
     ) -> Result<(), ImageError> {
-        let (place, own) = (self.temporary(), self.temporary());
-        let taken = self.take_into((&place, &own), layer, archive, file);
-        self.forget(&place);
-        self.forget(&own);
-        taken
+        let (temp_dir, temp_archive) = (self.temp_path(), self.temp_path());
+        let result = self.ingest_layer_into((&temp_dir, &temp_archive), layer, archive, file);
+        self.remove_temp(&temp_dir);
+        self.remove_temp(&temp_archive);
+        result
     }
 
-    fn take_into(
+    fn ingest_layer_into(
         &self,
-        (place, own): (&Path, &Path),
+        (temp_dir, temp_archive): (&Path, &Path),
         layer: &IncomingLayer,
         archive: impl Read + Send,
         file: &Path,
     ) -> Result<(), ImageError> {
         let failed = || ImageError::io("keeping the archive of a layer");
-        let tally = Tally::default();
+        let blob_digest = SharedDigest::default();
         let (compression, plain) =
-            inflate(tally.reader(self.pausing(archive))).map_err(ArchiveError::Read)?;
+            decompress(blob_digest.reader(self.throttled(archive))).map_err(ArchiveError::Read)?;
         let kind = match compression {
             Compression::Gzip => Some(OCI_LAYER_GZIP),
             Compression::Zstd => Some(OCI_LAYER_ZSTD),
             Compression::None | Compression::Bzip2 | Compression::Xz => None,
         };
-        let unpacked: Unpacked;
+        let unpacked: UnpackedLayer;
         let kept;
         if layer.archive.is_some() || kind.is_some() {
-            unpacked = ahead(plain, |pieces| self.unpack_plain_layer(pieces, place))?;
-            let (digest, size) = tally.read();
-            let found = Descriptor {
+            unpacked = with_read_ahead(plain, |reader| self.unpack_plain_layer(reader, temp_dir))?;
+            let (digest, size) = blob_digest.digest_and_length();
+            let actual = Descriptor {
                 media_type: kind.unwrap_or_default().to_owned(),
                 digest,
                 size,
                 ..Descriptor::default()
             };
-            let wanted = layer.archive.as_ref().unwrap_or(&found);
-            check("archive of a layer", &wanted.digest, &found.digest)?;
+            let expected = layer.archive.as_ref().unwrap_or(&actual);
+            verify_digest("archive of a layer", &expected.digest, &actual.digest)?;
             // What is neither compressed nor packed by somebody else can be made again when it is needed.
-            let is_own = compression == Compression::None
-                && own_digest(&place.join("diff")).map_err(failed())? == layer.diff_id;
-            kept = (!is_own).then(|| (file, wanted.clone()));
+            let is_reproducible = compression == Compression::None
+                && canonical_digest(&temp_dir.join("diff")).map_err(failed())? == layer.diff_id;
+            kept = (!is_reproducible).then(|| (file, expected.clone()));
         } else {
             // What others take is compressed, and in a way that all know.
-            let mut writer = ArchiveWriter::create(own).map_err(failed())?;
-            let source = Copying {
+            let mut writer = ArchiveWriter::create(temp_archive).map_err(failed())?;
+            let source = TeeReader {
                 source: plain,
                 copy: &mut writer,
             };
-            unpacked = ahead(source, |pieces| self.unpack_plain_layer(pieces, place))?;
-            kept = Some((own, writer.finish().map_err(failed())?));
+            unpacked = with_read_ahead(source, |reader| self.unpack_plain_layer(reader, temp_dir))?;
+            kept = Some((temp_archive, writer.finish().map_err(failed())?));
         }
-        check("layer", &layer.diff_id, &unpacked.diff_id)?;
+        verify_digest("layer", &layer.diff_id, &unpacked.diff_id)?;
         let is_kept = kept.is_some();
-        self.add_layer(place, unpacked, kept)?;
+        self.add_layer(temp_dir, unpacked, kept)?;
         if is_kept {
             return Ok(());
         }
@@ -191,8 +195,8 @@ impl ImageStore {
     ///
     /// # Errors
     /// When a layer is missing or the disk refuses.
-    pub fn complete(&self, incoming: Incoming, names: Vec<Reference>) -> Result<Image, ImageError> {
-        let Incoming {
+    pub fn finish_ingest(&self, incoming: IncomingImage, names: Vec<Reference>) -> Result<Image, ImageError> {
+        let IncomingImage {
             document,
             bytes,
             manifest,
@@ -209,14 +213,14 @@ impl ImageStore {
 }
 
 /// What came must be what was promised.
-fn check(what: &'static str, wanted: &str, found: &str) -> Result<(), ImageError> {
-    if wanted == found {
+fn verify_digest(what: &'static str, expected: &str, actual: &str) -> Result<(), ImageError> {
+    if expected == actual {
         return Ok(());
     }
-    Err(ImageError::OtherContent {
+    Err(ImageError::DigestMismatch {
         what,
-        wanted: wanted.to_owned(),
-        found: found.to_owned(),
+        wanted: expected.to_owned(),
+        found: actual.to_owned(),
     })
 }
 
@@ -225,7 +229,7 @@ pub(crate) struct ArchiveWriter(GzipWriter<digest::Writer<BufWriter<File>>>);
 
 impl ArchiveWriter {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        let file = BufWriter::with_capacity(BUFFER, File::create_new(path)?);
+        let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, File::create_new(path)?);
         Ok(Self(GzipWriter::new(digest::Writer::new(file))?))
     }
 
@@ -243,7 +247,7 @@ impl ArchiveWriter {
 }
 
 /// Written to a file at once.
-const BUFFER: usize = 256 * 1024;
+const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
 impl Write for ArchiveWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -256,12 +260,12 @@ impl Write for ArchiveWriter {
 }
 
 /// Writes a copy of what is read.
-struct Copying<'a, R> {
+struct TeeReader<'a, R> {
     source: R,
     copy: &'a mut ArchiveWriter,
 }
 
-impl<R: Read> Read for Copying<'_, R> {
+impl<R: Read> Read for TeeReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.source.read(buffer)?;
         self.copy.write_all(&buffer[..count])?;

@@ -19,7 +19,7 @@ const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o644;
 
 /// Makes the layer in a directory that is not there yet.
-pub(crate) fn make(root: &Path) -> io::Result<()> {
+pub(crate) fn create(root: &Path) -> io::Result<()> {
     let directory = |path: &Path| {
         DirBuilder::new().mode(DIRECTORY_MODE).create(path)?;
         // Whatever the daemon's umask is.
@@ -45,10 +45,10 @@ pub(crate) fn make(root: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn everything_is_there_and_real() {
-        let place = tempfile::tempdir().unwrap();
-        let root = place.path().join("init");
-        super::make(&root).unwrap();
+    fn creates_mount_points_as_real_files_and_directories() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = temp_dir.path().join("init");
+        super::create(&root).unwrap();
         for name in super::DIRECTORIES {
             assert!(root.join(name).symlink_metadata().unwrap().is_dir(), "{name}");
         }

@@ -7,49 +7,53 @@ use std::path::{Path, PathBuf};
 use crate::pack::is_opaque_at;
 
 /// What one layer says about a path.
-enum Said {
-    Here(Metadata),
+enum LayerLookup {
+    Present(Metadata),
     /// There is nothing, whatever layers further down have.
     Hidden,
-    Nothing,
+    Absent,
 }
 
 /// What is seen under a path, without following links; the topmost layer comes first.
 pub(crate) fn find(layers: &[PathBuf], path: &Path) -> Option<Metadata> {
     for layer in layers {
-        match look(layer, path) {
-            Said::Here(found) => return Some(found),
-            Said::Hidden => return None,
-            Said::Nothing => {}
+        match lookup_in_layer(layer, path) {
+            LayerLookup::Present(metadata) => return Some(metadata),
+            LayerLookup::Hidden => return None,
+            LayerLookup::Absent => {}
         }
     }
     None
 }
 
-fn look(layer: &Path, path: &Path) -> Said {
-    let mut here = layer.to_owned();
-    let mut hides = false;
+fn lookup_in_layer(layer: &Path, path: &Path) -> LayerLookup {
+    let mut current = layer.to_owned();
+    let mut is_opaque = false;
     let mut parts = path.components().peekable();
     while let Some(part) = parts.next() {
-        here.push(part);
-        let Ok(found) = fs::symlink_metadata(&here) else {
-            return if hides { Said::Hidden } else { Said::Nothing };
+        current.push(part);
+        let Ok(metadata) = fs::symlink_metadata(&current) else {
+            return if is_opaque {
+                LayerLookup::Hidden
+            } else {
+                LayerLookup::Absent
+            };
         };
-        if is_whiteout(&found) {
-            return Said::Hidden;
+        if is_whiteout(&metadata) {
+            return LayerLookup::Hidden;
         }
         if parts.peek().is_none() {
-            return Said::Here(found);
+            return LayerLookup::Present(metadata);
         }
-        if !found.is_dir() {
+        if !metadata.is_dir() {
             // Not even a link is followed: below it there is nothing of this path.
-            return Said::Hidden;
+            return LayerLookup::Hidden;
         }
-        hides |= is_opaque_at(&here);
+        is_opaque |= is_opaque_at(&current);
     }
-    Said::Nothing
+    LayerLookup::Absent
 }
 
-fn is_whiteout(found: &Metadata) -> bool {
-    found.file_type().is_char_device() && found.rdev() == 0
+fn is_whiteout(metadata: &Metadata) -> bool {
+    metadata.file_type().is_char_device() && metadata.rdev() == 0
 }

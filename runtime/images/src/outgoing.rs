@@ -15,16 +15,16 @@ use serde_json::Value;
 use crate::digest;
 use crate::error::ImageError;
 use crate::incoming::ArchiveWriter;
-use crate::pack::{own_archive, pack_layer};
+use crate::pack::{canonical_digest_and_size, pack_layer};
 use crate::reference::Reference;
-use crate::store::{ImageStore, Pin};
+use crate::store::{ImageStore, LayerPin};
 
 /// Says in `archive.json` under which digest others know a layer whose own archive was not kept.
-const OTHER_ID: &str = "berth.diff_id";
+const REPACKED_DIFF_ID_ANNOTATION: &str = "berth.diff_id";
 
 /// An image as others get it. Its layers stay as long as this is there.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingImage {
     /// Its id here.
     pub id: String,
     /// The manifest.
@@ -37,7 +37,7 @@ pub struct Outgoing {
     pub config_descriptor: Descriptor,
     /// The layers, the lowest first.
     pub layers: Vec<OutgoingLayer>,
-    _pin: Pin,
+    _pin: LayerPin,
 }
 
 /// A layer of it.
@@ -51,11 +51,11 @@ pub struct OutgoingLayer {
 
 /// What becomes of a layer that was made here and has no archive yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum New {
+enum LocalLayerFormat {
     /// It gets a compressed one, which is kept: registries and those who pull want few bytes.
     Compressed,
     /// Its files are written as they are, as fast as they can be read.
-    Plain,
+    Uncompressed,
 }
 
 impl ImageStore {
@@ -63,62 +63,68 @@ impl ImageStore {
     ///
     /// # Errors
     /// When there is no such image, a layer is missing, or the disk refuses.
-    pub fn outgoing(&self, reference: &str) -> Result<Outgoing, ImageError> {
-        self.ready(reference, New::Compressed)
+    pub fn prepare_push(&self, reference: &str) -> Result<OutgoingImage, ImageError> {
+        self.prepare_outgoing(reference, LocalLayerFormat::Compressed)
     }
 
     /// Gets an image ready to be saved, which packs nothing.
-    pub(crate) fn outgoing_plain(&self, reference: &str) -> Result<Outgoing, ImageError> {
-        self.ready(reference, New::Plain)
+    pub(crate) fn prepare_uncompressed(&self, reference: &str) -> Result<OutgoingImage, ImageError> {
+        self.prepare_outgoing(reference, LocalLayerFormat::Uncompressed)
     }
 
-    fn ready(&self, reference: &str, new: New) -> Result<Outgoing, ImageError> {
+    fn prepare_outgoing(
+        &self,
+        reference: &str,
+        layer_format: LocalLayerFormat,
+    ) -> Result<OutgoingImage, ImageError> {
         let image = self.resolve(reference)?;
         let pin = self.pin(&image.layers);
         self.check_layers(&image)?;
-        if new == New::Compressed {
+        if layer_format == LocalLayerFormat::Compressed {
             self.pack_missing(&image.layers)?;
         }
         let failed = || ImageError::io(format!("reading image {}", image.id));
         let mut config = fs::read(self.config_path(&image.id)).map_err(failed())?;
         let mut layers = Vec::new();
-        let mut others = BTreeMap::new();
+        let mut repacked_ids = BTreeMap::new();
         for layer in &image.layers {
             let (path, mut archive) = match self.archive_of(layer) {
                 Some(kept) => kept,
-                None if new == New::Plain => self.plain_archive(layer)?,
-                None => return Err(self.missing(&image.id, layer)),
+                None if layer_format == LocalLayerFormat::Uncompressed => {
+                    self.describe_uncompressed_layer(layer)?
+                }
+                None => return Err(self.missing_layer_error(&image.id, layer)),
             };
-            if let Some(other) = archive.annotations.remove(OTHER_ID) {
-                others.insert(layer.clone(), other);
+            if let Some(other) = archive.annotations.remove(REPACKED_DIFF_ID_ANNOTATION) {
+                repacked_ids.insert(layer.clone(), other);
             }
             layers.push(OutgoingLayer { archive, path });
         }
-        if !others.is_empty() {
-            config = renamed(&config, &others).map_err(failed())?;
+        if !repacked_ids.is_empty() {
+            config = rewrite_diff_ids(&config, &repacked_ids).map_err(failed())?;
         }
-        let kept = if others.is_empty() {
-            self.manifest_with(&image.id, &layers)
+        let kept = if repacked_ids.is_empty() {
+            self.matching_manifest(&image.id, &layers)
         } else {
             None
         };
         let (manifest, media_type) = match kept {
             Some(manifest) => {
-                let known: Manifest = serde_json::from_slice(&manifest).unwrap_or_default();
-                for (layer, named) in layers.iter_mut().zip(&known.layers) {
+                let stored: Manifest = serde_json::from_slice(&manifest).unwrap_or_default();
+                for (layer, named) in layers.iter_mut().zip(&stored.layers) {
                     layer.archive.media_type.clone_from(&named.media_type);
                 }
-                let media_type = media_type(&known);
+                let media_type = media_type(&stored);
                 (manifest, media_type)
             }
-            None => written(&config, &mut layers),
+            None => build_manifest(&config, &mut layers),
         };
         let parsed: Manifest = serde_json::from_slice(&manifest).unwrap_or_default();
-        Ok(Outgoing {
+        Ok(OutgoingImage {
             id: image.id,
             descriptor: Descriptor {
                 media_type,
-                digest: digest::of(&manifest),
+                digest: digest::sha256(&manifest),
                 size: manifest.len() as u64,
                 ..Descriptor::default()
             },
@@ -131,9 +137,10 @@ impl ImageStore {
     }
 
     /// What the files of a layer are as an archive, without writing one.
-    fn plain_archive(&self, layer: &str) -> Result<(PathBuf, Descriptor), ImageError> {
-        let files = self.files_of(layer);
-        let found = own_archive(&files).map_err(ImageError::io(format!("reading layer {layer}")));
+    fn describe_uncompressed_layer(&self, layer: &str) -> Result<(PathBuf, Descriptor), ImageError> {
+        let files = self.diff_dir(layer);
+        let found =
+            canonical_digest_and_size(&files).map_err(ImageError::io(format!("reading layer {layer}")));
         let (digest, size) = found?;
         let mut archive = Descriptor {
             media_type: OCI_LAYER.to_owned(),
@@ -142,7 +149,8 @@ impl ImageStore {
             ..Descriptor::default()
         };
         if archive.digest != layer {
-            archive.annotations = BTreeMap::from([(OTHER_ID.to_owned(), archive.digest.clone())]);
+            archive.annotations =
+                BTreeMap::from([(REPACKED_DIFF_ID_ANNOTATION.to_owned(), archive.digest.clone())]);
         }
         Ok((files, archive))
     }
@@ -151,9 +159,9 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the image is gone or the disk refuses.
-    pub fn pushed(&self, outgoing: &Outgoing, name: &Reference) -> Result<(), ImageError> {
+    pub fn record_push(&self, outgoing: &OutgoingImage, name: &Reference) -> Result<(), ImageError> {
         let is_same = outgoing.config_descriptor.digest == outgoing.id;
-        self.remember(
+        self.add_digest_reference(
             &outgoing.id,
             is_same.then_some(outgoing.manifest.as_slice()),
             name.with_digest(&outgoing.descriptor.digest),
@@ -161,7 +169,7 @@ impl ImageStore {
     }
 
     /// The manifest by which an image came, if it names just these archives.
-    fn manifest_with(&self, id: &str, layers: &[OutgoingLayer]) -> Option<Vec<u8>> {
+    fn matching_manifest(&self, id: &str, layers: &[OutgoingLayer]) -> Option<Vec<u8>> {
         self.manifests_of(id).into_iter().find(|bytes| {
             let manifest: Manifest = serde_json::from_slice(bytes).unwrap_or_default();
             let named = manifest.layers.iter().map(|layer| &layer.digest);
@@ -178,8 +186,8 @@ impl ImageStore {
         let workers = std::thread::available_parallelism()
             .map_or(1, usize::from)
             .min(missing.len());
-        let left = Mutex::new(missing.into_iter());
-        let next = || left.lock().ok()?.next();
+        let queue = Mutex::new(missing.into_iter());
+        let next = || queue.lock().ok()?.next();
         std::thread::scope(|scope| {
             let work = || -> Result<(), ImageError> {
                 while let Some(layer) = next() {
@@ -187,33 +195,35 @@ impl ImageStore {
                 }
                 Ok(())
             };
-            let working: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-            working.into_iter().try_for_each(|worker| {
-                let lost = || {
+            let handles: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
+            handles.into_iter().try_for_each(|worker| {
+                let panicked = || {
                     Err(ImageError::io("packing a layer")(io::Error::other(
                         "a thread has failed",
                     )))
                 };
-                worker.join().unwrap_or_else(|_| lost())
+                worker.join().unwrap_or_else(|_| panicked())
             })
         })
     }
 
     fn pack_archive(&self, layer: &str) -> Result<(), ImageError> {
         let failed = || ImageError::io(format!("packing layer {layer}"));
-        let place = self.temporary();
-        let packed = ArchiveWriter::create(&place).and_then(|writer| {
+        let temp_dir = self.temp_path();
+        let packed = ArchiveWriter::create(&temp_dir).and_then(|writer| {
             let mut plain = digest::Writer::new(writer);
-            pack_layer(&self.files_of(layer), &mut plain)?;
+            pack_layer(&self.diff_dir(layer), &mut plain)?;
             let (found, _, writer) = plain.finish();
             let mut archive = writer.finish()?;
             if found != layer {
-                archive.annotations.insert(OTHER_ID.to_owned(), found);
+                archive
+                    .annotations
+                    .insert(REPACKED_DIFF_ID_ANNOTATION.to_owned(), found);
             }
             Ok(archive)
         });
-        let kept = packed.and_then(|archive| self.give_archive(layer, &place, archive));
-        self.forget(&place);
+        let kept = packed.and_then(|archive| self.store_archive(layer, &temp_dir, archive));
+        self.remove_temp(&temp_dir);
         kept.map_err(failed())
     }
 }
@@ -227,7 +237,7 @@ pub(crate) fn media_type(manifest: &Manifest) -> String {
 }
 
 /// The word of OCI for how an archive is compressed.
-fn kind_of(layer: &OutgoingLayer) -> &'static str {
+fn oci_layer_media_type(layer: &OutgoingLayer) -> &'static str {
     match layer.archive.media_type.as_str() {
         OCI_LAYER_ZSTD => OCI_LAYER_ZSTD,
         plain if plain.ends_with(".tar") => OCI_LAYER,
@@ -236,15 +246,21 @@ fn kind_of(layer: &OutgoingLayer) -> &'static str {
 }
 
 /// A manifest for archives: Docker's kind, which all know, unless one of them is not compressed by gzip.
-fn written(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
-    let is_new = layers.iter().any(|layer| kind_of(layer) != OCI_LAYER_GZIP);
-    let (kind, config_kind) = if is_new {
+fn build_manifest(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
+    let needs_oci = layers
+        .iter()
+        .any(|layer| oci_layer_media_type(layer) != OCI_LAYER_GZIP);
+    let (kind, config_kind) = if needs_oci {
         (OCI_MANIFEST, OCI_CONFIG)
     } else {
         (DOCKER_MANIFEST, DOCKER_CONFIG)
     };
     for layer in layers.iter_mut() {
-        let layer_kind = if is_new { kind_of(layer) } else { DOCKER_LAYER };
+        let layer_kind = if needs_oci {
+            oci_layer_media_type(layer)
+        } else {
+            DOCKER_LAYER
+        };
         layer.archive = Descriptor {
             media_type: layer_kind.to_owned(),
             digest: std::mem::take(&mut layer.archive.digest),
@@ -257,7 +273,7 @@ fn written(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
         media_type: kind.to_owned(),
         config: Descriptor {
             media_type: config_kind.to_owned(),
-            digest: digest::of(config),
+            digest: digest::sha256(config),
             size: config.len() as u64,
             ..Descriptor::default()
         },
@@ -268,13 +284,13 @@ fn written(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
 }
 
 /// The configuration with the digests by which others know the layers.
-fn renamed(config: &[u8], others: &BTreeMap<String, String>) -> io::Result<Vec<u8>> {
+fn rewrite_diff_ids(config: &[u8], repacked_ids: &BTreeMap<String, String>) -> io::Result<Vec<u8>> {
     let mut document: Value = serde_json::from_slice(config)?;
     let layers = document
         .pointer_mut("/rootfs/diff_ids")
         .and_then(Value::as_array_mut);
     for layer in layers.into_iter().flatten() {
-        if let Some(other) = layer.as_str().and_then(|layer| others.get(layer)) {
+        if let Some(other) = layer.as_str().and_then(|layer| repacked_ids.get(layer)) {
             *layer = Value::from(other.as_str());
         }
     }
@@ -302,9 +318,9 @@ impl OutgoingLayer {
 /// Copies a file that may be as long as it likes.
 fn copy_file(path: &Path, writer: &mut dyn Write) -> io::Result<u64> {
     /// Whoever takes it gets pieces of this length: for a network more than what `io::copy` has.
-    const PIECE: usize = 256 * 1024;
+    const CHUNK_BYTES: usize = 256 * 1024;
     io::copy(
-        &mut BufReader::with_capacity(PIECE, fs::File::open(path)?),
+        &mut BufReader::with_capacity(CHUNK_BYTES, fs::File::open(path)?),
         writer,
     )
 }

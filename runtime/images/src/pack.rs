@@ -13,23 +13,23 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use crate::digest;
-use crate::ids::{CAPABILITY, Ids};
+use crate::id_map::{CAPABILITY_XATTR, IdMapping};
 
 /// The deepest directory that is gone into; the same as for unpacking.
 const DEPTH_LIMIT: usize = 256;
 
 /// Bytes of the names and of one value of extended attributes; what is longer is left out.
-const ATTRIBUTE_LIMIT: usize = 64 * 1024;
+const MAX_XATTR_BYTES: usize = 64 * 1024;
 
 /// Copied at once from a file.
-const BUFFER: usize = 128 * 1024;
+const COPY_BUFFER_BYTES: usize = 128 * 1024;
 
-const BLOCK: usize = 512;
+const TAR_BLOCK_BYTES: usize = 512;
 
 /// The highest number that eleven octal digits hold, plus one.
 const OCTAL_LIMIT: u64 = 1 << 33;
 
-const OPAQUE: &[u8] = b"trusted.overlay.opaque";
+const OPAQUE_XATTR: &[u8] = b"trusted.overlay.opaque";
 
 /// How a tree is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,29 +52,29 @@ pub enum PackMode {
 pub fn pack_directory(
     directory: OwnedFd,
     prefix: &[u8],
-    manner: PackMode,
+    mode: PackMode,
     skip: &[&[u8]],
-    ids: Option<Ids>,
+    ids: Option<IdMapping>,
     writer: &mut dyn Write,
 ) -> io::Result<()> {
-    let found = fstat(&directory)?;
+    let stat = fstat(&directory)?;
     let mut packer = Packer {
         writer,
-        manner,
+        mode,
         skip,
         only: &[],
         ids,
         links: BTreeMap::new(),
-        buffer: vec![0; BUFFER],
+        buffer: vec![0; COPY_BUFFER_BYTES],
     };
     // A root has no entry of its own: its name would be the host's.
     if !prefix.is_empty() {
-        packer.head(
+        packer.tar_header(
             &[prefix, b"/"].concat(),
             b"",
-            &found,
+            &stat,
             FileType::Directory,
-            &attributes(directory.as_fd()),
+            &read_xattrs(directory.as_fd()),
         )?;
     }
     packer.directory(&directory, prefix, b"", 0)
@@ -82,20 +82,20 @@ pub fn pack_directory(
 
 /// Writes what is in a directory as [`pack_directory`] does without a prefix, but of all that is there only what paths of `only`
 /// name, with the directories that it is in; everything if there are none.
-pub(crate) fn pack_chosen(
+pub(crate) fn pack_filtered(
     directory: &OwnedFd,
-    manner: PackMode,
+    mode: PackMode,
     (only, skip): (&[&[u8]], &[&[u8]]),
     writer: &mut dyn Write,
 ) -> io::Result<()> {
     let mut packer = Packer {
         writer,
-        manner,
+        mode,
         skip,
         only,
         ids: None,
         links: BTreeMap::new(),
-        buffer: vec![0; BUFFER],
+        buffer: vec![0; COPY_BUFFER_BYTES],
     };
     packer.directory(directory, b"", b"", 0)
 }
@@ -107,29 +107,29 @@ pub(crate) fn pack_chosen(
 pub fn pack_file(
     parent: &OwnedFd,
     name: &[u8],
-    shown: &[u8],
-    (manner, ids): (PackMode, Option<Ids>),
+    entry_name: &[u8],
+    (mode, ids): (PackMode, Option<IdMapping>),
     writer: &mut dyn Write,
 ) -> io::Result<()> {
     let mut packer = Packer {
         writer,
-        manner,
+        mode,
         skip: &[],
         only: &[],
         ids,
         links: BTreeMap::new(),
-        buffer: vec![0; BUFFER],
+        buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    packer.entry(parent, name, shown, b"", 0)
+    packer.write_entry(parent, name, entry_name, b"", 0)
 }
 
 /// The digest of the archive that a layer's directory becomes here. It has the same bytes each time.
-pub(crate) fn own_digest(directory: &Path) -> io::Result<String> {
-    own_archive(directory).map(|(digest, _)| digest)
+pub(crate) fn canonical_digest(directory: &Path) -> io::Result<String> {
+    canonical_digest_and_size(directory).map(|(digest, _)| digest)
 }
 
 /// The same with the length of that archive.
-pub(crate) fn own_archive(directory: &Path) -> io::Result<(String, u64)> {
+pub(crate) fn canonical_digest_and_size(directory: &Path) -> io::Result<(String, u64)> {
     let mut writer = digest::Writer::new(io::sink());
     pack_layer(directory, &mut writer)?;
     let (digest, length, _) = writer.finish();
@@ -154,17 +154,17 @@ pub(crate) fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result
 /// # Errors
 /// When the writer does not take more.
 pub fn end_archive(writer: &mut dyn Write) -> io::Result<()> {
-    writer.write_all(&[0; 2 * BLOCK])?;
+    writer.write_all(&[0; 2 * TAR_BLOCK_BYTES])?;
     writer.flush()
 }
 
 struct Packer<'a> {
     writer: &'a mut dyn Write,
-    manner: PackMode,
+    mode: PackMode,
     skip: &'a [&'a [u8]],
     /// What is written, unless it is empty.
     only: &'a [&'a [u8]],
-    ids: Option<Ids>,
+    ids: Option<IdMapping>,
     /// The first name of each file that has several.
     links: BTreeMap<(u64, u64), Vec<u8>>,
     buffer: Vec<u8>,
@@ -175,7 +175,7 @@ impl Packer<'_> {
         &mut self,
         directory: &OwnedFd,
         prefix: &[u8],
-        below: &[u8],
+        relative: &[u8],
         depth: usize,
     ) -> io::Result<()> {
         if depth > DEPTH_LIMIT {
@@ -190,17 +190,17 @@ impl Packer<'_> {
         }
         names.sort();
         for name in names {
-            let below = join(below, &name);
-            if self.skip.contains(&below.as_slice()) || !self.is_chosen(&below) {
+            let relative = join(relative, &name);
+            if self.skip.contains(&relative.as_slice()) || !self.is_included(&relative) {
                 continue;
             }
-            self.entry(directory, &name, &join(prefix, &name), &below, depth)?;
+            self.write_entry(directory, &name, &join(prefix, &name), &relative, depth)?;
         }
         Ok(())
     }
 
     /// Whether a path leads to something that is written, or is in it.
-    fn is_chosen(&self, path: &[u8]) -> bool {
+    fn is_included(&self, path: &[u8]) -> bool {
         let is_in = |inner: &[u8], outer: &[u8]| {
             let rest = inner.strip_prefix(outer);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
@@ -209,52 +209,52 @@ impl Packer<'_> {
         self.only.is_empty() || only.any(|chosen| is_in(path, chosen) || is_in(chosen, path))
     }
 
-    fn entry(
+    fn write_entry(
         &mut self,
         parent: &OwnedFd,
         name: &[u8],
-        shown: &[u8],
-        below: &[u8],
+        entry_name: &[u8],
+        relative: &[u8],
         depth: usize,
     ) -> io::Result<()> {
-        let found = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             // It has gone meanwhile.
             Err(Errno::NOENT) => return Ok(()),
-            found => found?,
+            stat => stat?,
         };
-        match FileType::from_raw_mode(found.st_mode) {
+        match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
-                let mut path = shown.to_vec();
+                let mut path = entry_name.to_vec();
                 path.push(b'/');
                 let opened = match self.open(parent, name, OFlags::DIRECTORY) {
                     Err(Errno::XDEV) => {
-                        let found = self.mounted_on(&found);
-                        return self.head(&path, b"", &found, FileType::Directory, &[]);
+                        let stat = self.mount_point_stat(&stat);
+                        return self.tar_header(&path, b"", &stat, FileType::Directory, &[]);
                     }
                     Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
                     opened => opened?,
                 };
-                let known = attributes(opened.as_fd());
-                self.head(&path, b"", &fstat(&opened)?, FileType::Directory, &known)?;
-                if self.manner == PackMode::Layer && is_opaque(&opened) {
-                    self.mark(&join(shown, b".wh..wh..opq"), &found)?;
+                let xattrs = read_xattrs(opened.as_fd());
+                self.tar_header(&path, b"", &fstat(&opened)?, FileType::Directory, &xattrs)?;
+                if self.mode == PackMode::Layer && is_opaque(&opened) {
+                    self.whiteout(&join(entry_name, b".wh..wh..opq"), &stat)?;
                 }
-                self.directory(&opened, shown, below, depth + 1)
+                self.directory(&opened, entry_name, relative, depth + 1)
             }
-            FileType::RegularFile => self.file(parent, name, shown, &found),
+            FileType::RegularFile => self.write_file(parent, name, entry_name, &stat),
             FileType::Symlink => {
                 let text = readlinkat(parent, name, Vec::new())?;
-                self.head(shown, text.as_bytes(), &found, FileType::Symlink, &[])
+                self.tar_header(entry_name, text.as_bytes(), &stat, FileType::Symlink, &[])
             }
-            FileType::CharacterDevice if self.manner == PackMode::Layer && found.st_rdev == 0 => {
-                let (place, last) = match shown.iter().rposition(|byte| *byte == b'/') {
-                    Some(slash) => (&shown[..slash], &shown[slash + 1..]),
-                    None => (&b""[..], shown),
+            FileType::CharacterDevice if self.mode == PackMode::Layer && stat.st_rdev == 0 => {
+                let (parent_path, last) = match entry_name.iter().rposition(|byte| *byte == b'/') {
+                    Some(slash) => (&entry_name[..slash], &entry_name[slash + 1..]),
+                    None => (&b""[..], entry_name),
                 };
-                self.mark(&join(place, &[b".wh.", last].concat()), &found)
+                self.whiteout(&join(parent_path, &[b".wh.", last].concat()), &stat)
             }
             kind @ (FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo) => {
-                self.head(shown, b"", &found, kind, &[])
+                self.tar_header(entry_name, b"", &stat, kind, &[])
             }
             // No archive has them.
             FileType::Socket | FileType::Unknown => Ok(()),
@@ -264,60 +264,68 @@ impl Packer<'_> {
     /// Never through a link, and by no mount that is not to be seen.
     fn open(&self, parent: &OwnedFd, name: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
         let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        resolve.set(ResolveFlags::NO_XDEV, self.manner == PackMode::OneFileSystem);
+        resolve.set(ResolveFlags::NO_XDEV, self.mode == PackMode::OneFileSystem);
         // What waits for a writer must not hold anybody up.
         let flags =
             flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         openat2(parent, name, flags, Mode::empty(), resolve)
     }
 
-    fn file(&mut self, parent: &OwnedFd, name: &[u8], shown: &[u8], found: &Stat) -> io::Result<()> {
+    fn write_file(
+        &mut self,
+        parent: &OwnedFd,
+        name: &[u8],
+        entry_name: &[u8],
+        stat: &Stat,
+    ) -> io::Result<()> {
         let opened = match self.open(parent, name, OFlags::empty()) {
-            Err(Errno::XDEV) => return self.empty(shown, &self.mounted_on(found)),
+            Err(Errno::XDEV) => return self.write_empty_file(entry_name, &self.mount_point_stat(stat)),
             Err(Errno::NOENT | Errno::LOOP) => return Ok(()),
             opened => opened?,
         };
-        let found = fstat(&opened)?;
-        if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile {
+        let stat = fstat(&opened)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Ok(());
         }
-        if found.st_nlink > 1 {
-            let key = (found.st_dev, found.st_ino);
+        if stat.st_nlink > 1 {
+            let key = (stat.st_dev, stat.st_ino);
             if let Some(first) = self.links.get(&key) {
                 let first = first.clone();
-                return self.hard_link(shown, &first, &found);
+                return self.write_hard_link(entry_name, &first, &stat);
             }
-            self.links.insert(key, shown.to_vec());
+            self.links.insert(key, entry_name.to_vec());
         }
-        self.head(
-            shown,
+        self.tar_header(
+            entry_name,
             b"",
-            &found,
+            &stat,
             FileType::RegularFile,
-            &attributes(opened.as_fd()),
+            &read_xattrs(opened.as_fd()),
         )?;
-        self.content(opened, size(&found))
+        self.write_content(opened, size(&stat))
     }
 
     /// Exactly as many bytes as the head has promised, whatever becomes of the file meanwhile.
-    fn content(&mut self, file: OwnedFd, size: u64) -> io::Result<()> {
+    fn write_content(&mut self, file: OwnedFd, size: u64) -> io::Result<()> {
         let mut file = File::from(file).take(size);
-        let mut left = size;
+        let mut remaining = size;
         loop {
             let count = file.read(&mut self.buffer)?;
             if count == 0 {
                 break;
             }
             self.writer.write_all(&self.buffer[..count])?;
-            left -= count as u64;
+            remaining -= count as u64;
         }
-        if left > 0 {
+        if remaining > 0 {
             self.buffer.fill(0);
         }
-        while left > 0 {
-            let count = usize::try_from(left).unwrap_or(BUFFER).min(BUFFER);
+        while remaining > 0 {
+            let count = usize::try_from(remaining)
+                .unwrap_or(COPY_BUFFER_BYTES)
+                .min(COPY_BUFFER_BYTES);
             self.writer.write_all(&self.buffer[..count])?;
-            left -= count as u64;
+            remaining -= count as u64;
         }
         self.pad(size)
     }
@@ -327,133 +335,133 @@ impl Packer<'_> {
     }
 
     /// What is found, with the owner that the container sees.
-    fn seen(&self, found: &Stat) -> Stat {
-        let mut found = *found;
+    fn normalize_stat(&self, stat: &Stat) -> Stat {
+        let mut stat = *stat;
         if let Some(ids) = self.ids {
-            (found.st_uid, found.st_gid) = ids.inside(found.st_uid, found.st_gid);
+            (stat.st_uid, stat.st_gid) = ids.to_container(stat.st_uid, stat.st_gid);
         }
-        if self.manner == PackMode::Contents {
-            (found.st_uid, found.st_gid) = (0, 0);
-            (found.st_mtime, found.st_mtime_nsec) = (0, 0);
+        if self.mode == PackMode::Contents {
+            (stat.st_uid, stat.st_gid) = (0, 0);
+            (stat.st_mtime, stat.st_mtime_nsec) = (0, 0);
         }
-        found
+        stat
     }
 
     /// What is mounted somewhere may be the host's; the place for it is root's of the container.
-    fn mounted_on(&self, found: &Stat) -> Stat {
-        let mut found = *found;
+    fn mount_point_stat(&self, stat: &Stat) -> Stat {
+        let mut stat = *stat;
         if let Some(ids) = self.ids {
-            (found.st_uid, found.st_gid) = (ids.first_user, ids.first_group);
+            (stat.st_uid, stat.st_gid) = (ids.first_user, ids.first_group);
         }
-        found
+        stat
     }
 
-    fn hard_link(&mut self, shown: &[u8], first: &[u8], found: &Stat) -> io::Result<()> {
-        let found = &self.seen(found);
-        self.records(shown, first, found, 0, &[])?;
-        let head = header(shown, first, &found.into(), b'1', 0);
-        self.writer.write_all(&head)
+    fn write_hard_link(&mut self, entry_name: &[u8], first: &[u8], stat: &Stat) -> io::Result<()> {
+        let stat = &self.normalize_stat(stat);
+        self.pax_records(entry_name, first, stat, 0, &[])?;
+        let block = header(entry_name, first, &stat.into(), b'1', 0);
+        self.writer.write_all(&block)
     }
 
     /// What hides something says nothing else: it has neither owner nor time.
-    fn mark(&mut self, shown: &[u8], found: &Stat) -> io::Result<()> {
-        let mut mark = *found;
+    fn whiteout(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
+        let mut mark = *stat;
         (mark.st_mode, mark.st_rdev) = (0, 0);
         (mark.st_uid, mark.st_gid) = (0, 0);
         (mark.st_mtime, mark.st_mtime_nsec) = (0, 0);
-        self.records(shown, b"", &mark, 0, &[])?;
+        self.pax_records(entry_name, b"", &mark, 0, &[])?;
         self.writer
-            .write_all(&header(shown, b"", &Facts::from(&mark), b'0', 0))
+            .write_all(&header(entry_name, b"", &HeaderFields::from(&mark), b'0', 0))
     }
 
     /// A file without content, with the owner and time of something else.
-    fn empty(&mut self, shown: &[u8], found: &Stat) -> io::Result<()> {
-        let found = &self.seen(found);
-        self.records(shown, b"", found, 0, &[])?;
-        let mut plain = *found;
+    fn write_empty_file(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
+        let stat = &self.normalize_stat(stat);
+        self.pax_records(entry_name, b"", stat, 0, &[])?;
+        let mut plain = *stat;
         plain.st_rdev = 0;
-        let head = header(shown, b"", &Facts::from(&plain), b'0', 0);
-        self.writer.write_all(&head)
+        let block = header(entry_name, b"", &HeaderFields::from(&plain), b'0', 0);
+        self.writer.write_all(&block)
     }
 
-    fn head(
+    fn tar_header(
         &mut self,
-        shown: &[u8],
+        entry_name: &[u8],
         link: &[u8],
-        found: &Stat,
+        stat: &Stat,
         kind: FileType,
         attributes: &[(Vec<u8>, Vec<u8>)],
     ) -> io::Result<()> {
-        let (letter, size) = match kind {
-            FileType::RegularFile => (b'0', size(found)),
+        let (typeflag, size) = match kind {
+            FileType::RegularFile => (b'0', size(stat)),
             FileType::Symlink => (b'2', 0),
             FileType::CharacterDevice => (b'3', 0),
             FileType::BlockDevice => (b'4', 0),
             FileType::Directory => (b'5', 0),
             FileType::Fifo | FileType::Socket | FileType::Unknown => (b'6', 0),
         };
-        let found = &self.seen(found);
+        let stat = &self.normalize_stat(stat);
         let mut attributes = attributes.to_vec();
         if let Some(ids) = self.ids {
             for (name, value) in &mut attributes {
-                ids.attribute_inside(name, value);
+                ids.xattr_to_container(name, value);
             }
         }
-        self.records(shown, link, found, size, &attributes)?;
-        let head = header(shown, link, &found.into(), letter, size);
-        self.writer.write_all(&head)
+        self.pax_records(entry_name, link, stat, size, &attributes)?;
+        let block = header(entry_name, link, &stat.into(), typeflag, size);
+        self.writer.write_all(&block)
     }
 
     /// A PAX header for what the plain one cannot hold.
-    fn records(
+    fn pax_records(
         &mut self,
-        shown: &[u8],
+        entry_name: &[u8],
         link: &[u8],
-        found: &Stat,
+        stat: &Stat,
         size: u64,
         attributes: &[(Vec<u8>, Vec<u8>)],
     ) -> io::Result<()> {
         let mut records = Vec::new();
-        if shown.len() > NAME || !shown.is_ascii() {
-            record(&mut records, b"path", shown);
+        if entry_name.len() > MAX_NAME_BYTES || !entry_name.is_ascii() {
+            push_pax_record(&mut records, b"path", entry_name);
         }
-        if link.len() > NAME || !link.is_ascii() {
-            record(&mut records, b"linkpath", link);
+        if link.len() > MAX_NAME_BYTES || !link.is_ascii() {
+            push_pax_record(&mut records, b"linkpath", link);
         }
         if size >= OCTAL_LIMIT {
-            record(&mut records, b"size", size.to_string().as_bytes());
+            push_pax_record(&mut records, b"size", size.to_string().as_bytes());
         }
-        for (key, id) in [(&b"uid"[..], found.st_uid), (b"gid", found.st_gid)] {
-            if id > ID_LIMIT {
-                record(&mut records, key, id.to_string().as_bytes());
+        for (key, id) in [(&b"uid"[..], stat.st_uid), (b"gid", stat.st_gid)] {
+            if id > MAX_USTAR_ID {
+                push_pax_record(&mut records, key, id.to_string().as_bytes());
             }
         }
-        if found.st_mtime_nsec != 0 || found.st_mtime < 0 {
-            let time = format!("{}.{:09}", found.st_mtime, found.st_mtime_nsec);
-            record(&mut records, b"mtime", time.as_bytes());
+        if stat.st_mtime_nsec != 0 || stat.st_mtime < 0 {
+            let time = format!("{}.{:09}", stat.st_mtime, stat.st_mtime_nsec);
+            push_pax_record(&mut records, b"mtime", time.as_bytes());
         }
         for (name, value) in attributes {
-            record(&mut records, &[b"SCHILY.xattr.", name.as_slice()].concat(), value);
+            push_pax_record(&mut records, &[b"SCHILY.xattr.", name.as_slice()].concat(), value);
         }
         if records.is_empty() {
             return Ok(());
         }
         let length = records.len() as u64;
-        let head = header(b"PaxHeaders/entry", b"", &found.into(), b'x', length);
-        self.writer.write_all(&head)?;
+        let block = header(b"PaxHeaders/entry", b"", &stat.into(), b'x', length);
+        self.writer.write_all(&block)?;
         self.writer.write_all(&records)?;
         self.pad(length)
     }
 }
 
 /// Bytes of a name in a plain header.
-const NAME: usize = 100;
+const MAX_NAME_BYTES: usize = 100;
 
 /// The highest number that seven octal digits hold.
-const ID_LIMIT: u32 = 0o7_777_777;
+const MAX_USTAR_ID: u32 = 0o7_777_777;
 
-fn size(found: &Stat) -> u64 {
-    u64::try_from(found.st_size).unwrap_or_default()
+fn size(stat: &Stat) -> u64 {
+    u64::try_from(stat.st_size).unwrap_or_default()
 }
 
 fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
@@ -464,7 +472,7 @@ fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 /// `length key=value`, the length of all of it.
-fn record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+fn push_pax_record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
     while rest + length.to_string().len() != length {
@@ -480,45 +488,45 @@ fn record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 
 /// What a plain header says besides names, kind and length.
 #[derive(Debug, Clone, Copy, Default)]
-struct Facts {
+struct HeaderFields {
     mode: u32,
     owner: (u32, u32),
     modified: i64,
     device: (u32, u32),
 }
 
-impl From<&Stat> for Facts {
-    fn from(found: &Stat) -> Self {
+impl From<&Stat> for HeaderFields {
+    fn from(stat: &Stat) -> Self {
         Self {
-            mode: found.st_mode & 0o7777,
-            owner: (found.st_uid, found.st_gid),
-            modified: found.st_mtime,
-            device: (major(found.st_rdev), minor(found.st_rdev)),
+            mode: stat.st_mode & 0o7777,
+            owner: (stat.st_uid, stat.st_gid),
+            modified: stat.st_mtime,
+            device: (major(stat.st_rdev), minor(stat.st_rdev)),
         }
     }
 }
 
 /// What stands in front of a plain file of an archive that is written piece by piece; its name is short.
-pub(crate) fn member(name: &str, size: u64) -> Vec<u8> {
-    let facts = Facts {
+pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
+    let fields = HeaderFields {
         mode: 0o644,
-        ..Facts::default()
+        ..HeaderFields::default()
     };
     let mut bytes = Vec::new();
     if size >= OCTAL_LIMIT {
         let mut records = Vec::new();
-        record(&mut records, b"size", size.to_string().as_bytes());
+        push_pax_record(&mut records, b"size", size.to_string().as_bytes());
         bytes.extend_from_slice(&header(
             b"PaxHeaders/entry",
             b"",
-            &facts,
+            &fields,
             b'x',
             records.len() as u64,
         ));
-        records.resize(records.len().next_multiple_of(BLOCK), 0);
+        records.resize(records.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
         bytes.extend_from_slice(&records);
     }
-    bytes.extend_from_slice(&header(name.as_bytes(), b"", &facts, b'0', size));
+    bytes.extend_from_slice(&header(name.as_bytes(), b"", &fields, b'0', size));
     bytes
 }
 
@@ -528,7 +536,7 @@ pub(crate) fn member(name: &str, size: u64) -> Vec<u8> {
 /// When the writer does not take more.
 pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<()> {
     let size = text.len() as u64;
-    writer.write_all(&member(name, size))?;
+    writer.write_all(&file_header(name, size))?;
     writer.write_all(text.as_bytes())?;
     writer.write_all(padding(size))
 }
@@ -544,72 +552,82 @@ pub fn pack_text_as(
     mode: u32,
     writer: &mut dyn Write,
 ) -> io::Result<()> {
-    if name.len() > NAME {
+    if name.len() > MAX_NAME_BYTES {
         return Err(io::Error::other(format!(
-            "{name}: the path is longer than {NAME} bytes"
+            "{name}: the path is longer than {MAX_NAME_BYTES} bytes"
         )));
     }
-    let facts = Facts {
+    let fields = HeaderFields {
         mode,
         owner,
-        ..Facts::default()
+        ..HeaderFields::default()
     };
     let size = text.len() as u64;
-    writer.write_all(&header(name.as_bytes(), b"", &facts, b'0', size))?;
+    writer.write_all(&header(name.as_bytes(), b"", &fields, b'0', size))?;
     writer.write_all(text.as_bytes())?;
     writer.write_all(padding(size))
 }
 
 /// What follows the content of a file, up to the next block.
 pub(crate) fn padding(size: u64) -> &'static [u8] {
-    let over = usize::try_from(size % BLOCK as u64).unwrap_or_default();
-    if over == 0 { &[] } else { &[0; BLOCK][over..] }
+    let over = usize::try_from(size % TAR_BLOCK_BYTES as u64).unwrap_or_default();
+    if over == 0 {
+        &[]
+    } else {
+        &[0; TAR_BLOCK_BYTES][over..]
+    }
 }
 
-fn header(shown: &[u8], link: &[u8], facts: &Facts, letter: u8, size: u64) -> [u8; BLOCK] {
-    let mut head = [0; BLOCK];
-    let text = |head: &mut [u8; BLOCK], at: usize, text: &[u8]| {
-        let length = text.len().min(NAME);
-        head[at..at + length].copy_from_slice(&text[..length]);
+fn header(
+    entry_name: &[u8],
+    link: &[u8],
+    fields: &HeaderFields,
+    typeflag: u8,
+    size: u64,
+) -> [u8; TAR_BLOCK_BYTES] {
+    let mut block = [0; TAR_BLOCK_BYTES];
+    let text = |block: &mut [u8; TAR_BLOCK_BYTES], at: usize, text: &[u8]| {
+        let length = text.len().min(MAX_NAME_BYTES);
+        block[at..at + length].copy_from_slice(&text[..length]);
     };
-    let number = |head: &mut [u8; BLOCK], at: usize, digits: usize, number: u64| {
+    let number = |block: &mut [u8; TAR_BLOCK_BYTES], at: usize, digits: usize, number: u64| {
         let written = format!("{number:0digits$o}");
-        head[at..at + digits].copy_from_slice(&written.as_bytes()[written.len() - digits..]);
+        block[at..at + digits].copy_from_slice(&written.as_bytes()[written.len() - digits..]);
     };
-    text(&mut head, 0, shown);
-    number(&mut head, 100, 7, u64::from(facts.mode));
-    number(&mut head, 108, 7, u64::from(facts.owner.0.min(ID_LIMIT)));
-    number(&mut head, 116, 7, u64::from(facts.owner.1.min(ID_LIMIT)));
-    number(&mut head, 124, 11, size.min(OCTAL_LIMIT - 1));
+    text(&mut block, 0, entry_name);
+    number(&mut block, 100, 7, u64::from(fields.mode));
+    number(&mut block, 108, 7, u64::from(fields.owner.0.min(MAX_USTAR_ID)));
+    number(&mut block, 116, 7, u64::from(fields.owner.1.min(MAX_USTAR_ID)));
+    number(&mut block, 124, 11, size.min(OCTAL_LIMIT - 1));
     number(
-        &mut head,
+        &mut block,
         136,
         11,
-        u64::try_from(facts.modified).unwrap_or(0).min(OCTAL_LIMIT - 1),
+        u64::try_from(fields.modified).unwrap_or(0).min(OCTAL_LIMIT - 1),
     );
-    head[156] = letter;
-    text(&mut head, 157, link);
-    head[257..265].copy_from_slice(b"ustar\x0000");
-    number(&mut head, 329, 7, u64::from(facts.device.0));
-    number(&mut head, 337, 7, u64::from(facts.device.1));
-    head[148..156].fill(b' ');
-    let sum: u64 = head.iter().map(|byte| u64::from(*byte)).sum();
-    number(&mut head, 148, 6, sum);
-    head[154] = 0;
-    head
+    block[156] = typeflag;
+    text(&mut block, 157, link);
+    block[257..265].copy_from_slice(b"ustar\x0000");
+    number(&mut block, 329, 7, u64::from(fields.device.0));
+    number(&mut block, 337, 7, u64::from(fields.device.1));
+    block[148..156].fill(b' ');
+    let sum: u64 = block.iter().map(|byte| u64::from(*byte)).sum();
+    number(&mut block, 148, 6, sum);
+    block[154] = 0;
+    block
 }
 
 /// Capabilities of programs, and what users have set.
-fn attributes(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut names = vec![0; ATTRIBUTE_LIMIT];
+fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut names = vec![0; MAX_XATTR_BYTES];
     let Ok(length) = flistxattr(file, names.as_mut_slice()) else {
         return Vec::new();
     };
     let kept = |name: &&[u8]| {
-        *name == CAPABILITY || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
+        *name == CAPABILITY_XATTR || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
     };
     let value = |name: &[u8]| {
-        let mut value = vec![0; ATTRIBUTE_LIMIT];
+        let mut value = vec![0; MAX_XATTR_BYTES];
         let length = fgetxattr(file, name, value.as_mut_slice()).ok()?;
         value.truncate(length);
         Some((name.to_vec(), value))
@@ -622,13 +640,13 @@ fn attributes(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 fn is_opaque(directory: &OwnedFd) -> bool {
     let mut value = [0; 1];
-    matches!(fgetxattr(directory, OPAQUE, value.as_mut_slice()), Ok(1)) && value == *b"y"
+    matches!(fgetxattr(directory, OPAQUE_XATTR, value.as_mut_slice()), Ok(1)) && value == *b"y"
 }
 
 /// Whether a directory at a path hides what lower layers have in it.
 pub(crate) fn is_opaque_at(path: &Path) -> bool {
     let mut value = [0; 1];
-    matches!(getxattr(path, OPAQUE, value.as_mut_slice()), Ok(1)) && value == *b"y"
+    matches!(getxattr(path, OPAQUE_XATTR, value.as_mut_slice()), Ok(1)) && value == *b"y"
 }
 
 #[cfg(test)]

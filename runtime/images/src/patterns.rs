@@ -8,16 +8,16 @@ use std::str::Chars;
 pub enum PatternError {
     /// Brackets that do not end.
     #[error("its [ has no ] behind it")]
-    Open,
+    UnclosedBracket,
     /// Brackets around nothing that makes sense.
     #[error("a letter is missing between its [ and ]")]
-    Letter,
+    InvalidClass,
     /// A backslash before nothing.
     #[error("nothing follows its last backslash")]
-    Backslash,
+    TrailingBackslash,
     /// An exclamation mark before nothing.
     #[error("no path follows its !")]
-    Path,
+    EmptyNegation,
 }
 
 /// A line of `.dockerignore` that cannot be understood. What it was to leave out is not known, so nothing may be built.
@@ -34,13 +34,13 @@ pub struct IgnoreError {
 
 /// What stands for letters of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum GlobToken {
     /// Any number of them.
     Star,
     /// Any one.
     Any,
     /// This one.
-    Letter(char),
+    Literal(char),
     /// One of some ranges, or one of no such range.
     Class {
         ranges: Vec<(char, char)>,
@@ -48,70 +48,74 @@ enum Piece {
     },
 }
 
-impl Piece {
-    fn has(&self, letter: char) -> bool {
+impl GlobToken {
+    fn matches(&self, ch: char) -> bool {
         match self {
-            Piece::Star | Piece::Any => true,
-            Piece::Letter(own) => *own == letter,
-            Piece::Class { ranges, is_negated } => {
+            GlobToken::Star | GlobToken::Any => true,
+            GlobToken::Literal(literal) => *literal == ch,
+            GlobToken::Class { ranges, is_negated } => {
                 let mut ranges = ranges.iter();
-                ranges.any(|(first, last)| (first..=last).contains(&&letter)) != *is_negated
+                ranges.any(|(first, last)| (first..=last).contains(&&ch)) != *is_negated
             }
         }
     }
 }
 
 /// Reads `*`, `?`, `[a-z]`, `[^a]`, and a backslash before what is meant as it stands.
-fn pieces(pattern: &str) -> Result<Vec<Piece>, PatternError> {
-    let mut letters = pattern.chars().peekable();
-    let mut found = Vec::new();
-    while let Some(letter) = letters.next() {
-        found.push(match letter {
-            '*' => Piece::Star,
-            '?' => Piece::Any,
-            '[' => class(&mut letters)?,
-            '\\' => Piece::Letter(letters.next().ok_or(PatternError::Backslash)?),
-            letter => Piece::Letter(letter),
+fn parse_glob(pattern: &str) -> Result<Vec<GlobToken>, PatternError> {
+    let mut chars = pattern.chars().peekable();
+    let mut tokens = Vec::new();
+    while let Some(ch) = chars.next() {
+        tokens.push(match ch {
+            '*' => GlobToken::Star,
+            '?' => GlobToken::Any,
+            '[' => parse_class(&mut chars)?,
+            '\\' => GlobToken::Literal(chars.next().ok_or(PatternError::TrailingBackslash)?),
+            ch => GlobToken::Literal(ch),
         });
     }
-    Ok(found)
+    Ok(tokens)
 }
 
 /// What follows an opening bracket, up to the closing one.
-fn class(letters: &mut Peekable<Chars<'_>>) -> Result<Piece, PatternError> {
-    let is_negated = letters.next_if_eq(&'^').is_some();
+fn parse_class(chars: &mut Peekable<Chars<'_>>) -> Result<GlobToken, PatternError> {
+    let is_negated = chars.next_if_eq(&'^').is_some();
     let mut ranges = Vec::new();
-    while ranges.is_empty() || letters.next_if_eq(&']').is_none() {
-        let first = end_of_range(letters)?;
-        let is_range = letters.next_if_eq(&'-').is_some();
-        let last = if is_range { end_of_range(letters)? } else { first };
+    while ranges.is_empty() || chars.next_if_eq(&']').is_none() {
+        let first = parse_range_endpoint(chars)?;
+        let is_range = chars.next_if_eq(&'-').is_some();
+        let last = if is_range {
+            parse_range_endpoint(chars)?
+        } else {
+            first
+        };
         ranges.push((first, last));
     }
-    Ok(Piece::Class { ranges, is_negated })
+    Ok(GlobToken::Class { ranges, is_negated })
 }
 
-fn end_of_range(letters: &mut Peekable<Chars<'_>>) -> Result<char, PatternError> {
-    match letters.next().ok_or(PatternError::Open)? {
-        '-' | ']' => Err(PatternError::Letter),
-        '\\' => letters.next().ok_or(PatternError::Open),
-        letter => Ok(letter),
+fn parse_range_endpoint(chars: &mut Peekable<Chars<'_>>) -> Result<char, PatternError> {
+    match chars.next().ok_or(PatternError::UnclosedBracket)? {
+        '-' | ']' => Err(PatternError::InvalidClass),
+        '\\' => chars.next().ok_or(PatternError::UnclosedBracket),
+        ch => Ok(ch),
     }
 }
 
 /// Whether a pattern fits a name.
-fn fits(mut pattern: &[Piece], mut name: &[char]) -> bool {
+fn glob_matches(mut pattern: &[GlobToken], mut name: &[char]) -> bool {
     // What follows the last star, and the first letter that it may not have taken. Only that one is ever moved.
     let mut star = None;
     loop {
-        if let Some((Piece::Star, rest)) = pattern.split_first() {
+        if let Some((GlobToken::Star, rest)) = pattern.split_first() {
             star = Some((rest, name));
             pattern = rest;
             continue;
         }
-        let Some((letter, after)) = name.split_first() else {
+        let Some((ch, after)) = name.split_first() else {
             return pattern.is_empty();
         };
-        if let Some((_, rest)) = pattern.split_first().filter(|(piece, _)| piece.has(*letter)) {
+        if let Some((_, rest)) = pattern.split_first().filter(|(token, _)| token.matches(*ch)) {
             (pattern, name) = (rest, after);
             continue;
         }
@@ -124,9 +128,9 @@ fn fits(mut pattern: &[Piece], mut name: &[char]) -> bool {
 }
 
 /// Whether a pattern fits a name. What is no pattern fits none.
-pub(crate) fn name_fits(pattern: &str, name: &str) -> bool {
+pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
-    pieces(pattern).is_ok_and(|pattern| fits(&pattern, &name))
+    parse_glob(pattern).is_ok_and(|pattern| glob_matches(&pattern, &name))
 }
 
 /// Whether a text is more than a name.
@@ -136,29 +140,29 @@ pub fn is_pattern(text: &str) -> bool {
 }
 
 /// Whether a path fits a pattern, part by part; `**` stands for any number of parts.
-fn path_fits(pattern: &[Vec<Piece>], path: &[Vec<char>]) -> bool {
+fn path_matches(pattern: &[Vec<GlobToken>], path: &[Vec<char>]) -> bool {
     match (pattern.split_first(), path.split_first()) {
         (None, None) => true,
         // `logs/**` is what is in the directory, and not the directory.
-        (Some((first, [])), _) if *first == [Piece::Star, Piece::Star] => !path.is_empty(),
-        (Some((first, rest)), _) if *first == [Piece::Star, Piece::Star] => {
+        (Some((first, [])), _) if *first == [GlobToken::Star, GlobToken::Star] => !path.is_empty(),
+        (Some((first, rest)), _) if *first == [GlobToken::Star, GlobToken::Star] => {
             // `a/**` is all that is in a directory, and not the directory.
-            let least = usize::from(rest.is_empty());
-            (least..=path.len()).any(|taken| path_fits(rest, &path[taken..]))
+            let min_components = usize::from(rest.is_empty());
+            (min_components..=path.len()).any(|taken| path_matches(rest, &path[taken..]))
         }
-        (Some((first, rest)), Some((name, below))) => fits(first, name) && path_fits(rest, below),
+        (Some((first, rest)), Some((name, below))) => glob_matches(first, name) && path_matches(rest, below),
         (None, Some(_)) | (Some(_), None) => false,
     }
 }
 
 /// What `.dockerignore` leaves out of a build.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ignored {
+pub struct IgnoreRules {
     /// In order: the last one that fits counts. Those with `false` take back.
-    patterns: Vec<(bool, Vec<Vec<Piece>>)>,
+    patterns: Vec<(bool, Vec<Vec<GlobToken>>)>,
 }
 
-impl Ignored {
+impl IgnoreRules {
     /// Reads the file; it may have been saved by any editor.
     ///
     /// # Errors
@@ -168,7 +172,7 @@ impl Ignored {
         let lines = (1..).zip(text.lines());
         let lines = lines.filter(|(_, line)| !line.starts_with('#') && !line.trim().is_empty());
         let patterns = lines.map(|(number, line)| {
-            pattern(line.trim()).map_err(|reason| IgnoreError {
+            parse_rule(line.trim()).map_err(|reason| IgnoreError {
                 line: number,
                 text: line.trim().to_owned(),
                 reason,
@@ -185,38 +189,38 @@ impl Ignored {
 
     /// Whether something that is left out may come back because of what is below it.
     #[must_use]
-    pub fn takes_back(&self) -> bool {
-        self.patterns.iter().any(|(leaves_out, _)| !leaves_out)
+    pub fn has_negations(&self) -> bool {
+        self.patterns.iter().any(|(is_exclusion, _)| !is_exclusion)
     }
 
     /// Whether a path of the build, without a slash at its beginning, is left out.
     #[must_use]
-    pub fn has(&self, path: &str) -> bool {
+    pub fn excludes(&self, path: &str) -> bool {
         let path: Vec<Vec<char>> = path.split('/').map(|name| name.chars().collect()).collect();
-        let mut left_out = false;
-        for (leaves_out, pattern) in &self.patterns {
+        let mut excluded = false;
+        for (is_exclusion, pattern) in &self.patterns {
             // What is in a directory goes with it.
-            if *leaves_out != left_out && (1..=path.len()).any(|end| path_fits(pattern, &path[..end])) {
-                left_out = *leaves_out;
+            if *is_exclusion != excluded && (1..=path.len()).any(|end| path_matches(pattern, &path[..end])) {
+                excluded = *is_exclusion;
             }
         }
-        left_out
+        excluded
     }
 }
 
 /// A line, as whether it leaves something out, and the parts of the path.
-fn pattern(line: &str) -> Result<(bool, Vec<Vec<Piece>>), PatternError> {
-    let (leaves_out, path) = match line.strip_prefix('!') {
+fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
+    let (is_exclusion, path) = match line.strip_prefix('!') {
         Some(path) => (false, path.trim_start()),
         None => (true, line),
     };
     if path.is_empty() {
-        return Err(PatternError::Path);
+        return Err(PatternError::EmptyNegation);
     }
-    let pieces = pieces(&clean(path).join("/"))?;
-    let parts = pieces.split(|piece| *piece == Piece::Letter('/'));
-    let parts = parts.map(<[Piece]>::to_vec).filter(|part| !part.is_empty());
-    Ok((leaves_out, parts.collect()))
+    let tokens = parse_glob(&clean(path).join("/"))?;
+    let parts = tokens.split(|token| *token == GlobToken::Literal('/'));
+    let parts = parts.map(<[GlobToken]>::to_vec).filter(|part| !part.is_empty());
+    Ok((is_exclusion, parts.collect()))
 }
 
 /// The parts of a path without `.` and `..`.
@@ -237,8 +241,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
-        for (pattern, name, wanted) in [
+    fn globs_match_names() {
+        for (pattern, name, expected) in [
             ("*.txt", "a.txt", true),
             ("*.txt", "a.txt.gz", false),
             ("a?c", "abc", true),
@@ -258,16 +262,16 @@ mod tests {
             (&"a*".repeat(40), &"a".repeat(200), true),
             (&("a*".repeat(40) + "b"), &"a".repeat(200), false),
         ] {
-            assert_eq!(name_fits(pattern, name), wanted, "{pattern} {name}");
+            assert_eq!(name_matches(pattern, name), expected, "{pattern} {name}");
         }
     }
 
     #[test]
-    fn what_is_left_out() {
+    fn dockerignore_excludes_matching_paths() {
         let text = "\u{feff}# a comment\r\n/node_modules\r\n**/*.log\r\n!keep.log\r\nsrc/**\r\n!src/main\r\n\r\n./out/../tmp/\r\n";
-        let ignored = Ignored::parse(text).unwrap();
-        assert!(ignored.takes_back());
-        for (path, wanted) in [
+        let ignored = IgnoreRules::parse(text).unwrap();
+        assert!(ignored.has_negations());
+        for (path, expected) in [
             ("node_modules", true),
             ("node_modules/a/b", true),
             ("a/node_modules", false),
@@ -281,38 +285,38 @@ mod tests {
             ("out", false),
             ("Dockerfile", false),
         ] {
-            assert_eq!(ignored.has(path), wanted, "{path}");
+            assert_eq!(ignored.excludes(path), expected, "{path}");
         }
-        assert!(!Ignored::parse("# nothing\n").unwrap().has("a"));
-        assert!(Ignored::parse("**").unwrap().has("a"));
+        assert!(!IgnoreRules::parse("# nothing\n").unwrap().excludes("a"));
+        assert!(IgnoreRules::parse("**").unwrap().excludes("a"));
     }
 
     #[test]
-    fn a_file_with_a_line_that_is_no_pattern_is_refused() {
-        use PatternError::{Backslash, Letter, Open, Path};
+    fn invalid_dockerignore_pattern_is_rejected() {
+        use PatternError::{EmptyNegation, InvalidClass, TrailingBackslash, UnclosedBracket};
         for (line, reason) in [
-            ("[secret.txt", Open),
-            ("keys/[a-z", Open),
-            ("keys/[a-", Open),
-            ("keys/[]", Letter),
-            ("keys/[^]", Letter),
-            ("keys/[a-]x", Letter),
-            ("keys/[-a]x", Letter),
-            ("!keys/[", Open),
-            ("secret.txt\\", Backslash),
-            ("!", Path),
-            ("! ", Path),
+            ("[secret.txt", UnclosedBracket),
+            ("keys/[a-z", UnclosedBracket),
+            ("keys/[a-", UnclosedBracket),
+            ("keys/[]", InvalidClass),
+            ("keys/[^]", InvalidClass),
+            ("keys/[a-]x", InvalidClass),
+            ("keys/[-a]x", InvalidClass),
+            ("!keys/[", UnclosedBracket),
+            ("secret.txt\\", TrailingBackslash),
+            ("!", EmptyNegation),
+            ("! ", EmptyNegation),
         ] {
-            let refused =
-                Ignored::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
-            assert_eq!((refused.line, refused.reason), (3, reason), "{refused}");
+            let error =
+                IgnoreRules::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
+            assert_eq!((error.line, error.reason), (3, reason), "{error}");
         }
-        let refused = Ignored::parse("[secret.txt").unwrap_err();
+        let error = IgnoreRules::parse("[secret.txt").unwrap_err();
         assert_eq!(
-            refused.to_string(),
+            error.to_string(),
             r#"line 1: "[secret.txt" is no pattern: its [ has no ] behind it"#
         );
         // A slash between brackets parts nothing.
-        assert!(Ignored::parse("a[b/c]d").unwrap().has("acd"));
+        assert!(IgnoreRules::parse("a[b/c]d").unwrap().excludes("acd"));
     }
 }

@@ -5,7 +5,7 @@ use berth_wire::oci::Platform;
 use crate::store::architecture;
 
 /// Systems that a single word may mean; any other word is a processor.
-const SYSTEMS: [&str; 18] = [
+const OPERATING_SYSTEMS: [&str; 18] = [
     "aix",
     "android",
     "darwin",
@@ -28,25 +28,28 @@ const SYSTEMS: [&str; 18] = [
 
 /// The platform that a text means, in the spelling of OCI; nothing means this machine's.
 #[must_use]
-pub fn platform(text: &str) -> Option<Platform> {
+pub fn parse_platform(text: &str) -> Option<Platform> {
     let text = text.to_ascii_lowercase();
     let mut parts = text.split('/');
     let (first, second, variant, rest) = (parts.next()?, parts.next(), parts.next(), parts.next());
-    let is_word = |part: &str| {
-        let mut letters = part.bytes();
-        letters.all(|letter| letter.is_ascii_alphanumeric() || b"_-.".contains(&letter))
+    let is_valid_part = |part: &str| {
+        let mut chars = part.bytes();
+        chars.all(|ch| ch.is_ascii_alphanumeric() || b"_-.".contains(&ch))
     };
-    let is_whole = text.is_empty() || text.split('/').all(|part| !part.is_empty() && is_word(part));
-    if rest.is_some() || !is_whole {
+    let is_valid = text.is_empty()
+        || text
+            .split('/')
+            .all(|part| !part.is_empty() && is_valid_part(part));
+    if rest.is_some() || !is_valid {
         return None;
     }
-    let (os, processor) = match second {
-        Some(processor) => (first, processor),
+    let (os, arch) = match second {
+        Some(arch) => (first, arch),
         None if first.is_empty() => ("linux", architecture()),
-        None if SYSTEMS.contains(&first) => (first, architecture()),
+        None if OPERATING_SYSTEMS.contains(&first) => (first, architecture()),
         None => ("linux", first),
     };
-    let (architecture, variant) = normal(processor, variant.unwrap_or_default());
+    let (architecture, variant) = normalize_arch(arch, variant.unwrap_or_default());
     Some(Platform {
         architecture: architecture.to_owned(),
         os: if os == "macos" { "darwin" } else { os }.to_owned(),
@@ -57,13 +60,13 @@ pub fn platform(text: &str) -> Option<Platform> {
 /// Whether images for the platform that a text means run here. A variant says how new the processor is; ours runs all that images
 /// have.
 #[must_use]
-pub fn is_own_platform(text: &str) -> bool {
-    platform(text).is_some_and(|found| found.os == "linux" && found.architecture == architecture())
+pub fn is_host_platform(text: &str) -> bool {
+    parse_platform(text).is_some_and(|found| found.os == "linux" && found.architecture == architecture())
 }
 
 /// The names that OCI has for a processor and its variant, as containerd finds them.
-fn normal<'a>(processor: &'a str, variant: &str) -> (&'a str, String) {
-    let (processor, variant) = match (processor, variant) {
+fn normalize_arch<'a>(arch: &'a str, variant: &str) -> (&'a str, String) {
+    let (arch, variant) = match (arch, variant) {
         ("i386", _) => ("386", ""),
         ("x86_64" | "x86-64" | "amd64", "v1") => ("amd64", ""),
         ("x86_64" | "x86-64", variant) => ("amd64", variant),
@@ -75,7 +78,7 @@ fn normal<'a>(processor: &'a str, variant: &str) -> (&'a str, String) {
         ("arm", "8") => ("arm", "v8"),
         other => other,
     };
-    (processor, variant.to_owned())
+    (arch, variant.to_owned())
 }
 
 #[cfg(test)]
@@ -83,9 +86,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_spellings_of_a_platform() {
+    fn platform_aliases_are_normalized() {
         let own = format!("linux/{}", architecture());
-        for (text, wanted) in [
+        for (text, expected) in [
             ("", own.as_str()),
             ("linux", &own),
             ("linux/x86_64", "linux/amd64"),
@@ -103,15 +106,15 @@ mod tests {
             ("s390x", "linux/s390x"),
             ("macos/arm64", "darwin/arm64"),
         ] {
-            let found = platform(text).expect(text);
+            let found = parse_platform(text).expect(text);
             let parts = [found.os, found.architecture, found.variant];
             let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-            assert_eq!(parts.join("/"), wanted, "{text}");
+            assert_eq!(parts.join("/"), expected, "{text}");
         }
         for wrong in ["linux/", "/amd64", "linux/*", "linux/a/b/c", "a b", "/"] {
-            assert_eq!(platform(wrong), None, "{wrong}");
+            assert_eq!(parse_platform(wrong), None, "{wrong}");
         }
-        assert!(is_own_platform(&own) && is_own_platform(&format!("{own}/v2")));
-        assert!(!is_own_platform("windows") && !is_own_platform("linux/s390x/x/y"));
+        assert!(is_host_platform(&own) && is_host_platform(&format!("{own}/v2")));
+        assert!(!is_host_platform("windows") && !is_host_platform("linux/s390x/x/y"));
     }
 }

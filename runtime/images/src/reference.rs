@@ -21,12 +21,12 @@ const ID_DIGITS: usize = 64;
 pub struct Reference {
     registry: String,
     repository: String,
-    version: Version,
+    version: TagOrDigest,
 }
 
 /// Which of a repository's images is meant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Version {
+enum TagOrDigest {
     /// The one that has this tag.
     Tag(String),
     /// The one whose manifest has this digest.
@@ -61,12 +61,12 @@ impl Reference {
     pub fn parse(text: &str) -> Result<Self, ReferenceError> {
         let format = || ReferenceError::Format(text.to_owned());
         let Some((name, digest)) = text.split_once('@') else {
-            return Self::tagged(text);
+            return Self::parse_tagged(text);
         };
         if !is_digest(digest) {
             return Err(format());
         }
-        match Self::tagged(name) {
+        match Self::parse_tagged(name) {
             Err(ReferenceError::Format(_)) => Err(format()),
             name => Ok(name?.with_digest(digest)),
         }
@@ -76,15 +76,15 @@ impl Reference {
     ///
     /// # Errors
     /// When the text is not a name, or one with a digest.
-    pub fn parse_new(text: &str) -> Result<Self, ReferenceError> {
+    pub fn parse_tag_target(text: &str) -> Result<Self, ReferenceError> {
         let name = Self::parse(text)?;
         match name.version {
-            Version::Tag(_) => Ok(name),
-            Version::Digest(_) => Err(ReferenceError::Digest),
+            TagOrDigest::Tag(_) => Ok(name),
+            TagOrDigest::Digest(_) => Err(ReferenceError::Digest),
         }
     }
 
-    fn tagged(text: &str) -> Result<Self, ReferenceError> {
+    fn parse_tagged(text: &str) -> Result<Self, ReferenceError> {
         let format = || ReferenceError::Format(text.to_owned());
         // A colon before the last slash belongs to the port of a registry.
         let (name, tag) = match text.rsplit_once(':') {
@@ -125,7 +125,7 @@ impl Reference {
         Ok(Self {
             registry: registry.to_owned(),
             repository,
-            version: Version::Tag(tag.to_owned()),
+            version: TagOrDigest::Tag(tag.to_owned()),
         })
     }
 
@@ -138,7 +138,7 @@ impl Reference {
             return Err(ReferenceError::Format(format!("{}:{tag}", self.familiar_name())));
         }
         Ok(Self {
-            version: Version::Tag(tag.to_owned()),
+            version: TagOrDigest::Tag(tag.to_owned()),
             ..self.clone()
         })
     }
@@ -147,7 +147,7 @@ impl Reference {
     #[must_use]
     pub fn with_digest(&self, digest: &str) -> Self {
         Self {
-            version: Version::Digest(digest.to_owned()),
+            version: TagOrDigest::Digest(digest.to_owned()),
             ..self.clone()
         }
     }
@@ -168,8 +168,8 @@ impl Reference {
     #[must_use]
     pub fn tag(&self) -> Option<&str> {
         match &self.version {
-            Version::Tag(tag) => Some(tag),
-            Version::Digest(_) => None,
+            TagOrDigest::Tag(tag) => Some(tag),
+            TagOrDigest::Digest(_) => None,
         }
     }
 
@@ -177,8 +177,8 @@ impl Reference {
     #[must_use]
     pub fn digest(&self) -> Option<&str> {
         match &self.version {
-            Version::Tag(_) => None,
-            Version::Digest(digest) => Some(digest),
+            TagOrDigest::Tag(_) => None,
+            TagOrDigest::Digest(digest) => Some(digest),
         }
     }
 
@@ -186,7 +186,7 @@ impl Reference {
     #[must_use]
     pub fn version(&self) -> &str {
         match &self.version {
-            Version::Tag(text) | Version::Digest(text) => text,
+            TagOrDigest::Tag(text) | TagOrDigest::Digest(text) => text,
         }
     }
 
@@ -223,7 +223,7 @@ impl fmt::Display for Reference {
 }
 
 /// With the sign in front of it.
-impl fmt::Display for Version {
+impl fmt::Display for TagOrDigest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tag(tag) => write!(formatter, ":{tag}"),
@@ -248,8 +248,8 @@ fn is_registry(text: &str) -> bool {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    let meant = port.is_some() || host.contains('.') || host == "localhost";
-    meant && valid_port && host.split('.').all(valid_label)
+    let looks_like_host = port.is_some() || host.contains('.') || host == "localhost";
+    looks_like_host && valid_port && host.split('.').all(valid_label)
 }
 
 fn is_repository(text: &str) -> bool {
@@ -258,25 +258,25 @@ fn is_repository(text: &str) -> bool {
 
 /// Words of small letters and digits, with `.`, `_`, `__` or dashes between them.
 fn is_component(text: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_name_char = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let separators = text
         .as_bytes()
-        .split(|byte| is_word(*byte))
+        .split(|byte| is_name_char(*byte))
         .filter(|part| !part.is_empty());
     let valid = |part: &[u8]| matches!(part, b"." | b"_" | b"__") || part.iter().all(|byte| *byte == b'-');
     let bytes = text.as_bytes();
-    bytes.first().copied().is_some_and(is_word)
-        && bytes.last().copied().is_some_and(is_word)
+    bytes.first().copied().is_some_and(is_name_char)
+        && bytes.last().copied().is_some_and(is_name_char)
         && separators.into_iter().all(valid)
 }
 
 fn is_tag(text: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     (1..=TAG_LIMIT).contains(&text.len())
-        && text.bytes().next().is_some_and(is_word)
+        && text.bytes().next().is_some_and(is_name_char)
         && text
             .bytes()
-            .all(|byte| is_word(byte) || matches!(byte, b'.' | b'-'))
+            .all(|byte| is_name_char(byte) || matches!(byte, b'.' | b'-'))
 }
 
 /// A digit of an id.
@@ -305,7 +305,7 @@ mod tests {
     ";
 
     #[test]
-    fn all_spellings_of_a_name_are_one() {
+    fn equivalent_references_normalize_equally() {
         for line in NAMES.lines().filter(|line| !line.trim().is_empty()) {
             let columns: Vec<_> = line.split_whitespace().collect();
             let reference = Reference::parse(columns[0]).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_go_before_tags() {
+    fn digest_takes_precedence_over_tag() {
         let digest = format!("sha256:{}", "0a".repeat(32));
         for text in [
             format!("app@{digest}"),
@@ -331,8 +331,8 @@ mod tests {
                 (reference.tag(), reference.digest()),
                 (None, Some(digest.as_str()))
             );
-            let refused = Reference::parse_new(&text).unwrap_err().to_string();
-            assert_eq!(refused, "refusing to create a tag with a digest reference");
+            let error = Reference::parse_tag_target(&text).unwrap_err().to_string();
+            assert_eq!(error, "refusing to create a tag with a digest reference");
         }
         let tagged = Reference::parse("localhost:5000/a/b:1").unwrap();
         assert_eq!(
@@ -344,9 +344,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_name_is_refused() {
+    fn invalid_references_are_rejected() {
         let long = "a".repeat(300);
-        let refused = [
+        let cases = [
             ("", "invalid reference format: \"\""),
             (
                 "App",
@@ -373,7 +373,7 @@ mod tests {
                 "invalid repository name (0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef), cannot specify 64-byte hexadecimal strings",
             ),
         ];
-        for (text, message) in refused {
+        for (text, message) in cases {
             assert_eq!(Reference::parse(text).unwrap_err().to_string(), message);
         }
     }

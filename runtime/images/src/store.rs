@@ -14,12 +14,12 @@
 
 mod build_cache;
 mod config;
-mod drafts;
 mod files;
 mod layers;
 mod names;
+mod pending_images;
 mod removal;
-mod steps;
+mod step_cache;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,20 +33,20 @@ use berth_wire::oci::{Manifest, Platform};
 
 use crate::builtin::Builtin;
 use crate::error::{ArchiveError, ImageError};
-use crate::pack::own_digest;
-use crate::pauses::Pauses;
+use crate::pack::canonical_digest;
 use crate::reference::Reference;
-use crate::unpack::{Limits, Unpacked};
+use crate::throttle::UnpackThrottle;
+use crate::unpack::{ArchiveLimits, UnpackedLayer};
 use crate::{changes, digest, erase, init_layer};
-pub use build_cache::KeptByBuilds;
-pub(crate) use config::Document;
-pub use config::History;
+pub use build_cache::BuildCacheEntry;
+pub(crate) use config::ConfigDocument;
+pub use config::ImageHistoryEntry;
 pub use config::architecture;
-pub use drafts::{Draft, MadeLayer, Workplace, drop_mount_points};
-pub(crate) use files::{hex, make_directory, write_file};
-pub use layers::Pin;
+pub(crate) use files::{create_directory, hex, write_atomic};
+pub use layers::LayerPin;
 use layers::{Layer, Pins};
-pub use removal::{ImageUser, Removal, Removed};
+pub use pending_images::{BuildTempDir, BuiltLayer, PendingImage, drop_mount_points};
+pub use removal::{ImageUser, RemoveImageOptions, RemovedImageItem};
 
 /// What this version writes.
 const FORMAT: &str = "berth images 2\n";
@@ -58,7 +58,7 @@ const OLD_FORMAT: &str = "berth images 1\n";
 const INIT_LAYER: &str = "init-1";
 
 /// Only the daemon looks in here: set-user-id files of images must not be reachable for users of the host.
-const PRIVATE: u32 = 0o700;
+const PRIVATE_DIR_MODE: u32 = 0o700;
 
 /// The root of a container, seen by all users inside.
 const ROOT_MODE: u32 = 0o755;
@@ -105,23 +105,23 @@ pub struct ContainerLayers {
 #[derive(Debug)]
 pub struct ImageStore {
     root: PathBuf,
-    limits: Limits,
-    pauses: Option<Arc<dyn Pauses>>,
+    limits: ArchiveLimits,
+    throttle: Option<Arc<dyn UnpackThrottle>>,
     pub(crate) builtin: Option<Builtin>,
     /// One change at a time. It may wait for the disk; who only asks does not wait for it.
-    changing: Mutex<()>,
+    write_lock: Mutex<()>,
     state: Mutex<State>,
     pins: Arc<Pins>,
     /// Names below `tmp`.
-    next: AtomicU64,
+    next_temp_id: AtomicU64,
     /// Layers out of sight that are still to be erased.
-    dropped: Mutex<Vec<PathBuf>>,
+    trash: Mutex<Vec<PathBuf>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// By id.
-    images: BTreeMap<String, Document>,
+    images: BTreeMap<String, ConfigDocument>,
     /// By digest.
     layers: BTreeMap<String, Layer>,
     /// Full names, and the ids they mean.
@@ -129,14 +129,14 @@ struct State {
     /// The digests of the manifests that are kept of an image.
     manifests: BTreeMap<String, Vec<String>>,
     /// Layers without an image that stay: they may be those of one whose configuration cannot be read.
-    kept: BTreeSet<String>,
+    protected_layers: BTreeSet<String>,
     /// Steps of builds, which need their layers too.
-    steps: steps::Steps,
+    steps: step_cache::StepIndex,
 }
 
 /// An image that is to be there, all layers of which are.
 pub(crate) struct NewImage {
-    pub(crate) document: Document,
+    pub(crate) document: ConfigDocument,
     /// The document as it came, or as it is written.
     pub(crate) bytes: Vec<u8>,
     /// The manifest that it came by.
@@ -150,50 +150,50 @@ impl ImageStore {
     /// # Errors
     /// When the directory cannot be used, has an unknown format or is damaged.
     pub fn open(root: &Path) -> Result<Self, ImageError> {
-        Self::with_limits(root, Limits::default())
+        Self::with_limits(root, ArchiveLimits::default())
     }
 
     /// Like [`ImageStore::open`] with other limits for archives.
     ///
     /// # Errors
     /// As [`ImageStore::open`].
-    pub fn with_limits(root: &Path, limits: Limits) -> Result<Self, ImageError> {
+    pub fn with_limits(root: &Path, limits: ArchiveLimits) -> Result<Self, ImageError> {
         let failed = || ImageError::io(format!("image directory {root:?}"));
-        make_directory(root, PRIVATE).map_err(failed())?;
+        create_directory(root, PRIVATE_DIR_MODE).map_err(failed())?;
         files::check_format(root, FORMAT, OLD_FORMAT)?;
         erase::erase(&root.join("tmp")).map_err(failed())?;
         for name in ["tmp", "configs", "layers", "manifests", "partial"] {
-            make_directory(&root.join(name), PRIVATE).map_err(failed())?;
+            create_directory(&root.join(name), PRIVATE_DIR_MODE).map_err(failed())?;
         }
         let store = Self {
             root: root.to_owned(),
             limits,
-            pauses: None,
+            throttle: None,
             builtin: None,
-            changing: Mutex::default(),
+            write_lock: Mutex::default(),
             state: Mutex::default(),
             pins: Arc::default(),
-            next: AtomicU64::new(0),
-            dropped: Mutex::default(),
+            next_temp_id: AtomicU64::new(0),
+            trash: Mutex::default(),
         };
         if !root.join(INIT_LAYER).exists() {
-            let made = store.temporary();
-            init_layer::make(&made)
-                .and_then(|()| files::publish(&made, &root.join(INIT_LAYER)))
+            let created = store.temp_path();
+            init_layer::create(&created)
+                .and_then(|()| files::rename_durably(&created, &root.join(INIT_LAYER)))
                 .map_err(failed())?;
         }
         *store.state() = store.read_state()?;
-        store.keep_downloads().map_err(failed())?;
+        store.salvage_downloads().map_err(failed())?;
         store.drop_old_downloads()?;
-        store.drop_unused().map_err(failed())?;
-        store.sweep();
+        store.trash_unused_layers().map_err(failed())?;
+        store.empty_trash();
         Ok(store)
     }
 
     /// The same store, which unpacks archives with these pauses.
     #[must_use]
-    pub fn with_pauses(mut self, pauses: Arc<dyn Pauses>) -> Self {
-        self.pauses = Some(pauses);
+    pub fn with_throttle(mut self, throttle: Arc<dyn UnpackThrottle>) -> Self {
+        self.throttle = Some(throttle);
         self
     }
 
@@ -204,10 +204,10 @@ impl ImageStore {
             ..State::default()
         };
         let mut is_damaged = false;
-        for (id, path) in files::digests(&self.root.join("configs"))? {
+        for (id, path) in files::list_digests(&self.root.join("configs"))? {
             let bytes = fs::read(&path).map_err(ImageError::io(format!("reading {path:?}")))?;
-            let document = serde_json::from_slice::<Document>(&bytes).ok();
-            let Some(document) = document.filter(|_| digest::of(&bytes) == id) else {
+            let document = serde_json::from_slice::<ConfigDocument>(&bytes).ok();
+            let Some(document) = document.filter(|_| digest::sha256(&bytes) == id) else {
                 tracing::error!(?path, "the configuration of an image is damaged; it is left out");
                 is_damaged = true;
                 continue;
@@ -223,17 +223,17 @@ impl ImageStore {
             state.images.insert(id, document);
         }
         if is_damaged {
-            state.kept = state.unused_layers().into_iter().collect();
+            state.protected_layers = state.unused_layers().into_iter().collect();
         }
         state.manifests = self.load_manifests(&state, is_damaged)?;
         state.names = files::read_names(&self.root.join("names.json"))?;
         let State { names, images, .. } = &mut state;
         names.retain(|name, id| {
-            let known = images.contains_key(id) || is_damaged;
-            if !known {
+            let exists = images.contains_key(id) || is_damaged;
+            if !exists {
                 tracing::warn!(%name, id, "a name without its image is left out");
             }
-            known
+            exists
         });
         Ok(state)
     }
@@ -245,10 +245,10 @@ impl ImageStore {
         is_damaged: bool,
     ) -> Result<BTreeMap<String, Vec<String>>, ImageError> {
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (digest, path) in files::digests(&self.root.join("manifests"))? {
+        for (digest, path) in files::list_digests(&self.root.join("manifests"))? {
             let bytes = fs::read(&path).map_err(ImageError::io(format!("reading {path:?}")))?;
             let manifest = serde_json::from_slice::<Manifest>(&bytes).ok();
-            let manifest = manifest.filter(|_| digest::of(&bytes) == digest);
+            let manifest = manifest.filter(|_| digest::sha256(&bytes) == digest);
             match manifest.map(|manifest| manifest.config.digest) {
                 Some(id) if state.images.contains_key(&id) || is_damaged => {
                     found.entry(id).or_default().push(digest);
@@ -266,12 +266,12 @@ impl ImageStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_for_write(&self) -> MutexGuard<'_, ()> {
+        self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn temporary(&self) -> PathBuf {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn temp_path(&self) -> PathBuf {
+        let number = self.next_temp_id.fetch_add(1, Ordering::Relaxed);
         self.root.join("tmp").join(number.to_string())
     }
 
@@ -286,60 +286,61 @@ impl ImageStore {
         changes: &[String],
         message: &str,
     ) -> Result<Image, ImageError> {
-        self.import_for(&Platform::default(), reader, (reference, changes, message))
+        self.import_for_platform(&Platform::default(), reader, (reference, changes, message))
     }
 
     /// The same for another platform than this machine's; what that one does not say is of this machine.
     ///
     /// # Errors
     /// As above.
-    pub fn import_for(
+    pub fn import_for_platform(
         &self,
         platform: &Platform,
         reader: impl Read + Send,
         (reference, changes, message): (Option<&str>, &[String], &str),
     ) -> Result<Image, ImageError> {
-        let reference = reference.map(Reference::parse_new).transpose()?;
+        let reference = reference.map(Reference::parse_tag_target).transpose()?;
         let mut config = ImageConfig::default();
         changes::apply(&mut config, changes)?;
-        let place = self.temporary();
-        let result = self.unpack_files(reader, &place).and_then(|files| {
-            if files::is_saved(&place.join("diff")) {
-                return Err(ArchiveError::Saved.into());
+        let temp_dir = self.temp_path();
+        let result = self.unpack_files(reader, &temp_dir).and_then(|files| {
+            if files::is_docker_save_output(&temp_dir.join("diff")) {
+                return Err(ArchiveError::DockerSaveArchive.into());
             }
             // What others get of it is packed here, and has other bytes than what came.
-            let diff_id = own_digest(&place.join("diff")).map_err(ImageError::io("reading the new layer"))?;
-            let document = Document::new(config, message, &diff_id).on(platform);
-            self.add(&place, files.named(diff_id), reference, document)
+            let diff_id =
+                canonical_digest(&temp_dir.join("diff")).map_err(ImageError::io("reading the new layer"))?;
+            let document = ConfigDocument::new(config, message, &diff_id).with_platform(platform);
+            self.add_layer_and_image(&temp_dir, files.with_diff_id(diff_id), reference, document)
         });
-        self.forget(&place);
+        self.remove_temp(&temp_dir);
         result
     }
 
     /// Removes what was begun and did not become visible.
-    pub(crate) fn forget(&self, place: &Path) {
-        if let Err(error) = erase::erase(place) {
-            tracing::warn!(?place, %error, "an unfinished layer could not be removed");
+    pub(crate) fn remove_temp(&self, path: &Path) {
+        if let Err(error) = erase::erase(path) {
+            tracing::warn!(?path, %error, "an unfinished layer could not be removed");
         }
     }
 
     /// The configuration document of the image with this id.
-    pub(crate) fn document(&self, id: &str) -> Result<Document, ImageError> {
+    pub(crate) fn document(&self, id: &str) -> Result<ConfigDocument, ImageError> {
         let state = self.state();
         let document = state.images.get(id).cloned();
         document.ok_or_else(|| ImageError::NotFound(id.to_owned()))
     }
 
     /// Makes a finished layer and its image visible.
-    pub(crate) fn add(
+    pub(crate) fn add_layer_and_image(
         &self,
-        place: &Path,
-        layer: Unpacked,
+        temp_dir: &Path,
+        layer: UnpackedLayer,
         name: Option<Reference>,
-        document: Document,
+        document: ConfigDocument,
     ) -> Result<Image, ImageError> {
         let pin = self.pin(document.layers());
-        let added = self.add_layer(place, layer, None).and_then(|()| {
+        let added = self.add_layer(temp_dir, layer, None).and_then(|()| {
             self.add_image(NewImage {
                 bytes: document.encode(),
                 document,
@@ -349,7 +350,7 @@ impl ImageStore {
         });
         drop(pin);
         if added.is_err() {
-            self.tidy();
+            self.collect_garbage();
         }
         added
     }
@@ -357,11 +358,11 @@ impl ImageStore {
     /// Makes an image visible whose layers are there, and gives it its names.
     pub(crate) fn add_image(&self, new: NewImage) -> Result<Image, ImageError> {
         let failed = || ImageError::io("writing the image");
-        let id = digest::of(&new.bytes);
-        self.settle(new.document.layers()).map_err(failed())?;
-        self.flush(new.document.layers()).map_err(failed())?;
-        let _changing = self.changing();
-        let (known, missing) = {
+        let id = digest::sha256(&new.bytes);
+        self.fix_implicit_dirs(new.document.layers()).map_err(failed())?;
+        self.sync_layers(new.document.layers()).map_err(failed())?;
+        let _write_guard = self.lock_for_write();
+        let (exists, missing) = {
             let state = self.state();
             let layers = new.document.layers().iter();
             let missing = layers
@@ -371,32 +372,32 @@ impl ImageStore {
             (state.images.contains_key(&id), missing)
         };
         if let Some(layer) = missing {
-            return Err(self.missing(&id, &layer));
+            return Err(self.missing_layer_error(&id, &layer));
         }
-        if !known {
-            write_file(&self.temporary(), &self.config_path(&id), &new.bytes).map_err(failed())?;
+        if !exists {
+            write_atomic(&self.temp_path(), &self.config_path(&id), &new.bytes).map_err(failed())?;
             self.state().images.insert(id.clone(), new.document);
         }
         if let Some(manifest) = &new.manifest {
-            self.keep_manifest(&id, manifest).map_err(failed())?;
+            self.store_manifest(&id, manifest).map_err(failed())?;
         }
         if !new.names.is_empty() {
-            self.set_names(|names| names.extend(new.names.iter().map(|name| (name.clone(), id.clone()))))?;
-            self.note_naming(&id, &new.names);
+            self.update_names(|names| names.extend(new.names.iter().map(|name| (name.clone(), id.clone()))))?;
+            self.record_tag_time(&id, &new.names);
         }
         self.state().image(&id)
     }
 
     /// Keeps the manifest by which an image came or went. To be called while nothing else changes.
-    fn keep_manifest(&self, id: &str, manifest: &[u8]) -> std::io::Result<()> {
-        let digest = digest::of(manifest);
-        let known = self
+    fn store_manifest(&self, id: &str, manifest: &[u8]) -> std::io::Result<()> {
+        let digest = digest::sha256(manifest);
+        let exists = self
             .state()
             .manifests
             .get(id)
             .is_some_and(|all| all.contains(&digest));
-        if !known {
-            write_file(&self.temporary(), &self.manifest_path(&digest), manifest)?;
+        if !exists {
+            write_atomic(&self.temp_path(), &self.manifest_path(&digest), manifest)?;
             self.state()
                 .manifests
                 .entry(id.to_owned())
@@ -416,21 +417,21 @@ impl ImageStore {
     }
 
     /// Gives an image a name by the digest of a manifest, which is kept if it is given.
-    pub(crate) fn remember(
+    pub(crate) fn add_digest_reference(
         &self,
         id: &str,
         manifest: Option<&[u8]>,
         name: Reference,
     ) -> Result<(), ImageError> {
-        let _changing = self.changing();
+        let _write_guard = self.lock_for_write();
         if !self.state().images.contains_key(id) {
             return Err(ImageError::NotFound(id.to_owned()));
         }
         if let Some(manifest) = manifest {
-            let kept = self.keep_manifest(id, manifest);
-            kept.map_err(ImageError::io("keeping the manifest of an image"))?;
+            let stored = self.store_manifest(id, manifest);
+            stored.map_err(ImageError::io("keeping the manifest of an image"))?;
         }
-        self.set_names(|names| {
+        self.update_names(|names| {
             names.insert(name, id.to_owned());
         })
     }
@@ -448,17 +449,17 @@ impl ImageStore {
     /// # Errors
     /// Never at present; callers must be ready for a store that reads the disk.
     pub fn list(&self) -> Result<Vec<Image>, ImageError> {
-        if let Err(error) = self.make_builtin_for(None) {
+        if let Err(error) = self.ensure_builtin_for(None) {
             tracing::warn!(%error, "the built-in image is missing");
         }
-        self.present()
+        self.list_existing()
     }
 
     /// Those that containers may be of: all but the built-in one, if nobody has asked for it yet.
     ///
     /// # Errors
     /// As [`ImageStore::list`].
-    pub fn present(&self) -> Result<Vec<Image>, ImageError> {
+    pub fn list_existing(&self) -> Result<Vec<Image>, ImageError> {
         let state = self.state();
         state.images.keys().map(|id| state.image(id)).collect()
     }
@@ -473,12 +474,16 @@ impl ImageStore {
     ///
     /// # Errors
     /// As [`ImageStore::resolve`].
-    pub fn history(&self, reference: &str) -> Result<Vec<(History, u64)>, ImageError> {
-        self.make_builtin_for(Some(reference))?;
+    pub fn history(&self, reference: &str) -> Result<Vec<(ImageHistoryEntry, u64)>, ImageError> {
+        self.ensure_builtin_for(Some(reference))?;
         let state = self.state();
         let (id, _) = state.find(reference)?;
-        let steps = state.images.get(&id).map(Document::steps).unwrap_or_default();
-        let size = |step: &History| {
+        let steps = state
+            .images
+            .get(&id)
+            .map(ConfigDocument::history_entries)
+            .unwrap_or_default();
+        let size = |step: &ImageHistoryEntry| {
             let layer = step.layer.as_ref().and_then(|layer| state.layers.get(layer));
             layer.map_or(0, |layer| layer.size)
         };
@@ -496,7 +501,7 @@ impl ImageStore {
     /// # Errors
     /// [`ImageError::NotFound`], [`ImageError::Ambiguous`], or [`ImageError::Reference`].
     pub fn resolve(&self, reference: &str) -> Result<Image, ImageError> {
-        self.make_builtin_for(Some(reference))?;
+        self.ensure_builtin_for(Some(reference))?;
         let state = self.state();
         let (id, _) = state.find(reference)?;
         state.image(&id)
@@ -517,20 +522,24 @@ impl ImageStore {
     pub fn container_layers(&self, image: &str, container_dir: &Path) -> Result<ContainerLayers, ImageError> {
         let image = self.resolve(image)?;
         self.check_layers(&image)?;
-        self.layers_above(&image.layers, container_dir)
+        self.prepare_overlay_dirs(&image.layers, container_dir)
     }
 
-    fn layers_above(&self, layers: &[String], container_dir: &Path) -> Result<ContainerLayers, ImageError> {
+    fn prepare_overlay_dirs(
+        &self,
+        layers: &[String],
+        container_dir: &Path,
+    ) -> Result<ContainerLayers, ImageError> {
         let failed = || ImageError::io(format!("making the layers of container {container_dir:?}"));
-        make_directory(container_dir, PRIVATE).map_err(failed())?;
+        create_directory(container_dir, PRIVATE_DIR_MODE).map_err(failed())?;
         let (upper, work) = (container_dir.join("upper"), container_dir.join("work"));
-        make_directory(&upper, ROOT_MODE).map_err(failed())?;
-        make_directory(&work, PRIVATE).map_err(failed())?;
+        create_directory(&upper, ROOT_MODE).map_err(failed())?;
+        create_directory(&work, PRIVATE_DIR_MODE).map_err(failed())?;
         // overlayfs takes no directory twice. Of a layer that an image has twice the upper place counts: whatever the lower one
         // adds, changes or hides, it does once more.
         let mut seen = BTreeSet::new();
         let layers = layers.iter().rev().filter(|layer| seen.insert(*layer));
-        let layers = layers.map(|layer| self.files_of(layer));
+        let layers = layers.map(|layer| self.diff_dir(layer));
         Ok(ContainerLayers {
             lower: std::iter::once(self.root.join(INIT_LAYER))
                 .chain(layers)
@@ -558,17 +567,17 @@ impl State {
     }
 
     fn parents(&self) -> BTreeMap<String, String> {
-        let mut by_layers: BTreeMap<&[String], Vec<(&String, &Document)>> = BTreeMap::new();
+        let mut by_layers: BTreeMap<&[String], Vec<(&String, &ConfigDocument)>> = BTreeMap::new();
         for (id, document) in &self.images {
             by_layers
                 .entry(document.layers())
                 .or_default()
                 .push((id, document));
         }
-        let parent = |document: &Document| {
+        let parent = |document: &ConfigDocument| {
             let (_, below) = document.layers().split_last()?;
             let mut found = by_layers.get(below)?.iter();
-            found.find(|(_, other)| document.goes_on_from(other))
+            found.find(|(_, other)| document.is_child_of(other))
         };
         let all = self.images.iter();
         all.filter_map(|(id, document)| Some((id.clone(), parent(document)?.0.clone())))

@@ -4,16 +4,16 @@
 /// stands for what is neither. Lines end as they do here, also those of a Macintosh.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], letter: fn([u8; 2]) -> u16| {
-        let letters: Vec<u16> = bytes
+    let decode_utf16 = |bytes: &[u8], to_unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes
             .chunks(2)
-            .map(|pair| letter([pair[0], *pair.get(1).unwrap_or(&0)]))
+            .map(|pair| to_unit([pair[0], *pair.get(1).unwrap_or(&0)]))
             .collect();
-        String::from_utf16_lossy(&letters)
+        String::from_utf16_lossy(&units)
     };
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     };
     if text.contains('\n') {
@@ -28,15 +28,15 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn as_editors_save_it() {
-        let wide = |mark: &[u8], letter: fn(u16) -> [u8; 2]| {
-            [mark, &"aü\n".encode_utf16().flat_map(letter).collect::<Vec<_>>()].concat()
+    fn decodes_boms_utf16_and_cr_line_endings() {
+        let utf16 = |bom: &[u8], to_bytes: fn(u16) -> [u8; 2]| {
+            [bom, &"aü\n".encode_utf16().flat_map(to_bytes).collect::<Vec<_>>()].concat()
         };
         for bytes in [
             "aü\n".as_bytes().to_vec(),
             "\u{feff}aü\n".as_bytes().to_vec(),
-            wide(&[0xff, 0xfe], u16::to_le_bytes),
-            wide(&[0xfe, 0xff], u16::to_be_bytes),
+            utf16(&[0xff, 0xfe], u16::to_le_bytes),
+            utf16(&[0xfe, 0xff], u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes), "aü\n", "{bytes:?}");
         }

@@ -1,7 +1,7 @@
 //! Capabilities: their names, the default set, and what additions and removals make of it.
 
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 
 /// All names without their prefix; the place in the list is the kernel's number.
 const NAMES: [&str; 41] = [
@@ -53,36 +53,36 @@ pub(crate) const DEFAULT: u64 = 0xa804_25fb;
 
 /// The bit of a capability, written with or without `CAP_`, in any case.
 pub(crate) fn bit(name: &str) -> Option<u64> {
-    let name = bare(name);
+    let name = normalized_name(name);
     let number = NAMES.iter().position(|known| *known == name)?;
     Some(1 << number)
 }
 
 /// The set that a request comes to. `ALL` among the additions takes everything but what is dropped by name; `ALL`
 /// among the removals leaves what is added.
-pub(crate) fn resolve(add: &[String], drop: &[String], facts: &Facts) -> Result<u64, PlanError> {
-    let (add_all, add) = read("CapAdd", add)?;
-    let (drop_all, drop) = read("CapDrop", drop)?;
-    let held = held(facts);
-    if let Some(name) = name_of(add & !held) {
+pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) -> Result<u64, PlanError> {
+    let (add_all, add) = parse_list("CapAdd", add)?;
+    let (drop_all, drop) = parse_list("CapDrop", drop)?;
+    let available = grantable(features);
+    if let Some(name) = name_of(add & !available) {
         return Err(PlanError::CapabilityNotHeld(name));
     }
-    let wanted = if add_all {
+    let requested = if add_all {
         !drop
     } else if drop_all {
         add
     } else {
         (DEFAULT & !drop) | add
     };
-    Ok(wanted & held)
+    Ok(requested & available)
 }
 
 /// What the daemon can give at most.
-pub(crate) fn held(facts: &Facts) -> u64 {
+pub(crate) fn grantable(features: &HostFeatures) -> u64 {
     let known = u64::MAX
-        .checked_shr(63_u32.saturating_sub(u32::from(facts.last_capability)))
+        .checked_shr(63_u32.saturating_sub(u32::from(features.last_capability)))
         .unwrap_or(0);
-    facts.bounding & known
+    features.bounding & known
 }
 
 /// The name of the lowest capability of a set.
@@ -94,7 +94,7 @@ fn name_of(set: u64) -> Option<&'static str> {
     Some(NAMES.get(number).copied().unwrap_or("unknown"))
 }
 
-fn bare(name: &str) -> String {
+fn normalized_name(name: &str) -> String {
     let name = name.trim().to_ascii_uppercase();
     match name.strip_prefix("CAP_") {
         Some(bare) => bare.to_owned(),
@@ -102,16 +102,16 @@ fn bare(name: &str) -> String {
     }
 }
 
-fn read(list: &'static str, names: &[String]) -> Result<(bool, u64), PlanError> {
+fn parse_list(list: &'static str, names: &[String]) -> Result<(bool, u64), PlanError> {
     let (mut all, mut set) = (false, 0);
     for name in names {
-        if bare(name) == "ALL" {
+        if normalized_name(name) == "ALL" {
             all = true;
             continue;
         }
         set |= bit(name).ok_or_else(|| PlanError::UnknownCapability {
             list,
-            name: bare(name),
+            name: normalized_name(name),
         })?;
     }
     Ok((all, set))

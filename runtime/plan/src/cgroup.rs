@@ -4,21 +4,21 @@ use std::path::{Path, PathBuf};
 
 use crate::devices;
 use crate::error::PlanError;
-use crate::facts::{CgroupLayout, Facts, Hierarchy, IoWeight};
-use crate::mounts::system_mount;
-use crate::spec::{CgroupNamespace, CpuQuota, FoundDevice, Limits, Spec};
+use crate::host_features::{CgroupLayout, Hierarchy, HostFeatures, IoWeight};
+use crate::mounts::system_mount_flags;
+use crate::spec::{CgroupNamespace, CpuQuota, Limits, ResolvedDevice, Spec};
 use crate::step::{
     DeviceControl, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep,
 };
 
 /// Where a container sees control groups.
-pub(crate) const TARGET: &str = "/sys/fs/cgroup";
+pub(crate) const CGROUP_MOUNT_POINT: &str = "/sys/fs/cgroup";
 
 /// The controllers of version 2 that limits need.
-const DELEGATED: [&str; 5] = ["cpuset", "cpu", "io", "memory", "pids"];
+const DELEGATED_CONTROLLERS: [&str; 5] = ["cpuset", "cpu", "io", "memory", "pids"];
 
 /// Nothing but directories and links is in the tmpfs above the trees of version 1.
-const VIEW_SIZE: &str = "64k";
+const V1_TMPFS_SIZE: &str = "64k";
 
 /// The control group of one container.
 #[derive(Debug)]
@@ -27,16 +27,16 @@ pub(crate) struct Cgroup<'a> {
     /// The directories above the container's, relative to the mount points; those that are not there are made.
     parents: Vec<PathBuf>,
     /// The container's directory, relative to the mount points.
-    own: PathBuf,
+    path: PathBuf,
     spec: &'a Spec,
     /// Devices that were found for the container.
-    devices: &'a [FoundDevice],
+    devices: &'a [ResolvedDevice],
 }
 
 impl<'a> Cgroup<'a> {
     /// `parent` is the engine's directory, relative to the mount points.
-    pub(crate) fn new(spec: &'a Spec, facts: &'a Facts, parent: &str) -> Result<Self, PlanError> {
-        let parts: Vec<&str> = parts(spec, parent).collect();
+    pub(crate) fn new(spec: &'a Spec, features: &'a HostFeatures, parent: &str) -> Result<Self, PlanError> {
+        let parts: Vec<&str> = parent_components(spec, parent).collect();
         let clean = |part: &&str| *part != "." && *part != ".." && !part.contains('\0');
         if (parts.is_empty() && spec.cgroup_parent.is_none()) || !parts.iter().all(clean) {
             return Err(PlanError::Placement {
@@ -48,16 +48,16 @@ impl<'a> Cgroup<'a> {
             .map(|count| parts[..count].iter().collect())
             .collect();
         Ok(Self {
-            layout: &facts.cgroup,
+            layout: &features.cgroup,
             parents,
-            own: cgroup_of(spec, parent),
+            path: cgroup_of(spec, parent),
             spec,
             devices: &[],
         })
     }
 
     /// With the devices that were found for the container.
-    pub(crate) fn with_devices(self, devices: &'a [FoundDevice]) -> Self {
+    pub(crate) fn with_devices(self, devices: &'a [ResolvedDevice]) -> Self {
         Self { devices, ..self }
     }
 
@@ -81,7 +81,7 @@ impl<'a> Cgroup<'a> {
             }
             CgroupLayout::V2 { mount, controllers } => {
                 let devices = HostStep::DeviceRules {
-                    path: mount.join(&self.own),
+                    path: mount.join(&self.path),
                     by: DeviceControl::V2Program,
                     rules: devices::rules_of(self.spec, self.devices),
                 };
@@ -102,10 +102,10 @@ impl<'a> Cgroup<'a> {
     }
 
     /// Version 2: the directory that the container is born into.
-    pub(crate) fn born_in(&self) -> Option<PathBuf> {
+    pub(crate) fn clone_target(&self) -> Option<PathBuf> {
         match self.layout {
             CgroupLayout::V1 { .. } => None,
-            CgroupLayout::V2 { mount, .. } => Some(mount.join(&self.own)),
+            CgroupLayout::V2 { mount, .. } => Some(mount.join(&self.path)),
         }
     }
 
@@ -136,7 +136,7 @@ impl<'a> Cgroup<'a> {
         let mut steps = Vec::new();
         if let CgroupLayout::V1 { hierarchies } = self.layout {
             let join = |hierarchy: &Hierarchy| StageStep::JoinCgroup {
-                tasks: hierarchy.mount.join(&self.own).join("tasks"),
+                tasks: hierarchy.mount.join(&self.path).join("tasks"),
             };
             steps.extend(hierarchies.iter().map(join));
         }
@@ -144,16 +144,16 @@ impl<'a> Cgroup<'a> {
     }
 
     /// What the container sees of them, read-only.
-    pub(crate) fn view(&self) -> Vec<StageStep> {
+    pub(crate) fn mount_steps(&self) -> Vec<StageStep> {
         let flags = MountFlags {
             read_only: !self.spec.privileged,
-            ..system_mount()
+            ..system_mount_flags()
         };
         match self.layout {
             CgroupLayout::V2 { .. } => vec![StageStep::Mount(NewMount {
                 kind: "cgroup2".to_owned(),
                 source: "cgroup".to_owned(),
-                target: PathBuf::from(TARGET),
+                target: PathBuf::from(CGROUP_MOUNT_POINT),
                 strict: true,
                 flags,
                 options: Vec::new(),
@@ -162,16 +162,18 @@ impl<'a> Cgroup<'a> {
                 let mut steps = vec![StageStep::Mount(NewMount {
                     kind: "tmpfs".to_owned(),
                     source: "tmpfs".to_owned(),
-                    target: PathBuf::from(TARGET),
+                    target: PathBuf::from(CGROUP_MOUNT_POINT),
                     strict: true,
-                    flags: system_mount(),
+                    flags: system_mount_flags(),
                     options: vec![
                         MountOption::new("mode", "755"),
-                        MountOption::new("size", VIEW_SIZE),
+                        MountOption::new("size", V1_TMPFS_SIZE),
                     ],
                 })];
-                let trees = hierarchies.iter().map(|hierarchy| self.tree(hierarchy, flags));
-                steps.extend(trees.flatten());
+                let mounts = hierarchies
+                    .iter()
+                    .map(|hierarchy| self.hierarchy_mount_steps(hierarchy, flags));
+                steps.extend(mounts.flatten());
                 steps
             }
         }
@@ -179,17 +181,18 @@ impl<'a> Cgroup<'a> {
 
     /// Makes what holds the trees of version 1 read-only too, once everything in it has been made. A mount of the user
     /// on its place is the user's own.
-    pub(crate) fn seal(&self) -> Option<StageStep> {
-        let path = PathBuf::from(TARGET);
-        let places = [path.as_path(), Path::new("/sys")];
-        let mut given = self.spec.mounts.iter();
-        let ours = given.all(|mount| !places.contains(&mount.target.as_path()));
-        (ours && !self.spec.privileged && !self.layout.is_v2()).then_some(StageStep::ReadonlyPath { path })
+    pub(crate) fn remount_read_only(&self) -> Option<StageStep> {
+        let path = PathBuf::from(CGROUP_MOUNT_POINT);
+        let targets = [path.as_path(), Path::new("/sys")];
+        let mut user_mounts = self.spec.mounts.iter();
+        let is_default_mount = user_mounts.all(|mount| !targets.contains(&mount.target.as_path()));
+        (is_default_mount && !self.spec.privileged && !self.layout.is_v2())
+            .then_some(StageStep::ReadonlyPath { path })
     }
 
-    fn tree(&self, hierarchy: &Hierarchy, flags: MountFlags) -> Vec<StageStep> {
+    fn hierarchy_mount_steps(&self, hierarchy: &Hierarchy, flags: MountFlags) -> Vec<StageStep> {
         let directory = hierarchy.mount.file_name().unwrap_or_default();
-        let target = Path::new(TARGET).join(directory);
+        let target = Path::new(CGROUP_MOUNT_POINT).join(directory);
         let named = hierarchy.name.iter().map(|name| MountOption::new("name", name));
         let controllers = hierarchy.controllers.iter().map(MountOption::flag);
         let mount = match self.spec.cgroup_namespace {
@@ -202,7 +205,7 @@ impl<'a> Cgroup<'a> {
                 options: controllers.chain(named).collect(),
             }),
             CgroupNamespace::Host => StageStep::Bind(HostMount {
-                source: hierarchy.mount.join(&self.own),
+                source: hierarchy.mount.join(&self.path),
                 target,
                 recursive: false,
                 flags,
@@ -210,22 +213,22 @@ impl<'a> Cgroup<'a> {
                 top_only: false,
             }),
         };
-        let other_names = hierarchy
+        let aliases = hierarchy
             .controllers
             .iter()
             .filter(|name| directory != name.as_str());
         let link = |name: &String| StageStep::Symlink {
             text: directory.to_string_lossy().into_owned(),
-            path: Path::new(TARGET).join(name),
+            path: Path::new(CGROUP_MOUNT_POINT).join(name),
         };
-        std::iter::once(mount).chain(other_names.map(link)).collect()
+        std::iter::once(mount).chain(aliases.map(link)).collect()
     }
 
     fn directories_v1(&self, hierarchy: &Hierarchy) -> Vec<HostStep> {
         let cpuset = hierarchy.controllers.iter().any(|name| name == "cpuset");
         let shared = self.parents.iter().map(|path| (path, true));
         let mut steps = Vec::new();
-        for (path, shared) in shared.chain([(&self.own, false)]) {
+        for (path, shared) in shared.chain([(&self.path, false)]) {
             let path = hierarchy.mount.join(path);
             steps.push(HostStep::MakeCgroup {
                 path: path.clone(),
@@ -240,19 +243,19 @@ impl<'a> Cgroup<'a> {
 
     /// Every directory above the container's hands the controllers down.
     fn directories_v2(&self, mount: &Path, controllers: &[String]) -> Vec<HostStep> {
-        let known = |name: &&&str| controllers.iter().any(|own| own == **name);
-        let delegated: Vec<String> = DELEGATED
+        let is_available = |name: &&&str| controllers.iter().any(|own| own == **name);
+        let delegated: Vec<String> = DELEGATED_CONTROLLERS
             .iter()
-            .filter(known)
+            .filter(is_available)
             .map(|name| format!("+{name}"))
             .collect();
-        let hand_down = |directory: &Path| HostStep::WriteCgroup {
+        let delegate = |directory: &Path| HostStep::WriteCgroup {
             path: directory.join("cgroup.subtree_control"),
             value: delegated.join(" "),
         };
         let mut steps = Vec::new();
         if !delegated.is_empty() {
-            steps.push(hand_down(mount));
+            steps.push(delegate(mount));
         }
         for parent in &self.parents {
             let path = mount.join(parent);
@@ -261,11 +264,11 @@ impl<'a> Cgroup<'a> {
                 shared: true,
             });
             if !delegated.is_empty() {
-                steps.push(hand_down(&path));
+                steps.push(delegate(&path));
             }
         }
         steps.push(HostStep::MakeCgroup {
-            path: mount.join(&self.own),
+            path: mount.join(&self.path),
             shared: false,
         });
         steps
@@ -274,7 +277,7 @@ impl<'a> Cgroup<'a> {
     fn directory(&self, controller: &'static str) -> Result<PathBuf, PlanError> {
         let mount = self.layout.controller(controller);
         let mount = mount.ok_or(PlanError::NoController(controller))?;
-        Ok(mount.join(&self.own))
+        Ok(mount.join(&self.path))
     }
 }
 
@@ -282,11 +285,13 @@ impl<'a> Cgroup<'a> {
 /// which is `parent`.
 #[must_use]
 pub fn cgroup_of(spec: &Spec, parent: &str) -> PathBuf {
-    parts(spec, parent).chain([spec.id.as_str()]).collect()
+    parent_components(spec, parent)
+        .chain([spec.id.as_str()])
+        .collect()
 }
 
 /// The names of the directories above the container's.
-fn parts<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item = &'a str> {
+fn parent_components<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item = &'a str> {
     let parent = spec.cgroup_parent.as_deref().unwrap_or(parent);
     parent.split('/').filter(|part| !part.is_empty())
 }
@@ -295,10 +300,15 @@ fn parts<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item = &'a str> {
 ///
 /// # Errors
 /// When the kernel has no such controller.
-pub fn update(spec: &Spec, new: &Limits, facts: &Facts, parent: &str) -> Result<Vec<HostStep>, PlanError> {
-    let group = Cgroup::new(spec, facts, parent)?;
-    let steps = changes(&spec.limits, new, facts.cgroup.is_v2()).into_iter();
-    let step = |(controller, file, value): Write| {
+pub fn update(
+    spec: &Spec,
+    new: &Limits,
+    features: &HostFeatures,
+    parent: &str,
+) -> Result<Vec<HostStep>, PlanError> {
+    let group = Cgroup::new(spec, features, parent)?;
+    let steps = changes(&spec.limits, new, features.cgroup.is_v2()).into_iter();
+    let step = |(controller, file, value): CgroupWrite| {
         let path = group.directory(controller)?.join(file);
         Ok(HostStep::WriteCgroup { path, value })
     };
@@ -306,24 +316,26 @@ pub fn update(spec: &Spec, new: &Limits, facts: &Facts, parent: &str) -> Result<
 }
 
 /// Only what differs; a limit that is gone is written as none.
-fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<Write> {
+fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
     let all = if v2 { limits_v2 } else { limits_v1 };
     let (before, after) = (all(old), all(new));
-    let value = |writes: &[Write], name: &str| {
+    let value = |writes: &[CgroupWrite], name: &str| {
         let found = writes.iter().find(|(_, file, _)| *file == name);
         found.map(|(_, _, value)| value.clone())
     };
-    let mut writes: Vec<Write> = after
+    let mut writes: Vec<CgroupWrite> = after
         .iter()
         .filter(|(_, file, new)| value(&before, file).as_ref() != Some(new))
         .cloned()
         .collect();
-    let gone = before.iter().filter(|(_, file, _)| value(&after, file).is_none());
+    let removed = before.iter().filter(|(_, file, _)| value(&after, file).is_none());
     writes.extend(
-        gone.filter_map(|(controller, file, _)| Some((*controller, *file, none_of(file)?.to_owned()))),
+        removed.filter_map(|(controller, file, _)| {
+            Some((*controller, *file, unlimited_value(file)?.to_owned()))
+        }),
     );
     // Memory alone never exceeds memory with swap: the wider one grows first, and shrinks last.
-    let place = |name: &str| writes.iter().position(|(_, file, _)| *file == name);
+    let index_of = |name: &str| writes.iter().position(|(_, file, _)| *file == name);
     let grows = match (old.memory_and_swap, new.memory_and_swap) {
         (Some(old), Some(new)) => new > old,
         (Some(_), None) => true,
@@ -331,8 +343,8 @@ fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<Write> {
     };
     if let (true, Some(memory), Some(both)) = (
         grows,
-        place("memory.limit_in_bytes"),
-        place("memory.memsw.limit_in_bytes"),
+        index_of("memory.limit_in_bytes"),
+        index_of("memory.memsw.limit_in_bytes"),
     ) {
         let both = writes.remove(both);
         writes.insert(memory, both);
@@ -341,7 +353,7 @@ fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<Write> {
 }
 
 /// What a file says without a limit; none for what cannot be taken back.
-fn none_of(file: &str) -> Option<&'static str> {
+fn unlimited_value(file: &str) -> Option<&'static str> {
     match file {
         "pids.max" | "memory.max" | "memory.swap.max" => Some("max"),
         "memory.limit_in_bytes" | "memory.memsw.limit_in_bytes" | "cpu.cfs_quota_us" => Some("-1"),
@@ -365,10 +377,10 @@ pub(crate) fn check(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanEr
 }
 
 /// Controller, file and value.
-type Write = (&'static str, &'static str, String);
+type CgroupWrite = (&'static str, &'static str, String);
 
 /// A new directory is unlimited, so the limit on memory alone is set before the one that includes swap.
-fn limits_v1(limits: &Limits) -> Vec<Write> {
+fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
     let quota = |quota: Option<u64>| quota.map_or_else(|| "-1".to_owned(), |quota| quota.to_string());
     let cpu = limits.cpu_quota;
     let number = |number: Option<u64>| number.map(|number| number.to_string());
@@ -403,7 +415,7 @@ fn limits_v1(limits: &Limits) -> Vec<Write> {
         ("blkio", io.0, io.1),
         ("pids", "pids.max", number(limits.pids)),
     ];
-    given(values)
+    with_value(values)
 }
 
 /// The file and the text of the weight of block devices. Docker's scale of 10 to 1000 is that of version 1.
@@ -418,7 +430,7 @@ fn io_weight(limits: &Limits) -> (&'static str, Option<String>) {
     }
 }
 
-fn limits_v2(limits: &Limits) -> Vec<Write> {
+fn limits_v2(limits: &Limits) -> Vec<CgroupWrite> {
     let swap = limits
         .memory_and_swap
         .map(|total| total.saturating_sub(limits.memory.unwrap_or(0)));
@@ -432,24 +444,28 @@ fn limits_v2(limits: &Limits) -> Vec<Write> {
         ("memory", "memory.max", number(limits.memory)),
         ("memory", "memory.swap.max", number(swap)),
         ("memory", "memory.low", number(limits.memory_reservation)),
-        ("cpu", "cpu.weight", number(limits.cpu_shares.map(weight))),
+        (
+            "cpu",
+            "cpu.weight",
+            number(limits.cpu_shares.map(shares_to_weight)),
+        ),
         ("cpu", "cpu.max", limits.cpu_quota.map(cpu)),
         ("cpuset", "cpuset.cpus", limits.cpuset_cpus.clone()),
         ("cpuset", "cpuset.mems", limits.cpuset_mems.clone()),
         ("io", io.0, io.1),
         ("pids", "pids.max", number(limits.pids)),
     ];
-    given(values)
+    with_value(values)
 }
 
-fn given<const N: usize>(values: [(&'static str, &'static str, Option<String>); N]) -> Vec<Write> {
+fn with_value<const N: usize>(values: [(&'static str, &'static str, Option<String>); N]) -> Vec<CgroupWrite> {
     let given = |(controller, file, value): (_, _, Option<String>)| Some((controller, file, value?));
     values.into_iter().filter_map(given).collect()
 }
 
 /// Shares (2 to 262144, 1024 by default) as a weight (1 to 10000, 100 by default): on the curve through these three
 /// points that the other runtimes use.
-fn weight(shares: u64) -> u64 {
+fn shares_to_weight(shares: u64) -> u64 {
     if shares <= 2 {
         return 1;
     }
@@ -457,12 +473,12 @@ fn weight(shares: u64) -> u64 {
         let log = f64::from(shares).log2();
         (log * log + 125.0 * log) / 612.0 - 7.0 / 34.0
     };
-    let wanted = exponent(u32::try_from(shares.min(262_144)).unwrap_or(262_144));
+    let target = exponent(u32::try_from(shares.min(262_144)).unwrap_or(262_144));
     let (mut low, mut high) = (1_u32, 10_000_u32);
     while low < high {
         let middle = low.midpoint(high);
         // A rounding error must not turn an exact result into the next one.
-        if f64::from(middle).log10() + 1e-9 < wanted {
+        if f64::from(middle).log10() + 1e-9 < target {
             low = middle + 1;
         } else {
             high = middle;
@@ -473,11 +489,11 @@ fn weight(shares: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{changes, weight};
+    use super::{changes, shares_to_weight};
     use crate::spec::Limits;
 
     #[test]
-    fn only_changes_are_written_in_an_order_that_the_kernel_takes() {
+    fn update_writes_only_changed_limits_in_valid_order() {
         let limits = |memory: u64, both: Option<u64>, pids: Option<u64>| Limits {
             memory: Some(memory),
             memory_and_swap: both,
@@ -510,8 +526,8 @@ mod tests {
     }
 
     #[test]
-    fn shares_as_weights() {
-        for (shares, wanted) in [
+    fn converts_cpu_shares_to_weights() {
+        for (shares, expected) in [
             (0, 1),
             (2, 1),
             (3, 2),
@@ -520,10 +536,10 @@ mod tests {
             (2048, 174),
             (262_144, 10_000),
         ] {
-            assert_eq!(weight(shares), wanted, "{shares}");
+            assert_eq!(shares_to_weight(shares), expected, "{shares}");
         }
-        assert_eq!(weight(u64::MAX), 10_000);
-        let all: Vec<u64> = (2..262_144).step_by(97).map(weight).collect();
+        assert_eq!(shares_to_weight(u64::MAX), 10_000);
+        let all: Vec<u64> = (2..262_144).step_by(97).map(shares_to_weight).collect();
         assert!(all.is_sorted());
     }
 }

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::facts::Facts;
-use crate::spec::{FoundDevice, Spec};
+use crate::host_features::HostFeatures;
+use crate::spec::{ResolvedDevice, Spec};
 use crate::step::{DeviceKind, DeviceRule, HostMount, MountFlags, Node, Propagation, StageStep};
 
 /// Name, major and minor number of every node.
@@ -29,11 +29,11 @@ const LINKS: [(&str, &str); 5] = [
 const NODE_MODE: u32 = 0o666;
 
 /// Nodes and links in `/dev`. In a user namespace no node can be made: those of the host are mounted.
-pub(crate) fn nodes(facts: &Facts, remapped: bool) -> Vec<StageStep> {
+pub(crate) fn nodes(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let node = |(name, major, minor): (&str, u32, u32)| {
         if remapped {
-            return bound(&dev.join(name), &dev.join(name));
+            return bind_device(&dev.join(name), &dev.join(name));
         }
         StageStep::MakeNode(Node {
             path: dev.join(name),
@@ -48,35 +48,35 @@ pub(crate) fn nodes(facts: &Facts, remapped: bool) -> Vec<StageStep> {
         text: text.to_owned(),
         path: dev.join(name),
     };
-    let core = facts.kcore.then_some(("core", "/proc/kcore"));
+    let core = features.kcore.then_some(("core", "/proc/kcore"));
     let nodes = NODES.into_iter().map(node);
     nodes.chain(LINKS.into_iter().chain(core).map(link)).collect()
 }
 
 /// Nodes of the host's devices, in directories that are made for them. What stands in `/dev` already stays.
-pub(crate) fn given(found: &[FoundDevice], remapped: bool) -> Vec<StageStep> {
+pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
-    let taken = |path: &Path| {
+    let is_reserved = |path: &Path| {
         let names = NODES
             .iter()
             .map(|(name, ..)| *name)
             .chain(LINKS.map(|(name, _)| name));
-        let own = ["core", "console", "pts", "shm", "mqueue"];
-        names.chain(own).any(|name| path == dev.join(name))
+        let reserved = ["core", "console", "pts", "shm", "mqueue"];
+        names.chain(reserved).any(|name| path == dev.join(name))
     };
     let mut steps = Vec::new();
-    for device in found.iter().filter(|device| !taken(&device.path)) {
+    for device in devices.iter().filter(|device| !is_reserved(&device.path)) {
         let parent = device
             .path
             .parent()
             .filter(|parent| *parent != dev && *parent != Path::new("/"));
-        let made = parent.map(|parent| StageStep::MakeDirectory {
+        let mkdir = parent.map(|parent| StageStep::MakeDirectory {
             path: parent.to_owned(),
             mode: 0o755,
         });
-        steps.extend(made.filter(|step| !steps.contains(step)));
+        steps.extend(mkdir.filter(|step| !steps.contains(step)));
         if remapped {
-            steps.push(bound(&device.source, &device.path));
+            steps.push(bind_device(&device.source, &device.path));
             continue;
         }
         steps.push(StageStep::MakeNode(Node {
@@ -92,7 +92,7 @@ pub(crate) fn given(found: &[FoundDevice], remapped: bool) -> Vec<StageStep> {
 }
 
 /// A node of the host, in its place in the container.
-fn bound(source: &Path, target: &Path) -> StageStep {
+fn bind_device(source: &Path, target: &Path) -> StageStep {
     StageStep::Bind(HostMount {
         source: source.to_owned(),
         target: target.to_owned(),
@@ -108,12 +108,12 @@ fn bound(source: &Path, target: &Path) -> StageStep {
 }
 
 /// The rules of a container: the common ones, its own, and those of its devices.
-pub(crate) fn rules_of(spec: &Spec, found: &[FoundDevice]) -> Vec<DeviceRule> {
-    let mut all = rules();
+pub(crate) fn rules_of(spec: &Spec, devices: &[ResolvedDevice]) -> Vec<DeviceRule> {
+    let mut all = default_rules();
     for rule in spec
         .device_rules
         .iter()
-        .chain(found.iter().map(|device| &device.rule))
+        .chain(devices.iter().map(|device| &device.rule))
     {
         if !all.contains(rule) {
             all.push(*rule);
@@ -123,7 +123,7 @@ pub(crate) fn rules_of(spec: &Spec, found: &[FoundDevice]) -> Vec<DeviceRule> {
 }
 
 /// What a container may do: use the harmless devices and its terminals, and make any node without being able to open it.
-fn rules() -> Vec<DeviceRule> {
+fn default_rules() -> Vec<DeviceRule> {
     /// `/dev/tty`, `/dev/console`, `/dev/ptmx` and the terminals behind it.
     const TERMINALS: [(u32, Option<u32>); 4] = [(5, Some(0)), (5, Some(1)), (5, Some(2)), (136, None)];
     let usable = |(major, minor): (u32, Option<u32>)| DeviceRule {
@@ -134,7 +134,7 @@ fn rules() -> Vec<DeviceRule> {
         write: true,
         mknod: true,
     };
-    let makeable = |kind: DeviceKind| DeviceRule {
+    let mknod_only = |kind: DeviceKind| DeviceRule {
         kind,
         major: None,
         minor: None,
@@ -148,13 +148,13 @@ fn rules() -> Vec<DeviceRule> {
         .map(|(_, major, minor)| (major, Some(minor)));
     let usable = harmless.chain(TERMINALS).map(usable);
     usable
-        .chain([DeviceKind::Character, DeviceKind::Block].map(makeable))
+        .chain([DeviceKind::Character, DeviceKind::Block].map(mknod_only))
         .collect()
 }
 
 /// What tells how busy the host is: hidden with the other paths.
-pub(crate) fn thermal_paths(facts: &Facts) -> impl Iterator<Item = PathBuf> {
-    facts
+pub(crate) fn thermal_paths(features: &HostFeatures) -> impl Iterator<Item = PathBuf> {
+    features
         .thermal_throttle
         .iter()
         .map(|cpu| PathBuf::from(format!("/sys/devices/system/cpu/cpu{cpu}/thermal_throttle")))

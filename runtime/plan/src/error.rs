@@ -42,12 +42,12 @@ pub enum PlanError {
         value: String,
     },
     /// CPUs or memory nodes that the host has not got.
-    #[error("Requested {what} are not available - requested {asked}, available: {available}")]
+    #[error("Requested {what} are not available - requested {requested}, available: {available}")]
     CpusetAbsent {
         /// `CPUs` or `memory nodes`.
         what: &'static str,
         /// As asked for.
-        asked: String,
+        requested: String,
         /// What there is.
         available: String,
     },
@@ -123,7 +123,7 @@ pub enum PlanError {
     MountRoot,
     /// What is wrong with a mount of a type.
     #[error("invalid mount config for type \"{kind}\": {reason}")]
-    MountOf {
+    InvalidMount {
         /// The type of the mount.
         kind: String,
         /// What is wrong.
@@ -183,7 +183,7 @@ pub enum PlanError {
     #[error(
         "container {id}: its seccomp profile refuses {call}, so nothing can begin in it safely while others may trace it"
     )]
-    NoBirth {
+    SeccompBlocksFork {
         /// Which container.
         id: String,
         /// The call that it takes.
@@ -197,10 +197,10 @@ pub enum PlanError {
     NoSuchGroup(String),
     /// A further group that the container does not know.
     #[error("Unable to find group {0}: no matching entries in group file")]
-    NoSuchFurtherGroup(String),
+    NoSuchSupplementaryGroup(String),
     /// A user or group number that does not fit.
     #[error("uid or gid {0:?} is out of range: 0 to 4294967294")]
-    AccountRange(String),
+    IdOutOfRange(String),
     /// More groups than the kernel takes.
     #[error("user {user:?} is in more than {limit} groups")]
     TooManyGroups {

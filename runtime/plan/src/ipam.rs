@@ -12,7 +12,7 @@ pub struct Pool {
     /// The first and the last address that can be given; none in a subnet that is too small.
     range: Option<(u32, u32)>,
     /// What is given to those who do not mind; the same unless somebody chose a part of it.
-    given: Option<(u32, u32)>,
+    dynamic_range: Option<(u32, u32)>,
     next: u32,
     taken: BTreeSet<u32>,
 }
@@ -27,7 +27,7 @@ impl Pool {
         let range = (first <= last).then_some((first, last));
         Self {
             range,
-            given: range,
+            dynamic_range: range,
             next: first,
             taken: BTreeSet::new(),
         }
@@ -36,17 +36,17 @@ impl Pool {
     /// The same for a network whose gateway is any address of it. With a part of the subnet, only addresses of that are
     /// given; any other can still be reserved. The kept addresses are given to nobody.
     #[must_use]
-    pub fn of_network(
+    pub fn with_range(
         (network, prefix_len): (Ipv4Addr, u8),
-        part: Option<(Ipv4Addr, u8)>,
-        kept: impl IntoIterator<Item = Ipv4Addr>,
+        ip_range: Option<(Ipv4Addr, u8)>,
+        excluded: impl IntoIterator<Item = Ipv4Addr>,
     ) -> Self {
         let (first, last) = bounds(network, prefix_len);
         let (first, last) = (first.saturating_add(1), last.saturating_sub(1));
         let range = (first <= last).then_some((first, last));
-        let given = match part {
-            Some((part, prefix_len)) => {
-                let (from, to) = bounds(part, prefix_len);
+        let dynamic_range = match ip_range {
+            Some((ip_range, prefix_len)) => {
+                let (from, to) = bounds(ip_range, prefix_len);
                 range
                     .map(|(first, last)| (first.max(from), last.min(to)))
                     .filter(|(first, last)| first <= last)
@@ -55,15 +55,15 @@ impl Pool {
         };
         Self {
             range,
-            given,
-            next: given.map_or(first, |(first, _)| first),
-            taken: kept.into_iter().map(u32::from).collect(),
+            dynamic_range,
+            next: dynamic_range.map_or(first, |(first, _)| first),
+            taken: excluded.into_iter().map(u32::from).collect(),
         }
     }
 
     /// Takes a free address; none when all are taken.
     pub fn allocate(&mut self) -> Option<Ipv4Addr> {
-        let (first, last) = self.given?;
+        let (first, last) = self.dynamic_range?;
         let found = self
             .free_in(self.next.max(first), last)
             .or_else(|| self.free_in(first, last))?;
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_subnet_is_given_out_completely() {
+    fn allocates_every_address_of_a_small_subnet() {
         let mut pool = Pool::new(address(8), 29);
         let all: Vec<Ipv4Addr> = std::iter::from_fn(|| pool.allocate()).collect();
         assert_eq!(all, (10..=14).map(address).collect::<Vec<_>>());
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_address_rests() {
+    fn released_address_is_reused_last() {
         let mut pool = Pool::new(address(0), 24);
         let first = pool.allocate().expect("free");
         pool.release(first);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_address_is_not_given() {
+    fn reserved_address_is_not_allocated() {
         let mut pool = Pool::new(address(0), 29);
         assert!(pool.reserve(address(3)));
         assert!(!pool.reserve(address(3)), "taken already");
@@ -176,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn a_network_gives_addresses_of_a_part_of_it() {
-        let mut pool = Pool::of_network(
+    fn allocation_is_restricted_to_the_ip_range() {
+        let mut pool = Pool::with_range(
             (address(0), 24),
             Some((address(16), 30)),
             [address(1), address(17)],
@@ -189,7 +189,7 @@ mod tests {
         assert!(pool.reserve(address(200)), "outside of the part");
         assert!(!pool.reserve(address(1)), "the gateway");
         assert!(!pool.reserve(address(0)) && !pool.reserve(address(255)));
-        let mut pool = Pool::of_network((address(0), 30), None, [address(2)]);
+        let mut pool = Pool::with_range((address(0), 30), None, [address(2)]);
         assert_eq!((pool.allocate(), pool.allocate()), (Some(address(1)), None));
     }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn extreme_subnets() {
+    fn handles_extreme_prefix_lengths() {
         for length in [30, 31, 32, 33, 255] {
             let mut pool = Pool::new(address(0), length);
             let free = std::iter::from_fn(|| pool.allocate()).count();
@@ -224,22 +224,22 @@ mod tests {
         for _ in 0..20_000 {
             match random.u8(..4) {
                 0 | 1 => match pool.allocate() {
-                    Some(given) => {
-                        assert!(given >= address(2) && given <= address(30));
-                        assert!(owned.insert(given), "{given} has an owner");
+                    Some(allocated) => {
+                        assert!(allocated >= address(2) && allocated <= address(30));
+                        assert!(owned.insert(allocated), "{allocated} has an owner");
                     }
                     None => assert_eq!(owned.len(), 29),
                 },
                 2 => {
                     let index = random.usize(..owned.len().max(1));
-                    if let Some(back) = owned.iter().nth(index).copied() {
-                        owned.remove(&back);
-                        pool.release(back);
+                    if let Some(released) = owned.iter().nth(index).copied() {
+                        owned.remove(&released);
+                        pool.release(released);
                     }
                 }
                 _ => {
-                    let wanted = address(random.u8(2..=30));
-                    assert_eq!(pool.reserve(wanted), owned.insert(wanted));
+                    let requested = address(random.u8(2..=30));
+                    assert_eq!(pool.reserve(requested), owned.insert(requested));
                 }
             }
         }

@@ -2,12 +2,12 @@
 
 #![forbid(unsafe_code)]
 
-mod birth;
 mod capabilities;
 mod cgroup;
 mod devices;
 mod error;
-mod facts;
+mod fork_order;
+mod host_features;
 pub mod ipam;
 mod lsm;
 mod mounts;
@@ -23,24 +23,24 @@ mod user;
 
 pub use cgroup::{cgroup_of, update};
 pub use error::PlanError;
-pub use facts::{Architecture, CgroupLayout, Facts, Hierarchy, IoWeight};
+pub use host_features::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeight};
 pub use lsm::{
-    AppArmor, Context, DEFAULT_PROFILE, Labels, Relabel, Selinux, level_of, may_be_relabelled, mount_label,
-    shown_profile,
+    AppArmor, DEFAULT_PROFILE, Relabel, Selinux, SelinuxContext, SelinuxLabels, level_of, may_be_relabelled,
+    mount_label, reported_profile,
 };
-pub use mounts::OWN_FILES;
+pub use mounts::GENERATED_ETC_FILES;
 pub use network::{hosts, port_steps, resolv_conf};
 pub use plan::{account, plan, plan_exec};
-pub use remap::{IdMap, IdRange, LEAST_IDS, NOBODY, RangeError, range_of};
+pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, RangeError, find_subid_range};
 pub use resolve::{
-    Given, MASKED_PATHS, READ_ONLY_PATHS, named, resolve, resolve_exec, resolve_update, resolve_with,
-    volume_name,
+    MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, referenced_containers, resolve, resolve_exec,
+    resolve_update, resolve_with, volume_name,
 };
-pub use seccomp::{front_filter, unknown_calls};
+pub use seccomp::{front_filter, unknown_syscalls};
 pub use spec::{
-    CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, FoundDevice, Ipc,
-    Limits, LinkedHost, Log, MountSource, Network, Placement, PublishedPort, Sharing, Spec, UserMount,
-    VolumeMount,
+    CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, Ipc, Limits,
+    LinkedHost, Log, MountSource, NamespaceMode, Network, Placement, PublishedPort, ResolvedDevice, Spec,
+    UserMount, VolumeMount,
 };
 pub use step::{
     Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, Endpoint6, HostMount, HostStep,

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::spec::Spec;
 use crate::step::{MountOption, StageStep};
 
@@ -28,14 +28,14 @@ pub struct AppArmor {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selinux {
     /// Of their processes; none where the policy knows no containers.
-    pub process: Option<Context>,
+    pub process: Option<SelinuxContext>,
     /// Of their files.
-    pub file: Option<Context>,
+    pub file: Option<SelinuxContext>,
 }
 
 /// `user:role:type[:level]`
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Context {
+pub struct SelinuxContext {
     user: String,
     role: String,
     kind: String,
@@ -44,7 +44,7 @@ pub struct Context {
 
 /// The labels of a container, as text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Labels {
+pub struct SelinuxLabels {
     /// Of its processes; empty for those of whoever starts it.
     pub process: String,
     /// Of its files.
@@ -67,10 +67,10 @@ const SHARED_LEVEL: &str = "s0";
 const CATEGORIES: u32 = 1022;
 
 /// The level of the files of a container that has no label.
-const NOBODYS_LEVEL: &str = "s0:c1022,c1023";
+const RESERVED_LEVEL: &str = "s0:c1022,c1023";
 
 /// The longest context, in bytes; the kernel's own limit for an attribute is a page.
-const LONGEST: usize = 1024;
+const MAX_CONTEXT_BYTES: usize = 1024;
 
 /// What belongs to the host as a whole: no container gets it under a label of its own. The list of docker's library.
 const NEVER_RELABELLED: [&str; 24] = [
@@ -100,20 +100,20 @@ const NEVER_RELABELLED: [&str; 24] = [
     "/var/log",
 ];
 
-impl Context {
+impl SelinuxContext {
     /// Takes a context apart; none for what is none.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let plain = |part: &str| !part.is_empty() && part.bytes().all(is_plain);
+        let is_valid = |part: &str| !part.is_empty() && part.bytes().all(is_context_char);
         let mut parts = text.splitn(4, ':');
-        let mut part = || parts.next().filter(|part| plain(part)).map(ToOwned::to_owned);
+        let mut part = || parts.next().filter(|part| is_valid(part)).map(ToOwned::to_owned);
         let (user, role, kind) = (part()?, part()?, part()?);
         let level = match parts.next() {
             None => None,
-            Some(level) if plain(level) => Some(level.to_owned()),
+            Some(level) if is_valid(level) => Some(level.to_owned()),
             Some(_) => return None,
         };
-        (text.len() <= LONGEST).then_some(Self {
+        (text.len() <= MAX_CONTEXT_BYTES).then_some(Self {
             user,
             role,
             kind,
@@ -122,7 +122,7 @@ impl Context {
     }
 
     /// The same at another level.
-    fn at(&self, level: &str) -> Self {
+    fn with_level(&self, level: &str) -> Self {
         Self {
             level: Some(level.to_owned()),
             ..self.clone()
@@ -131,11 +131,11 @@ impl Context {
 }
 
 /// What contexts are written with.
-fn is_plain(byte: u8) -> bool {
+fn is_context_char(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.,:".contains(&byte)
 }
 
-impl Display for Context {
+impl Display for SelinuxContext {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{}:{}:{}", self.user, self.role, self.kind)?;
         match &self.level {
@@ -150,14 +150,14 @@ impl Display for Context {
 /// # Errors
 /// When the one that was asked for is not loaded.
 pub(crate) fn profile<'a>(
-    asked: Option<&'a str>,
+    requested: Option<&'a str>,
     privileged: bool,
-    facts: &'a Facts,
+    features: &'a HostFeatures,
 ) -> Result<Option<&'a str>, PlanError> {
-    let Some(host) = &facts.apparmor else {
+    let Some(host) = &features.apparmor else {
         return Ok(None);
     };
-    match asked {
+    match requested {
         Some(UNCONFINED) => Ok(None),
         Some(name) if host.profiles.contains(name) => Ok(Some(name)),
         Some(name) => Err(PlanError::NoProfile(name.to_owned())),
@@ -168,11 +168,11 @@ pub(crate) fn profile<'a>(
 
 /// What an inspect document says about the profile.
 #[must_use]
-pub fn shown_profile<'a>(spec: &'a Spec, facts: &'a Facts) -> &'a str {
-    match (&facts.apparmor, &spec.apparmor) {
+pub fn reported_profile<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a str {
+    match (&features.apparmor, &spec.apparmor) {
         (None, _) => "",
         (Some(_), Some(name)) => name,
-        (Some(_), None) => profile(None, spec.privileged, facts)
+        (Some(_), None) => profile(None, spec.privileged, features)
             .ok()
             .flatten()
             .unwrap_or(UNCONFINED),
@@ -181,8 +181,8 @@ pub fn shown_profile<'a>(spec: &'a Spec, facts: &'a Facts) -> &'a str {
 
 /// The label of the mounts of a container, where the host has SELinux.
 #[must_use]
-pub fn mount_label<'a>(spec: &'a Spec, facts: &Facts) -> Option<&'a str> {
-    facts.selinux.as_ref()?;
+pub fn mount_label<'a>(spec: &'a Spec, features: &HostFeatures) -> Option<&'a str> {
+    features.selinux.as_ref()?;
     let labels = spec.labels.as_ref()?;
     Some(labels.mount.as_str()).filter(|label| !label.is_empty())
 }
@@ -191,11 +191,11 @@ pub fn mount_label<'a>(spec: &'a Spec, facts: &Facts) -> Option<&'a str> {
 ///
 /// # Errors
 /// When the profile is not loaded.
-pub(crate) fn steps(spec: &Spec, facts: &Facts) -> Result<Vec<StageStep>, PlanError> {
-    let label = spec.labels.as_ref().filter(|_| facts.selinux.is_some());
+pub(crate) fn steps(spec: &Spec, features: &HostFeatures) -> Result<Vec<StageStep>, PlanError> {
+    let label = spec.labels.as_ref().filter(|_| features.selinux.is_some());
     let label = label.map(|labels| labels.process.clone());
     let label = label.filter(|label| !label.is_empty());
-    let profile = profile(spec.apparmor.as_deref(), spec.privileged, facts)?;
+    let profile = profile(spec.apparmor.as_deref(), spec.privileged, features)?;
     let profile = profile.map(|profile| StageStep::AppArmorProfile {
         profile: profile.to_owned(),
     });
@@ -204,14 +204,16 @@ pub(crate) fn steps(spec: &Spec, facts: &Facts) -> Result<Vec<StageStep>, PlanEr
 }
 
 /// The option that gives all files of a mount one label.
-pub(crate) fn mount_option(spec: &Spec, facts: &Facts) -> Option<MountOption> {
-    mount_label(spec, facts).map(|label| MountOption::new("context", label))
+pub(crate) fn mount_option(spec: &Spec, features: &HostFeatures) -> Option<MountOption> {
+    mount_label(spec, features).map(|label| MountOption::new("context", label))
 }
 
 /// The label of files of the host that a container gets.
-pub(crate) fn file_label(label: &str, how: Relabel) -> String {
-    match (how, Context::parse(label)) {
-        (Relabel::Shared, Some(context)) if context.level.is_some() => context.at(SHARED_LEVEL).to_string(),
+pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
+    match (mode, SelinuxContext::parse(label)) {
+        (Relabel::Shared, Some(context)) if context.level.is_some() => {
+            context.with_level(SHARED_LEVEL).to_string()
+        }
         _ => label.to_owned(),
     }
 }
@@ -252,7 +254,7 @@ pub(crate) fn labels(
     host: &Selinux,
     options: &[String],
     level: impl FnOnce() -> Option<String>,
-) -> Result<Option<Labels>, PlanError> {
+) -> Result<Option<SelinuxLabels>, PlanError> {
     let disabled = options.iter().any(|option| option == "disable");
     let (Some(process), Some(file)) = (&host.process, &host.file) else {
         return if disabled || options.is_empty() {
@@ -264,20 +266,20 @@ pub(crate) fn labels(
         };
     };
     if disabled {
-        return Ok(Some(Labels {
+        return Ok(Some(SelinuxLabels {
             process: String::new(),
-            mount: file.at(NOBODYS_LEVEL).to_string(),
+            mount: file.with_level(RESERVED_LEVEL).to_string(),
         }));
     }
     let (mut process, mut file) = (process.clone(), file.clone());
     if process.level.is_some() && !options.iter().any(|option| option.starts_with("level:")) {
         let level = level().ok_or(PlanError::Limit("no pair of SELinux categories is free"))?;
-        (process, file) = (process.at(&level), file.at(&level));
+        (process, file) = (process.with_level(&level), file.with_level(&level));
     }
     for option in options {
         let bad = || PlanError::SecurityOption(format!("label={option}"));
         let (name, value) = option.split_once(':').ok_or_else(bad)?;
-        let fits = |byte| is_plain(byte) && (name == "level" || byte != b':');
+        let fits = |byte| is_context_char(byte) && (name == "level" || byte != b':');
         let value = Some(value).filter(|value| !value.is_empty() && value.bytes().all(fits));
         let value = value.ok_or_else(bad)?.to_owned();
         match name {
@@ -285,24 +287,24 @@ pub(crate) fn labels(
             "role" => process.role = value,
             "type" => process.kind = value,
             "filetype" => file.kind = value,
-            "level" => (process, file) = (process.at(&value), file.at(&value)),
+            "level" => (process, file) = (process.with_level(&value), file.with_level(&value)),
             _ => return Err(bad()),
         }
     }
-    Ok(Some(Labels {
+    Ok(Some(SelinuxLabels {
         process: process.to_string(),
         mount: file.to_string(),
     }))
 }
 
 /// The options that come to the label of another container, whose processes or memory are shared.
-pub(crate) fn same_as(label: &str) -> Vec<String> {
-    let Some(Context {
+pub(crate) fn options_for_label(label: &str) -> Vec<String> {
+    let Some(SelinuxContext {
         user,
         role,
         kind,
         level,
-    }) = Context::parse(label)
+    }) = SelinuxContext::parse(label)
     else {
         return Vec::new();
     };
@@ -318,7 +320,7 @@ pub(crate) fn same_as(label: &str) -> Vec<String> {
 /// The level in a label.
 #[must_use]
 pub fn level_of(label: &str) -> Option<String> {
-    Context::parse(label)?.level
+    SelinuxContext::parse(label)?.level
 }
 
 #[cfg(test)]

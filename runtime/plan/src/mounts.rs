@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cgroup::{self, Cgroup};
 use crate::devices;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::lsm::{self, Relabel};
 use crate::sharing;
 use crate::spec::{Ipc, MountSource, Placement, Spec, UserMount, VolumeMount};
@@ -17,17 +17,17 @@ const TTY_GROUP: &str = "5";
 const DEV_SIZE: &str = "65536k";
 
 /// Where a container has the program that reaps and passes signals on, and what that needs.
-const INIT: &str = "/sbin/.berth-init";
+const INIT_DIR: &str = "/sbin/.berth-init";
 
 /// Files of the container's own directory, and where they appear.
-pub const OWN_FILES: [(&str, &str); 3] = [
+pub const GENERATED_ETC_FILES: [(&str, &str); 3] = [
     ("resolv.conf", "/etc/resolv.conf"),
     ("hostname", "/etc/hostname"),
     ("hosts", "/etc/hosts"),
 ];
 
 /// How mounts are flagged that hold no programs and no devices.
-pub(crate) fn system_mount() -> MountFlags {
+pub(crate) fn system_mount_flags() -> MountFlags {
     MountFlags {
         nosuid: true,
         nodev: true,
@@ -39,30 +39,30 @@ pub(crate) fn system_mount() -> MountFlags {
 /// Everything between attaching the root and pivoting to it.
 pub(crate) fn stage_steps(
     spec: &Spec,
-    facts: &Facts,
+    features: &HostFeatures,
     placement: &Placement,
     group: &Cgroup<'_>,
 ) -> Vec<StageStep> {
-    let given_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
-    let replaced = |target: &str| given_at(Path::new(target)).is_some();
+    let user_mount_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
+    let replaced = |target: &str| user_mount_at(Path::new(target)).is_some();
     // Devices of the host come with terminals, queues and memory.
-    let host_devices = given_at(Path::new(DEV));
+    let host_devices = user_mount_at(Path::new(DEV));
     let mut steps = Vec::new();
     for mut mount in system_mounts(spec) {
-        if LABELLED.contains(&mount.kind.as_str()) {
-            mount.options.extend(lsm::mount_option(spec, facts));
+        if LABELED_FS_TYPES.contains(&mount.kind.as_str()) {
+            mount.options.extend(lsm::mount_option(spec, features));
         }
         if let Some(devices) = host_devices.filter(|_| mount.target == Path::new(DEV)) {
             steps.push(user_mount(devices, placement));
             continue;
         }
-        let is_hosts = host_devices.is_some()
+        let is_from_host = host_devices.is_some()
             && mount.target.starts_with(DEV)
             && (mount.target != Path::new(SHM) || spec.ipc == Ipc::Private);
-        if is_hosts || replaced(&mount.target.to_string_lossy()) {
+        if is_from_host || replaced(&mount.target.to_string_lossy()) {
             continue;
         }
-        if mount.target == Path::new(PROC) && sharing::processes(spec) {
+        if mount.target == Path::new(PROC) && sharing::joins_pid_namespace(spec) {
             steps.push(StageStep::SharedProcesses);
             continue;
         }
@@ -74,26 +74,26 @@ pub(crate) fn stage_steps(
         // Its file system is there already, without a label, and takes no other one.
         let queue = (mount.kind == "mqueue").then(|| mount.target.clone());
         steps.push(StageStep::Mount(mount));
-        if let (Some(path), Some(label)) = (queue, lsm::mount_label(spec, facts)) {
+        if let (Some(path), Some(label)) = (queue, lsm::mount_label(spec, features)) {
             let label = label.to_owned();
             steps.push(StageStep::FileLabel { path, label });
         }
-        if is_sys && !replaced(cgroup::TARGET) {
-            let view = group.view().into_iter();
-            steps.extend(view.map(|step| labelled(step, spec, facts)));
+        if is_sys && !replaced(cgroup::CGROUP_MOUNT_POINT) {
+            let cgroup_steps = group.mount_steps().into_iter();
+            steps.extend(cgroup_steps.map(|step| with_mount_label(step, spec, features)));
         }
     }
-    let remapped = sharing::users(spec, facts).is_some();
+    let remapped = sharing::id_map(spec, features).is_some();
     if host_devices.is_none() {
-        steps.extend(devices::nodes(facts, remapped));
-        steps.extend(devices::given(&placement.devices, remapped));
+        steps.extend(devices::nodes(features, remapped));
+        steps.extend(devices::host_device_steps(&placement.devices, remapped));
     }
-    let given = by_depth(spec, placement).into_iter();
-    steps.extend(given.map(|step| labelled(step, spec, facts)));
+    let user_steps = sorted_user_mounts(spec, placement).into_iter();
+    steps.extend(user_steps.map(|step| with_mount_label(step, spec, features)));
     if spec.init {
         steps.push(StageStep::Bind(HostMount {
             source: placement.init_dir.clone(),
-            target: PathBuf::from(INIT),
+            target: PathBuf::from(INIT_DIR),
             recursive: false,
             flags: MountFlags {
                 read_only: true,
@@ -109,66 +109,66 @@ pub(crate) fn stage_steps(
 }
 
 /// File systems that are the container's own, and take a label when they are mounted.
-const LABELLED: [&str; 2] = ["tmpfs", "devpts"];
+const LABELED_FS_TYPES: [&str; 2] = ["tmpfs", "devpts"];
 
 /// A mount with the label of the container, if it takes one.
-fn labelled(mut step: StageStep, spec: &Spec, facts: &Facts) -> StageStep {
+fn with_mount_label(mut step: StageStep, spec: &Spec, features: &HostFeatures) -> StageStep {
     if let StageStep::Mount(mount) = &mut step
-        && LABELLED.contains(&mount.kind.as_str())
+        && LABELED_FS_TYPES.contains(&mount.kind.as_str())
     {
-        mount.options.extend(lsm::mount_option(spec, facts));
+        mount.options.extend(lsm::mount_option(spec, features));
     }
     step
 }
 
 /// Files of the host that get the label of the container: its own, its volumes, and what was asked for.
-pub(crate) fn relabelled(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<HostStep> {
-    let Some(label) = lsm::mount_label(spec, facts) else {
+pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
+    let Some(label) = lsm::mount_label(spec, features) else {
         return Vec::new();
     };
-    let relabel = |path: PathBuf, how| HostStep::Relabel {
+    let relabel = |path: PathBuf, relabel_mode| HostStep::Relabel {
         path,
-        label: lsm::file_label(label, how),
+        label: lsm::file_label(label, relabel_mode),
     };
     // Those of a network that is joined are the other container's too.
-    let (directory, how) = match &placement.joined_dir {
+    let (directory, relabel_mode) = match &placement.joined_dir {
         Some(directory) => (directory, Relabel::Shared),
         None => (&placement.container_dir, Relabel::Private),
     };
-    let own = OWN_FILES
+    let etc_files = GENERATED_ETC_FILES
         .iter()
-        .map(|(name, _)| relabel(directory.join(name), how));
+        .map(|(name, _)| relabel(directory.join(name), relabel_mode));
     let init = spec
         .init
         .then(|| relabel(placement.init_dir.clone(), Relabel::Shared));
-    let given = spec
+    let user_mounts = spec
         .mounts
         .iter()
         .filter_map(|mount| match (&mount.source, mount.relabel) {
-            (MountSource::Host { path, .. }, Some(how)) => Some(relabel(path.clone(), how)),
+            (MountSource::Host { path, .. }, Some(relabel_mode)) => Some(relabel(path.clone(), relabel_mode)),
             // Docker does so for every volume.
-            (MountSource::Volume(volume), how) => {
-                let how = how.unwrap_or(Relabel::Shared);
-                Some(relabel(volume_path(volume, placement), how))
+            (MountSource::Volume(volume), relabel_mode) => {
+                let relabel_mode = relabel_mode.unwrap_or(Relabel::Shared);
+                Some(relabel(volume_path(volume, placement), relabel_mode))
             }
             (MountSource::Host { .. }, None) | (MountSource::Tmpfs { .. }, _) => None,
         });
-    own.chain(init).chain(given).collect()
+    etc_files.chain(init).chain(user_mounts).collect()
 }
 
 /// The command, run by the init program, which is started by the loader that is beside it: nothing of the image is used.
-pub(crate) fn init(command: Command) -> Command {
-    let own = |name: &str| format!("{INIT}/{name}");
+pub(crate) fn wrap_with_init(command: Command) -> Command {
+    let init_path = |name: &str| format!("{INIT_DIR}/{name}");
     let mut argv = vec![
-        own("loader"),
+        init_path("loader"),
         "--library-path".to_owned(),
-        INIT.to_owned(),
-        own("run"),
+        INIT_DIR.to_owned(),
+        init_path("run"),
     ];
     argv.extend(["__init".to_owned(), "--".to_owned()]);
     argv.extend(command.argv);
     Command {
-        candidates: vec![own("loader")],
+        candidates: vec![init_path("loader")],
         argv,
         env: command.env,
     }
@@ -184,15 +184,15 @@ const DEV: &str = "/dev";
 const SHM: &str = "/dev/shm";
 
 /// Its own, or that of whoever it shares memory with.
-fn shared_memory(spec: &Spec, own: NewMount) -> Option<StageStep> {
+fn shared_memory(spec: &Spec, private: NewMount) -> Option<StageStep> {
     match &spec.ipc {
-        Ipc::Private | Ipc::Shareable => Some(StageStep::Mount(own)),
+        Ipc::Private | Ipc::Shareable => Some(StageStep::Mount(private)),
         Ipc::WithoutMemory => None,
         Ipc::Host => Some(StageStep::Bind(HostMount {
             source: PathBuf::from(SHM),
             target: PathBuf::from(SHM),
             recursive: false,
-            flags: system_mount(),
+            flags: system_mount_flags(),
             propagation: Propagation::Private,
             top_only: false,
         })),
@@ -202,8 +202,8 @@ fn shared_memory(spec: &Spec, own: NewMount) -> Option<StageStep> {
 
 /// The container's own files and the mounts of the user, a directory before what is mounted in it. A file of the
 /// container's own gives way to a mount of the user on the same place.
-fn by_depth(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
-    let own = OWN_FILES.into_iter().map(|(name, target)| UserMount {
+fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
+    let generated = GENERATED_ETC_FILES.into_iter().map(|(name, target)| UserMount {
         target: PathBuf::from(target),
         flags: MountFlags {
             read_only: spec.readonly_rootfs,
@@ -222,10 +222,11 @@ fn by_depth(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
         },
         relabel: None,
     });
-    let own = own.filter(|own| spec.mounts.iter().all(|mount| mount.target != own.target));
+    let generated =
+        generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
     // Devices of the host are there already.
-    let given = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
-    let mut mounts: Vec<UserMount> = own.chain(given.cloned()).collect();
+    let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
+    let mut mounts: Vec<UserMount> = generated.chain(user_mounts.cloned()).collect();
     mounts.sort_by_key(|mount| mount.target.components().count());
     mounts.iter().map(|mount| user_mount(mount, placement)).collect()
 }
@@ -251,11 +252,11 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
     // Terminals are devices.
     let terminals = MountFlags {
         nodev: false,
-        ..system_mount()
+        ..system_mount_flags()
     };
     let read_only = MountFlags {
         read_only: !spec.privileged,
-        ..system_mount()
+        ..system_mount_flags()
     };
     let shm_size = spec.shm_size.to_string();
     let terminal_options = [
@@ -267,7 +268,7 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
     let mut pts = mount("devpts", "devpts", "/dev/pts", terminals, &terminal_options);
     pts.options[0] = MountOption::flag("newinstance");
     vec![
-        mount("proc", "proc", PROC, system_mount(), &[]),
+        mount("proc", "proc", PROC, system_mount_flags(), &[]),
         mount(
             "tmpfs",
             "tmpfs",
@@ -277,12 +278,12 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
         ),
         pts,
         mount("sysfs", "sysfs", "/sys", read_only, &[]),
-        mount("mqueue", "mqueue", "/dev/mqueue", system_mount(), &[]),
+        mount("mqueue", "mqueue", "/dev/mqueue", system_mount_flags(), &[]),
         mount(
             "tmpfs",
             "shm",
             "/dev/shm",
-            system_mount(),
+            system_mount_flags(),
             &[("mode", "1777"), ("size", &shm_size)],
         ),
     ]

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
 use crate::sharing;
 use crate::spec::{LinkedHost, Network, Placement, PublishedPort, Spec};
@@ -13,17 +13,17 @@ use crate::step::{Endpoint, HostStep, StageStep};
 const FILE_MODE: u32 = 0o644;
 
 /// What every `/etc/hosts` begins with.
-const HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
+const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
     ff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
 /// Settings of a network of its own: everybody may ping and may serve ports below 1024.
-const SETTINGS: [(&str, &str); 2] = [
-    (PING, "0 2147483647"),
+const DEFAULT_SYSCTLS: [(&str, &str); 2] = [
+    (PING_GROUP_RANGE, "0 2147483647"),
     ("net/ipv4/ip_unprivileged_port_start", "0"),
 ];
 
 /// Who may ping without a right.
-const PING: &str = "net/ipv4/ping_group_range";
+const PING_GROUP_RANGE: &str = "net/ipv4/ping_group_range";
 
 /// Where the engine's resolver answers in a container's network.
 const RESOLVER: &str = "127.0.0.11";
@@ -34,7 +34,7 @@ const RESOLVER_OPTION: &str = "ndots:0";
 /// Makes sure that what was chosen fits the container.
 pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
     let on_bridge = spec.network == Network::Bridge;
-    let misfit = |reason| {
+    let mismatch = |reason| {
         Err(PlanError::Placement {
             id: spec.id.clone(),
             reason,
@@ -42,27 +42,27 @@ pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError>
     };
     let connected = placement.network.is_some();
     if (connected && !on_bridge) || (!connected && !placement.more_networks.is_empty()) {
-        return misfit("an address was chosen without the bridge, or a second one without a first");
+        return mismatch("an address was chosen without the bridge, or a second one without a first");
     }
     let joined = spec.network == Network::Joined;
     if spec.network_of.is_some() != joined || placement.joined_dir.is_some() != joined {
-        return misfit("a network is joined without the container that has it");
+        return mismatch("a network is joined without the container that has it");
     }
     if !placement.ports.is_empty() && !connected {
-        return misfit("ports are published without the bridge");
+        return mismatch("ports are published without the bridge");
     }
     if placement.ports.iter().any(|port| port.host_port == 0) {
-        return misfit("the host's side of a published port was not chosen");
+        return mismatch("the host's side of a published port was not chosen");
     }
     Ok(())
 }
 
 /// Files, then ports and namespace, then what leads from the one to the other.
-pub(crate) fn host_steps(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<HostStep> {
+pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
     let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve).collect();
     // A network belongs to the users that it is made for.
-    let own = matches!(spec.network, Network::Bridge | Network::None);
-    let users = sharing::users(spec, facts).filter(|_| own);
+    let has_private_network = matches!(spec.network, Network::Bridge | Network::None);
+    let users = sharing::id_map(spec, features).filter(|_| has_private_network);
     steps.extend(users.map(|map| HostStep::Users { map }));
     match (&placement.network, spec.network) {
         (Some(endpoint), _) => {
@@ -117,7 +117,7 @@ fn publish(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
 }
 
 /// The container's own files.
-pub(crate) fn files(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<HostStep> {
+pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
     if placement.joined_dir.is_some() {
         // Those of the container whose network it is.
         return Vec::new();
@@ -126,7 +126,7 @@ pub(crate) fn files(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<Ho
         path: placement.container_dir.join(name),
         mode: FILE_MODE,
         content,
-        owner: sharing::users(spec, facts).map(IdMap::root),
+        owner: sharing::id_map(spec, features).map(IdMap::root),
     };
     vec![
         file("hosts", {
@@ -154,20 +154,20 @@ pub(crate) fn enter(spec: &Spec) -> Option<StageStep> {
 }
 
 /// Kernel settings: the defaults of an own network unless the user set them, then the user's.
-pub(crate) fn settings(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<StageStep> {
+pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<StageStep> {
     // Without an IPv6 subnet nobody's router advertisements are to be believed.
     let endpoints = placement.network.iter().chain(&placement.more_networks);
-    let ipv4_only = endpoints.filter(|endpoint| facts.ipv6 && endpoint.ipv6.is_none());
+    let ipv4_only = endpoints.filter(|endpoint| features.ipv6 && endpoint.ipv6.is_none());
     let ipv6: Vec<String> = ipv4_only
         .map(|endpoint| format!("net/ipv6/conf/{}/disable_ipv6", endpoint.interface))
         .collect();
     let ipv6 = ipv6.iter().map(|name| (name.as_str(), "1"));
     let own_network = matches!(spec.network, Network::Bridge | Network::None);
     // The range of all groups is more than the groups of a user namespace.
-    let fits = |name: &str| name != PING || sharing::users(spec, facts).is_none();
-    let defaults = SETTINGS
+    let applies = |name: &str| name != PING_GROUP_RANGE || sharing::id_map(spec, features).is_none();
+    let defaults = DEFAULT_SYSCTLS
         .into_iter()
-        .filter(|(name, _)| own_network && fits(name))
+        .filter(|(name, _)| own_network && applies(name))
         .chain(ipv6);
     let defaults = defaults
         .filter(|(name, _)| spec.sysctls.iter().all(|(own, _)| own != name))
@@ -187,12 +187,12 @@ pub fn hosts<'a>(
     links: &[LinkedHost],
     host: Ipv4Addr,
 ) -> String {
-    let mut text = HOSTS.to_owned();
+    let mut text = DEFAULT_HOSTS.to_owned();
     for extra in &spec.extra_hosts {
-        line(&mut text, extra.address.unwrap_or(IpAddr::V4(host)), &extra.name);
+        push_hosts_line(&mut text, extra.address.unwrap_or(IpAddr::V4(host)), &extra.name);
     }
     for link in links {
-        line(&mut text, IpAddr::V4(link.address), &link.names);
+        push_hosts_line(&mut text, IpAddr::V4(link.address), &link.names);
     }
     let mut names = spec.hostname.clone();
     if !spec.domainname.is_empty() {
@@ -203,46 +203,46 @@ pub fn hosts<'a>(
         names = format!("{names} {short}");
     }
     for endpoint in endpoints {
-        line(&mut text, IpAddr::V4(endpoint.address), &names);
+        push_hosts_line(&mut text, IpAddr::V4(endpoint.address), &names);
         if let Some(ipv6) = &endpoint.ipv6 {
-            line(&mut text, IpAddr::V6(ipv6.address), &names);
+            push_hosts_line(&mut text, IpAddr::V6(ipv6.address), &names);
         }
     }
     text
 }
 
-fn line(text: &mut String, address: IpAddr, names: &str) {
+fn push_hosts_line(text: &mut String, address: IpAddr, names: &str) {
     text.push_str(&format!("{address}\t{names}\n"));
 }
 
 /// What `/etc/resolv.conf` of a container says: the host's file with what the user replaced. Name servers on the host's loopback cannot be reached from another
 /// network and are left out there. With the engine's resolver it is the only server: it asks the others.
 #[must_use]
-pub fn resolv_conf(spec: &Spec, of_host: &str, resolver: bool) -> String {
-    let words = |kind: &'static str| {
-        of_host
+pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
+    let fields = |kind: &'static str| {
+        host_file
             .lines()
             .map(|line| line.split_whitespace())
-            .filter_map(move |mut words| (words.next() == Some(kind)).then_some(words))
+            .filter_map(move |mut fields| (fields.next() == Some(kind)).then_some(fields))
     };
     let reachable = |address: &IpAddr| spec.network == Network::Host || !address.is_loopback();
     let servers: Vec<IpAddr> = if spec.dns.servers.is_empty() {
-        let servers = words("nameserver").filter_map(|mut words| words.next()?.parse().ok());
+        let servers = fields("nameserver").filter_map(|mut fields| fields.next()?.parse().ok());
         servers.filter(reachable).collect()
     } else {
         spec.dns.servers.clone()
     };
-    let list = |own: &[String], kind: &'static str| -> Vec<String> {
-        if own.is_empty() {
+    let list = |overrides: &[String], kind: &'static str| -> Vec<String> {
+        if overrides.is_empty() {
             // The last line counts.
-            words(kind)
+            fields(kind)
                 .next_back()
                 .into_iter()
                 .flatten()
                 .map(ToOwned::to_owned)
                 .collect()
         } else {
-            own.to_vec()
+            overrides.to_vec()
         }
     };
     let mut search = list(&spec.dns.search, "search");

@@ -15,31 +15,31 @@ use std::path::PathBuf;
 
 use crate::cgroup::Cgroup;
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
 use crate::spec::{ExecPlacement, ExecSpec, Placement, Spec};
 use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, Stdin};
 use crate::user::{Account, Accounts};
-use crate::{birth, capabilities, devices, lsm, mounts, network, seccomp, sharing};
+use crate::{capabilities, devices, fork_order, lsm, mounts, network, seccomp, sharing};
 
 /// What a terminal is taken for unless somebody says otherwise; Docker's.
-const TERM: &str = "TERM=xterm";
+const DEFAULT_TERM: &str = "TERM=xterm";
 
 /// Directories of `PATH` that are searched; nobody has more, and the stage opens nothing beyond its plan.
-const MAX_SEARCH: usize = 256;
+const MAX_PATH_DIRS: usize = 256;
 
 /// Decides what it takes to start a container.
 ///
 /// # Errors
 /// Users and groups that the container does not know, and a placement that does not fit.
-pub fn plan(spec: &Spec, facts: &Facts, placement: &Placement) -> Result<Plan, PlanError> {
+pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Result<Plan, PlanError> {
     check(spec, placement)?;
     let accounts = Accounts {
         passwd: &placement.passwd,
         group: &placement.group,
     };
     let account = accounts.find(&spec.user, &spec.groups)?;
-    let group = Cgroup::new(spec, facts, &placement.cgroup_parent)?.with_devices(&placement.devices);
+    let group = Cgroup::new(spec, features, &placement.cgroup_parent)?.with_devices(&placement.devices);
     let log = spec.log;
     Ok(Plan {
         version: PLAN_VERSION,
@@ -49,10 +49,10 @@ pub fn plan(spec: &Spec, facts: &Facts, placement: &Placement) -> Result<Plan, P
             .then(|| placement.container_dir.join(format!("{}-json.log", spec.id))),
         log_limit: log.limit,
         stdin: spec.stdin,
-        born_in: group.born_in(),
+        born_in: group.clone_target(),
         oom_counter: group.oom_counter(),
-        host: host_steps(spec, facts, placement, &group)?,
-        stage: stage_steps(spec, facts, placement, &group, &account)?,
+        host: host_steps(spec, features, placement, &group)?,
+        stage: stage_steps(spec, features, placement, &group, &account)?,
     })
 }
 
@@ -62,7 +62,7 @@ pub fn plan(spec: &Spec, facts: &Facts, placement: &Placement) -> Result<Plan, P
 /// Users and groups that the container does not know.
 pub fn plan_exec(
     spec: &Spec,
-    facts: &Facts,
+    features: &HostFeatures,
     exec: &ExecSpec,
     placement: &ExecPlacement,
 ) -> Result<Plan, PlanError> {
@@ -71,14 +71,14 @@ pub fn plan_exec(
         group: &placement.group,
     };
     let account = accounts.find(exec.user.as_ref().unwrap_or(&spec.user), &spec.groups)?;
-    let group = Cgroup::new(spec, facts, &placement.cgroup_parent)?;
+    let group = Cgroup::new(spec, features, &placement.cgroup_parent)?;
     let mut stage = group.join_running();
     stage.extend(oom_score(spec));
-    let users = sharing::users(spec, facts);
+    let users = sharing::id_map(spec, features);
     if users.is_some() {
         stage.extend(limits(spec));
     }
-    stage.extend(lsm::steps(spec, facts)?);
+    stage.extend(lsm::steps(spec, features)?);
     stage.push(StageStep::EnterContainer {
         id: spec.id.clone(),
         root: users.map(IdMap::root),
@@ -93,14 +93,16 @@ pub fn plan_exec(
         stage.extend(limits(spec));
     }
     let directory = exec.working_dir.as_ref().unwrap_or(&spec.working_dir);
-    stage.extend(place(&account, directory.clone(), true));
-    let rights = if exec.privileged {
-        give_up(capabilities::held(facts), &account).to_vec()
+    stage.extend(workdir_and_stdio_steps(&account, directory.clone(), true));
+    let privileges = if exec.privileged {
+        switch_user_steps(capabilities::grantable(features), &account).to_vec()
     } else {
-        rights(spec, facts, &account)?
+        privilege_steps(spec, features, &account)?
     };
     let terminal = exec.terminal.is_some();
-    stage.extend(birth::among(rights, spec, facts, terminal)?);
+    stage.extend(fork_order::insert_fork_step(
+        privileges, spec, features, terminal,
+    )?);
     stage.push(StageStep::Exec(command(
         &exec.command,
         exec.env.clone(),
@@ -113,7 +115,7 @@ pub fn plan_exec(
         log_path: None,
         log_limit: None,
         stdin: exec.stdin,
-        born_in: group.born_in(),
+        born_in: group.clone_target(),
         oom_counter: None,
         host: Vec::new(),
         stage,
@@ -130,44 +132,44 @@ pub fn account(passwd: &str, group: &str, user: &str) -> Result<(u32, u32), Plan
 }
 
 fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    let misfit = |reason| {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    let mismatch = |reason| {
         Err(PlanError::Placement {
             id: spec.id.clone(),
             reason,
         })
     };
-    if spec.id.is_empty() || spec.id.starts_with('.') || !spec.id.bytes().all(plain) {
-        return misfit("the id has other characters than letters, digits, '_', '.' and '-'");
+    if spec.id.is_empty() || spec.id.starts_with('.') || !spec.id.bytes().all(is_allowed) {
+        return mismatch("the id has other characters than letters, digits, '_', '.' and '-'");
     }
     if !placement.container_dir.is_absolute() {
-        return misfit("the container's directory is not absolute");
+        return mismatch("the container's directory is not absolute");
     }
     network::check(spec, placement)
 }
 
 fn host_steps(
     spec: &Spec,
-    facts: &Facts,
+    features: &HostFeatures,
     placement: &Placement,
     group: &Cgroup<'_>,
 ) -> Result<Vec<HostStep>, PlanError> {
-    let mut steps = network::files(spec, facts, placement);
-    steps.extend(mounts::relabelled(spec, facts, placement));
+    let mut steps = network::etc_file_steps(spec, features, placement);
+    steps.extend(mounts::relabel_steps(spec, features, placement));
     steps.extend(group.host_steps()?);
-    steps.extend(network::host_steps(spec, facts, placement));
+    steps.extend(network::host_steps(spec, features, placement));
     Ok(steps)
 }
 
 fn stage_steps(
     spec: &Spec,
-    facts: &Facts,
+    features: &HostFeatures,
     placement: &Placement,
     group: &Cgroup<'_>,
     account: &Account,
 ) -> Result<Vec<StageStep>, PlanError> {
-    let shared = sharing::processes(spec);
-    let users = sharing::enter_users(spec, facts);
+    let shared = sharing::joins_pid_namespace(spec);
+    let users = sharing::enter_user_namespace(spec, features);
     let mut steps = Vec::new();
     if let Some(users) = &users {
         // What root of the container has no right to.
@@ -180,7 +182,7 @@ fn stage_steps(
     if shared {
         // It cannot be found by its number among the processes of another container yet.
         steps.extend(oom_score(spec).filter(|_| users.is_none()));
-        steps.extend(lsm::steps(spec, facts)?);
+        steps.extend(lsm::steps(spec, features)?);
     }
     steps.extend(network::enter(spec));
     match &users {
@@ -188,20 +190,20 @@ fn stage_steps(
         Some(_) => steps.extend(group.unshare()),
     }
     steps.extend([StageStep::PrivateMounts, StageStep::AttachRoot]);
-    steps.extend(mounts::stage_steps(spec, facts, placement, group));
+    steps.extend(mounts::stage_steps(spec, features, placement, group));
     steps.push(StageStep::PivotRoot);
-    steps.extend(inside(spec, facts, placement, group));
-    steps.extend(process(spec, facts, account, users.is_some())?);
+    steps.extend(post_pivot_steps(spec, features, placement, group));
+    steps.extend(process_setup_steps(spec, features, account, users.is_some())?);
     let terminal = spec.terminal.is_some();
-    let rights = rights(spec, facts, account)?;
+    let privileges = privilege_steps(spec, features, account)?;
     steps.extend(if shared {
-        birth::among(rights, spec, facts, terminal)?
+        fork_order::insert_fork_step(privileges, spec, features, terminal)?
     } else {
-        rights
+        privileges
     });
     let command = command(&spec.command, environment(spec, placement), account, terminal);
     steps.push(StageStep::Exec(if spec.init {
-        mounts::init(command)
+        mounts::wrap_with_init(command)
     } else {
         command
     }));
@@ -209,7 +211,12 @@ fn stage_steps(
 }
 
 /// What belongs to the file system and the namespaces, once the root is the root.
-fn inside(spec: &Spec, facts: &Facts, placement: &Placement, group: &Cgroup<'_>) -> Vec<StageStep> {
+fn post_pivot_steps(
+    spec: &Spec,
+    features: &HostFeatures,
+    placement: &Placement,
+    group: &Cgroup<'_>,
+) -> Vec<StageStep> {
     let mut steps = Vec::new();
     if spec.readonly_rootfs {
         steps.push(StageStep::ReadonlyRoot);
@@ -229,15 +236,15 @@ fn inside(spec: &Spec, facts: &Facts, placement: &Placement, group: &Cgroup<'_>)
             name: spec.domainname.clone(),
         });
     }
-    steps.extend(network::settings(spec, facts, placement));
-    steps.extend(group.seal());
+    steps.extend(network::sysctl_steps(spec, features, placement));
+    steps.extend(group.remount_read_only());
     steps.extend(
         spec.readonly_paths
             .iter()
             .cloned()
             .map(|path| StageStep::ReadonlyPath { path }),
     );
-    let thermal = devices::thermal_paths(facts).filter(|_| !spec.masked_paths.is_empty());
+    let thermal = devices::thermal_paths(features).filter(|_| !spec.masked_paths.is_empty());
     steps.extend(
         spec.masked_paths
             .iter()
@@ -245,30 +252,30 @@ fn inside(spec: &Spec, facts: &Facts, placement: &Placement, group: &Cgroup<'_>)
             .chain(thermal)
             .map(|path| StageStep::MaskPath {
                 path,
-                label: lsm::mount_label(spec, facts).map(ToOwned::to_owned),
+                label: lsm::mount_label(spec, features).map(ToOwned::to_owned),
             }),
     );
     steps
 }
 
 /// What belongs to the process, while it is still root.
-fn process(
+fn process_setup_steps(
     spec: &Spec,
-    facts: &Facts,
+    features: &HostFeatures,
     account: &Account,
     remapped: bool,
 ) -> Result<Vec<StageStep>, PlanError> {
     let mut steps = Vec::new();
-    let shared = sharing::processes(spec);
+    let shared = sharing::joins_pid_namespace(spec);
     if !shared {
-        steps.extend(lsm::steps(spec, facts)?);
+        steps.extend(lsm::steps(spec, features)?);
     }
     steps.push(keyring(spec));
     if !remapped {
         steps.extend(limits(spec));
         steps.extend(oom_score(spec).filter(|_| !shared));
     }
-    steps.extend(place(account, spec.working_dir.clone(), false));
+    steps.extend(workdir_and_stdio_steps(account, spec.working_dir.clone(), false));
     Ok(steps)
 }
 
@@ -288,7 +295,7 @@ fn oom_score(spec: &Spec) -> Option<StageStep> {
     })
 }
 
-fn place(account: &Account, path: PathBuf, existing: bool) -> Vec<StageStep> {
+fn workdir_and_stdio_steps(account: &Account, path: PathBuf, existing: bool) -> Vec<StageStep> {
     let mut steps = vec![
         StageStep::Umask { mode: 0o022 },
         StageStep::WorkingDirectory { path, existing },
@@ -302,29 +309,33 @@ fn place(account: &Account, path: PathBuf, existing: bool) -> Vec<StageStep> {
 
 /// Gives up rights. The filter needs a right to be loaded, unless no program can gain any: then it is loaded last, so
 /// that what is done before it need not pass it.
-fn rights(spec: &Spec, facts: &Facts, account: &Account) -> Result<Vec<StageStep>, PlanError> {
+fn privilege_steps(
+    spec: &Spec,
+    features: &HostFeatures,
+    account: &Account,
+) -> Result<Vec<StageStep>, PlanError> {
     let filter = if spec.seccomp {
-        let architecture = facts.architecture.filter(|_| facts.seccomp);
+        let architecture = features.architecture.filter(|_| features.seccomp);
         let architecture = architecture.ok_or(PlanError::NoSeccomp)?;
         let program = match &spec.seccomp_profile {
-            Some(profile) => seccomp::filter_of(profile, architecture, spec.capabilities, facts)?,
+            Some(profile) => seccomp::compile_custom(profile, architecture, spec.capabilities, features)?,
             None => seccomp::filter(architecture, spec.capabilities)?,
         };
         Some(StageStep::Seccomp { program })
     } else {
         None
     };
-    let give_up = give_up(spec.capabilities, account);
+    let switch_user = switch_user_steps(spec.capabilities, account);
     Ok(if spec.no_new_privileges {
-        let begin = [StageStep::NoNewPrivileges];
-        begin.into_iter().chain(give_up).chain(filter).collect()
+        let first = [StageStep::NoNewPrivileges];
+        first.into_iter().chain(switch_user).chain(filter).collect()
     } else {
-        filter.into_iter().chain(give_up).collect()
+        filter.into_iter().chain(switch_user).collect()
     })
 }
 
 /// Becomes the user, with these capabilities at most.
-fn give_up(capabilities: u64, account: &Account) -> [StageStep; 3] {
+fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
     let usable = if account.credentials.uid == 0 {
         capabilities
     } else {
@@ -343,22 +354,22 @@ fn give_up(capabilities: u64, account: &Account) -> [StageStep; 3] {
 /// What the container has of its own goes before what its links give.
 fn environment(spec: &Spec, placement: &Placement) -> Vec<String> {
     let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-    let given = placement.link_env.iter();
-    let given = given.filter(|variable| spec.env.iter().all(|own| name(own) != name(variable)));
-    spec.env.iter().chain(given).cloned().collect()
+    let from_links = placement.link_env.iter();
+    let from_links = from_links.filter(|variable| spec.env.iter().all(|own| name(own) != name(variable)));
+    spec.env.iter().chain(from_links).cloned().collect()
 }
 
-fn command(words: &[String], mut env: Vec<String>, account: &Account, terminal: bool) -> Command {
+fn command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: bool) -> Command {
     if terminal && !env.iter().any(|variable| variable.starts_with("TERM=")) {
-        env.push(TERM.to_owned());
+        env.push(DEFAULT_TERM.to_owned());
     }
     if !env.iter().any(|variable| variable.starts_with("HOME=")) {
         env.push(format!("HOME={}", account.home));
     }
-    let name = words.first().map_or("", |name| name.as_str());
+    let name = argv.first().map_or("", |name| name.as_str());
     Command {
         candidates: candidates(name, &env),
-        argv: words.to_vec(),
+        argv: argv.to_vec(),
         env,
     }
 }
@@ -378,7 +389,7 @@ fn candidates(name: &str, env: &[String]) -> Vec<String> {
         .split(':')
         .filter(|directory| directory.starts_with('/'));
     directories
-        .take(MAX_SEARCH)
+        .take(MAX_PATH_DIRS)
         .map(|directory| format!("{}/{name}", directory.trim_end_matches('/')))
         .collect()
 }

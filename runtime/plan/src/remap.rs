@@ -3,20 +3,20 @@
 use serde::{Deserialize, Serialize};
 
 /// A container has this many users and groups at least: images use ids up to 65534.
-pub const LEAST_IDS: u32 = 65_536;
+pub const MIN_MAPPED_IDS: u32 = 65_536;
 
 /// More lines of `/etc/subuid` are not looked at: a file of a million users is no table of users.
 const MAX_LINES: usize = 100_000;
 
 /// What belongs to nobody that a container knows appears to it under this id; the kernel's overflow id.
-pub const NOBODY: u32 = 65_534;
+pub const OVERFLOW_ID: u32 = 65_534;
 
 /// Ids of the host, one after the other. The first is root's of the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdRange {
     /// Never 0.
     pub first: u32,
-    /// At least [`LEAST_IDS`].
+    /// At least [`MIN_MAPPED_IDS`].
     pub count: u32,
 }
 
@@ -29,7 +29,7 @@ impl IdRange {
         if first == 0 {
             return Err("it begins with root of the host");
         }
-        if count < LEAST_IDS {
+        if count < MIN_MAPPED_IDS {
             return Err("it has fewer than 65536 ids");
         }
         // The highest number is no id.
@@ -41,13 +41,13 @@ impl IdRange {
 
     /// The host's id of a container's; none when the range has not got it.
     #[must_use]
-    pub fn on_host(self, id: u32) -> Option<u32> {
+    pub fn to_host(self, id: u32) -> Option<u32> {
         (id < self.count).then(|| self.first + id)
     }
 
     /// The container's id of one of the host.
     #[must_use]
-    pub fn in_container(self, id: u32) -> Option<u32> {
+    pub fn to_container(self, id: u32) -> Option<u32> {
         id.checked_sub(self.first).filter(|id| *id < self.count)
     }
 }
@@ -95,22 +95,22 @@ pub enum RangeError {
 ///
 /// # Errors
 /// When there is none for this owner.
-pub fn range_of(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRange, RangeError> {
+pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRange, RangeError> {
     let number = id.map(|id| id.to_string());
     let owner = || name.or(number.as_deref()).unwrap_or_default().to_owned();
     let mut unusable = None;
-    for (place, line) in text.lines().take(MAX_LINES).enumerate() {
+    for (index, line) in text.lines().take(MAX_LINES).enumerate() {
         let line = line.trim();
-        let (who, rest) = line.split_once(':').unwrap_or((line, ""));
-        if who.is_empty() || (Some(who) != name && Some(who) != number.as_deref()) {
+        let (line_owner, rest) = line.split_once(':').unwrap_or((line, ""));
+        if line_owner.is_empty() || (Some(line_owner) != name && Some(line_owner) != number.as_deref()) {
             continue;
         }
-        match range(rest) {
+        match parse_range(rest) {
             Ok(range) => return Ok(range),
             Err(reason) => {
                 unusable.get_or_insert(RangeError::Unusable {
                     owner: owner(),
-                    line: place + 1,
+                    line: index + 1,
                     reason,
                 });
             }
@@ -119,7 +119,7 @@ pub fn range_of(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRan
     Err(unusable.unwrap_or_else(|| RangeError::Missing { owner: owner() }))
 }
 
-fn range(text: &str) -> Result<IdRange, &'static str> {
+fn parse_range(text: &str) -> Result<IdRange, &'static str> {
     let (first, count) = text.split_once(':').ok_or("it is not OWNER:FIRST:COUNT")?;
     IdRange::new(number(first)?, number(count)?)
 }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, name: Option<&str>, id: Option<u32>) -> String {
-        match range_of(text, name, id) {
+        match find_subid_range(text, name, id) {
             Ok(range) => format!("{}+{}", range.first, range.count),
             Err(error) => error.to_string(),
         }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_is_too_small_gives_way_to_the_next() {
+    fn too_small_range_is_skipped() {
         assert_eq!(
             check("web:100000:10\nweb:300000:65536", Some("web"), None),
             "300000+65536"
@@ -170,11 +170,11 @@ mod tests {
     }
 
     #[test]
-    fn hostile_lines_give_no_range() {
+    fn malformed_lines_are_rejected() {
         let bad = |line: &str| check(line, Some("web"), Some(5));
-        let end = |reason: &str| format!("line 1 has no usable range of ids for \"web\": {reason}");
+        let message = |reason: &str| format!("line 1 has no usable range of ids for \"web\": {reason}");
         for line in ["web", "web:", "web:1", "5"] {
-            assert_eq!(bad(line), end("it is not OWNER:FIRST:COUNT"), "{line}");
+            assert_eq!(bad(line), message("it is not OWNER:FIRST:COUNT"), "{line}");
         }
         for line in [
             "web::65536",
@@ -187,11 +187,14 @@ mod tests {
             "web:1:99999999999999999999",
             "web:١:65536",
         ] {
-            assert_eq!(bad(line), end("a number is none, or too large"), "{line}");
+            assert_eq!(bad(line), message("a number is none, or too large"), "{line}");
         }
-        assert_eq!(bad("web:0:65536"), end("it begins with root of the host"));
-        assert_eq!(bad("web:1:65535"), end("it has fewer than 65536 ids"));
-        assert_eq!(bad("web:4294901760:65536"), end("it goes beyond the highest id"));
+        assert_eq!(bad("web:0:65536"), message("it begins with root of the host"));
+        assert_eq!(bad("web:1:65535"), message("it has fewer than 65536 ids"));
+        assert_eq!(
+            bad("web:4294901760:65536"),
+            message("it goes beyond the highest id")
+        );
         assert_eq!(bad("web:4294901759:65536"), "4294901759+65536");
         let far = format!("{}web:1:65536", "x:1:1\n".repeat(MAX_LINES));
         assert_eq!(bad(&far), "there is no range of ids for \"web\"");
@@ -202,15 +205,15 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_told_apart() {
+    fn maps_ids_in_both_directions() {
         let range = IdRange::new(100_000, 65_536).unwrap();
         assert_eq!(
-            (range.on_host(0), range.on_host(65_535)),
+            (range.to_host(0), range.to_host(65_535)),
             (Some(100_000), Some(165_535))
         );
-        assert_eq!((range.on_host(65_536), range.in_container(0)), (None, None));
+        assert_eq!((range.to_host(65_536), range.to_container(0)), (None, None));
         assert_eq!(
-            (range.in_container(100_007), range.in_container(165_536)),
+            (range.to_container(100_007), range.to_container(165_536)),
             (Some(7), None)
         );
     }

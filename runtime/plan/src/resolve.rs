@@ -9,29 +9,29 @@ mod log;
 mod mounts;
 mod ports;
 mod process;
-mod refuse;
 mod security;
 mod sharing;
 #[cfg(test)]
 mod tests;
 mod update;
+mod validation;
 
 use berth_wire::docker::{CreateRequest, ImageConfig};
 
 use crate::cgroup;
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::spec::{CgroupNamespace, Network, Spec};
 use crate::step::{Stdin, TerminalSize};
 
 pub use exec::resolve_exec;
 pub use mounts::volume_name;
 pub use security::{MASKED_PATHS, READ_ONLY_PATHS};
-pub use sharing::{Given, named};
+pub use sharing::{ResolveContext, referenced_containers};
 pub use update::resolve_update;
 
 /// Bytes of `/dev/shm` when nobody says otherwise; Docker's.
-const SHM_SIZE: u64 = 64 * 1024 * 1024;
+const DEFAULT_SHM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Digits of the id that make the host name.
 const HOSTNAME_DIGITS: usize = 12;
@@ -45,9 +45,9 @@ pub fn resolve(
     image: &ImageConfig,
     id: &str,
     name: &str,
-    facts: &Facts,
+    features: &HostFeatures,
 ) -> Result<Spec, PlanError> {
-    resolve_with(request, image, id, name, facts, &Given::default())
+    resolve_with(request, image, id, name, features, &ResolveContext::default())
 }
 
 fn cgroup_namespace(mode: &str) -> CgroupNamespace {
@@ -66,22 +66,22 @@ pub fn resolve_with(
     image: &ImageConfig,
     id: &str,
     name: &str,
-    facts: &Facts,
-    given: &Given,
+    features: &HostFeatures,
+    context: &ResolveContext,
 ) -> Result<Spec, PlanError> {
-    refuse::check(request, facts)?;
+    validation::check(request, features)?;
     let (config, host) = (&request.config, &request.host_config);
     let network = sharing::network(request)?;
-    let shared = sharing::resolve(request, given)?;
-    sharing::check_users(host, facts, network, &shared, given)?;
-    let security = security::resolve(host, facts)?;
-    let limits = limits::resolve(host, facts)?;
-    cgroup::check(&limits, &facts.cgroup)?;
-    let labels = labels::resolve(host, &shared, facts, id, given)?;
-    let hostname = match &given.hostname {
+    let shared = sharing::resolve(request, context)?;
+    sharing::check_userns_conflicts(host, features, network, &shared, context)?;
+    let security = security::resolve(host, features)?;
+    let limits = limits::resolve(host, features)?;
+    cgroup::check(&limits, &features.cgroup)?;
+    let labels = labels::resolve(host, &shared, features, id, context)?;
+    let hostname = match &context.hostname {
         Some(hostname) if network == Network::Joined => hostname.clone(),
-        _ if shared.host_names && !facts.hostname.is_empty() => facts.hostname.clone(),
-        _ => process::hostname(&config.hostname, network, id, facts)?,
+        _ if shared.host_uts && !features.hostname.is_empty() => features.hostname.clone(),
+        _ => process::hostname(&config.hostname, network, id, features)?,
     };
     Ok(Spec {
         id: id.to_owned(),
@@ -110,7 +110,7 @@ pub fn resolve_with(
         stop_signal: process::stop_signal(config, image)?,
         stop_timeout: config.stop_timeout,
         limits,
-        capabilities: security::capabilities(host, facts)?,
+        capabilities: security::capabilities(host, features)?,
         seccomp: security.seccomp,
         seccomp_profile: security.profile,
         apparmor: security.apparmor,
@@ -121,16 +121,16 @@ pub fn resolve_with(
         init: host.init == Some(true),
         no_new_privileges: security.no_new_privileges,
         readonly_rootfs: host.readonly_rootfs,
-        mounts: mounts::resolve(request, image, facts, &given.inherited)?,
+        mounts: mounts::resolve(request, image, features, &context.inherited)?,
         shm_size: shm_size(host.shm_size)?,
         masked_paths: security::masked_paths(host)?,
         readonly_paths: security::readonly_paths(host)?,
         rlimits: limits::rlimits(host.ulimits.as_deref().unwrap_or_default())?,
-        sysctls: process::sysctls(&host.sysctls, network, &shared.ipc, shared.host_names)?,
+        sysctls: process::sysctls(&host.sysctls, network, &shared.ipc, shared.host_uts)?,
         processes: shared.processes,
         ipc: shared.ipc,
         host_users: host.userns_mode == "host",
-        host_names: shared.host_names,
+        host_names: shared.host_uts,
         network_of: shared.network_of,
         log: log::resolve(host)?,
         oom_score_adj: limits::oom_score_adj(host.oom_score_adj)?,
@@ -143,7 +143,7 @@ pub fn resolve_with(
 
 /// Lines and columns as clients write them; what does not fit is not known.
 fn terminal_size(size: &[u32]) -> TerminalSize {
-    let part = |place: usize| size.get(place).and_then(|number| u16::try_from(*number).ok());
+    let part = |index: usize| size.get(index).and_then(|number| u16::try_from(*number).ok());
     TerminalSize {
         rows: part(0).unwrap_or_default(),
         columns: part(1).unwrap_or_default(),
@@ -152,7 +152,7 @@ fn terminal_size(size: &[u32]) -> TerminalSize {
 
 fn shm_size(size: i64) -> Result<u64, PlanError> {
     match u64::try_from(size) {
-        Ok(0) => Ok(SHM_SIZE),
+        Ok(0) => Ok(DEFAULT_SHM_BYTES),
         Ok(size) => Ok(size),
         Err(_) => Err(PlanError::Limit("SHM size can not be less than 0")),
     }

@@ -15,12 +15,12 @@ use serde::Deserialize;
 
 use crate::capabilities;
 use crate::error::PlanError;
-use crate::facts::{Architecture, Facts};
+use crate::host_features::{Architecture, HostFeatures};
 use crate::spec::Spec;
 pub use front::front_filter;
 use program::Action;
-use tables::Table;
-use verdict::{Call, verdict};
+use tables::SyscallTable;
+use verdict::{Syscall, verdict};
 
 /// The profile, as data: who may call what, under which condition.
 const PROFILE: &str = include_str!("seccomp/default.json");
@@ -30,13 +30,13 @@ const ENOSYS: u16 = 38;
 
 /// The newest system call that the profile has judged, `file_setattr`: the same number on every machine. What is newer
 /// fails as on an old kernel, so that programs fall back.
-const NEWEST_KNOWN: u32 = 469;
+const NEWEST_KNOWN_SYSCALL: u32 = 469;
 
 /// The kernel's limit for one filter.
 const MAX_INSTRUCTIONS: usize = 4096;
 
 /// The part of an answer that says what to do; the rest is data.
-const ACTION: u32 = 0xffff_0000;
+const ACTION_MASK: u32 = 0xffff_0000;
 
 /// The call is made.
 const ALLOW: u32 = 0x7fff_0000;
@@ -63,7 +63,7 @@ struct ArgumentRule {
     syscall: String,
     arg: u32,
     #[serde(flatten)]
-    test: Test,
+    test: ArgumentTest,
     unless_cap: Option<String>,
 }
 
@@ -71,7 +71,7 @@ struct ArgumentRule {
 /// which the kernel uses no more, so that high bits could only serve to get a forbidden value past the test.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
-enum Test {
+enum ArgumentTest {
     In { values: Vec<u32> },
     NotIn { values: Vec<u32> },
     MaskZero { mask: u32 },
@@ -94,29 +94,31 @@ enum Errno {
 }
 
 /// The filters of containers with the usual capabilities. To make one takes a twentieth of a container's start.
-static USUAL: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(|| {
-    let machines = [Architecture::X86_64, Architecture::Aarch64].into_iter();
-    let made = machines.map(|machine| Some((machine, make(machine, capabilities::DEFAULT).ok()?)));
-    made.flatten().collect()
+static DEFAULT_FILTERS: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(|| {
+    let architectures = [Architecture::X86_64, Architecture::Aarch64].into_iter();
+    let compiled = architectures.map(|arch| Some((arch, compile_default(arch, capabilities::DEFAULT).ok()?)));
+    compiled.flatten().collect()
 });
 
 /// The filter of a container with these capabilities.
 pub(crate) fn filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
-    let mut usual = USUAL.iter().filter(|_| capabilities == capabilities::DEFAULT);
-    match usual.find(|(known, _)| *known == architecture) {
+    let mut cached = DEFAULT_FILTERS
+        .iter()
+        .filter(|_| capabilities == capabilities::DEFAULT);
+    match cached.find(|(known, _)| *known == architecture) {
         Some((_, program)) => Ok(program.clone()),
-        None => make(architecture, capabilities),
+        None => compile_default(architecture, capabilities),
     }
 }
 
-fn make(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
+fn compile_default(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
     let profile = &*DEFAULT_PROFILE;
-    let tables = tables::of(architecture);
+    let tables = tables::for_architecture(architecture);
     let parts: Vec<_> = tables
         .iter()
         .map(|table| (table.audit, actions(profile, table, capabilities)))
         .collect();
-    let program = program::compile(&parts, NEWEST_KNOWN);
+    let program = program::compile(&parts, NEWEST_KNOWN_SYSCALL);
     if program.len() > MAX_INSTRUCTIONS {
         return Err(PlanError::FilterTooLong(program.len()));
     }
@@ -124,25 +126,25 @@ fn make(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanE
 }
 
 /// Makes the filter of a profile of one's own, in docker's format.
-pub(crate) fn filter_of(
+pub(crate) fn compile_custom(
     profile: &str,
     architecture: Architecture,
     capabilities: u64,
-    facts: &Facts,
+    features: &HostFeatures,
 ) -> Result<Vec<u64>, PlanError> {
     let profile = custom::parse(profile)?;
-    let default = profile.default()?;
+    let default = profile.default_return_value()?;
     let mut parts = Vec::new();
-    for table in tables::of(architecture) {
+    for table in tables::for_architecture(architecture) {
         if profile.covers(table) {
-            parts.push((table.audit, profile.actions(table, capabilities, facts)?));
+            parts.push((table.audit, profile.actions(table, capabilities, features)?));
         }
     }
     let missing = |number: u32| match number {
-        program::FOREIGN_NUMBERS.. => Action::Fail(ENOSYS),
-        _ => Action::Answer(default),
+        program::X32_SYSCALL_BASE.. => Action::Fail(ENOSYS),
+        _ => Action::Return(default),
     };
-    let program = program::compile_with(&parts, &missing, NEWEST_KNOWN);
+    let program = program::compile_with(&parts, &missing, NEWEST_KNOWN_SYSCALL);
     if program.len() > MAX_INSTRUCTIONS {
         return Err(PlanError::FilterTooLong(program.len()));
     }
@@ -151,47 +153,47 @@ pub(crate) fn filter_of(
 
 /// The calls that the profile of a container is to forbid and does not, since no machine that is known has them: they may be
 /// written wrong. By a profile that forbids what it does not name they are forbidden.
-pub fn unknown_calls(spec: &Spec, facts: &Facts) -> Vec<String> {
+pub fn unknown_syscalls(spec: &Spec, features: &HostFeatures) -> Vec<String> {
     let profile = spec.seccomp_profile.as_ref().filter(|_| spec.seccomp);
     let profile = profile.and_then(|profile| custom::parse(profile).ok());
-    let (Some(profile), Some(architecture)) = (profile, facts.architecture) else {
+    let (Some(profile), Some(architecture)) = (profile, features.architecture) else {
         return Vec::new();
     };
-    let [own, _] = tables::of(architecture);
+    let [native, _] = tables::for_architecture(architecture);
     let is_known = |name: &str| {
-        let machines = [Architecture::X86_64, Architecture::Aarch64];
-        let mut tables = machines.into_iter().flat_map(tables::of);
+        let architectures = [Architecture::X86_64, Architecture::Aarch64];
+        let mut tables = architectures.into_iter().flat_map(tables::for_architecture);
         tables.any(|table| table.numbers.contains_key(name))
     };
-    let mut names = profile.forbidden(own, spec.capabilities, facts);
+    let mut names = profile.forbidden(native, spec.capabilities, features);
     names.retain(|name| !is_known(name));
     names.into_iter().map(str::to_owned).collect()
 }
 
 /// Whether an answer lets a call through.
-fn is_let_through(answer: u32) -> bool {
-    [ALLOW, LOG].contains(&(answer & ACTION))
+fn allows_syscall(return_value: u32) -> bool {
+    [ALLOW, LOG].contains(&(return_value & ACTION_MASK))
 }
 
 /// The first of some calls, by name and arguments, that a filter does not let through.
-pub(crate) fn refused<'a>(
+pub(crate) fn first_blocked<'a>(
     program: &[u64],
     architecture: Architecture,
     calls: impl IntoIterator<Item = (&'a str, [u64; 6])>,
 ) -> Option<&'a str> {
-    let [table, _] = tables::of(architecture);
+    let [table, _] = tables::for_architecture(architecture);
     let passes = |name: &str, arguments| {
         let number = table.numbers.get(name).copied()?;
-        let interface = table.audit;
-        let (answer, _) = verdict(
+        let abi = table.audit;
+        let (return_value, _) = verdict(
             program,
-            Call {
-                interface,
+            Syscall {
+                abi,
                 number,
                 arguments,
             },
         )?;
-        Some(is_let_through(answer))
+        Some(allows_syscall(return_value))
     };
     let mut calls = calls.into_iter();
     calls
@@ -200,9 +202,9 @@ pub(crate) fn refused<'a>(
 }
 
 /// What becomes of each call of one table; those that are missing are refused.
-fn actions(profile: &Profile, table: &Table, capabilities: u64) -> BTreeMap<u32, Action> {
+fn actions(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeMap<u32, Action> {
     let held = |name: &str| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
-    let spared = |capability: &Option<String>| capability.as_deref().is_some_and(held);
+    let is_exempt = |capability: &Option<String>| capability.as_deref().is_some_and(held);
     let mut actions = BTreeMap::new();
     let mut set = |name: &str, action: Action| {
         if let Some(number) = table.numbers.get(name) {
@@ -214,20 +216,24 @@ fn actions(profile: &Profile, table: &Table, capabilities: u64) -> BTreeMap<u32,
         .iter()
         .filter(|(capability, _)| held(capability))
         .map(|(_, names)| names);
-    let by_machine = table
-        .machines
+    let by_arch = table
+        .profile_arches
         .iter()
-        .filter_map(|machine| profile.allow_by_arch.get(*machine));
+        .filter_map(|arch| profile.allow_by_arch.get(*arch));
     let always = profile.allow_groups.values();
-    for name in always.chain(by_machine).chain(by_capability).flatten() {
+    for name in always.chain(by_arch).chain(by_capability).flatten() {
         set(name, Action::Allow);
     }
-    for rule in profile.arg_rules.iter().filter(|rule| !spared(&rule.unless_cap)) {
+    for rule in profile
+        .arg_rules
+        .iter()
+        .filter(|rule| !is_exempt(&rule.unless_cap))
+    {
         let (argument, test) = (rule.arg, rule.test.clone());
         set(&rule.syscall, Action::Check { argument, test });
     }
     for rule in &profile.errno_overrides {
-        if !spared(&rule.unless_cap) {
+        if !is_exempt(&rule.unless_cap) {
             for name in &rule.syscalls {
                 set(name, Action::Fail(rule.errno.number()));
             }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::facts::IoWeight;
-use crate::lsm::{Labels, Relabel};
+use crate::host_features::IoWeight;
+use crate::lsm::{Relabel, SelinuxLabels};
 use crate::step::{
     DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit,
     ServicePort, Stdin, TerminalSize, is_zero,
@@ -102,7 +102,7 @@ pub struct Spec {
     pub init: bool,
     /// Which processes it sees.
     #[serde(default)]
-    pub processes: Sharing,
+    pub processes: NamespaceMode,
     /// Whose shared memory and message queues it has.
     #[serde(default)]
     pub ipc: Ipc,
@@ -120,12 +120,12 @@ pub struct Spec {
     pub apparmor: Option<String>,
     /// Its SELinux labels; none where the host had none for containers.
     #[serde(default)]
-    pub labels: Option<Labels>,
+    pub labels: Option<SelinuxLabels>,
 }
 
 /// Whose namespace a container has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sharing {
+pub enum NamespaceMode {
     /// Its own.
     #[default]
     Own,
@@ -168,7 +168,7 @@ pub struct DeviceRequest {
 
 /// A device that was found on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundDevice {
+pub struct ResolvedDevice {
     /// Where it is on the host; absolute.
     pub source: PathBuf,
     /// Where it is in the container.
@@ -400,7 +400,7 @@ pub struct Placement {
     /// The published ports, with every host port chosen.
     pub ports: Vec<PublishedPort>,
     /// The devices that were found for the container's wishes; for a privileged one all of the host.
-    pub devices: Vec<FoundDevice>,
+    pub devices: Vec<ResolvedDevice>,
     /// The directory with the hosts, hostname and resolv.conf of the container whose network is joined.
     pub joined_dir: Option<PathBuf>,
     /// Where volumes are: `NAME/_data` below it.

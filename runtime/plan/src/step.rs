@@ -1,8 +1,8 @@
 //! What is done to start a container: owned, absolute, resolved data. The executor carries it out and decides nothing.
 
+mod display;
 mod endpoint;
 mod plan;
-mod words;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ pub struct Plan {
     /// ever reported as killed for memory.
     pub oom_counter: Option<PathBuf>,
     /// Done by the daemon, in this order, before anything of the container runs. Undone in reverse.
-    #[serde(serialize_with = "plan::undone")]
+    #[serde(serialize_with = "plan::undoable")]
     pub host: Vec<HostStep>,
     /// Done by the first process, in this order. It has pid, mount, UTS and IPC namespaces of its own already, unless
     /// it enters a container that runs ([`StageStep::EnterContainer`]).
@@ -512,9 +512,9 @@ pub struct HostMount {
 pub struct Rlimit {
     /// The kernel's number (`RLIMIT_*`).
     pub resource: u32,
-    /// [`u64::MAX`] for none.
+    /// [`u64::MAX_VERSION_FLAG`] for none.
     pub soft: u64,
-    /// [`u64::MAX`] for none.
+    /// [`u64::MAX_VERSION_FLAG`] for none.
     pub hard: u64,
 }
 

@@ -47,7 +47,7 @@ struct Group<'a> {
 
 impl Accounts<'_> {
     /// Looks up `user`, `user:group`, numbers, or nothing for root, and the further groups.
-    pub(crate) fn find(self, text: &str, more_groups: &[String]) -> Result<Account, PlanError> {
+    pub(crate) fn find(self, text: &str, extra_groups: &[String]) -> Result<Account, PlanError> {
         let (user, group) = match text.split_once(':') {
             Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
             None => (text, None),
@@ -55,23 +55,23 @@ impl Accounts<'_> {
         let (uid, entry) = self.user(user)?;
         let gid = match (group, &entry) {
             (Some(group), _) => self.group(group)?,
-            (None, Some(entry)) => number(entry.gid)?,
+            (None, Some(entry)) => numeric_id(entry.gid)?,
             (None, None) => 0,
         };
         let mut groups = vec![gid];
         if let (None, Some(entry)) = (group, &entry) {
             groups.extend(self.memberships(entry.name));
         }
-        for name in more_groups {
+        for name in extra_groups {
             groups.push(self.group(name).map_err(|error| {
                 if let PlanError::NoSuchGroup(name) = error {
-                    PlanError::NoSuchFurtherGroup(name)
+                    PlanError::NoSuchSupplementaryGroup(name)
                 } else {
                     error
                 }
             })?);
         }
-        let groups = without_repetitions(groups);
+        let groups = deduplicate(groups);
         if groups.len() > MAX_GROUPS {
             return Err(PlanError::TooManyGroups {
                 user: text.to_owned(),
@@ -93,28 +93,28 @@ impl<'a> Accounts<'a> {
             return Ok((0, by_number(0)));
         }
         if is_number(text) {
-            let uid = number(text)?;
+            let uid = numeric_id(text)?;
             return Ok((uid, by_number(uid)));
         }
         let found = self.users().find(|user| user.name == text);
         let user = found.ok_or_else(|| PlanError::NoSuchUser(text.to_owned()))?;
-        Ok((number(user.uid)?, Some(user)))
+        Ok((numeric_id(user.uid)?, Some(user)))
     }
 
     fn group(self, text: &str) -> Result<u32, PlanError> {
         if is_number(text) {
-            return number(text);
+            return numeric_id(text);
         }
         let found = self.groups().find(|group| group.name == text);
         let group = found.ok_or_else(|| PlanError::NoSuchGroup(text.to_owned()))?;
-        number(group.gid)
+        numeric_id(group.gid)
     }
 
     /// The groups that list the user. One whose number does not fit is left out: it cannot give any right.
     fn memberships(self, user: &str) -> impl Iterator<Item = u32> {
         self.groups()
             .filter(move |group| group.members.split(',').any(|member| member.trim() == user))
-            .filter_map(|group| number(group.gid).ok())
+            .filter_map(|group| numeric_id(group.gid).ok())
     }
 
     fn users(self) -> impl Iterator<Item = User<'a>> {
@@ -160,15 +160,15 @@ fn is_number(text: &str) -> bool {
 }
 
 /// The highest number is the kernel's "leave it as it is", which would be root.
-fn number(text: &str) -> Result<u32, PlanError> {
+fn numeric_id(text: &str) -> Result<u32, PlanError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse()
         .ok()
         .filter(|number| digits && *number != u32::MAX)
-        .ok_or_else(|| PlanError::AccountRange(text.to_owned()))
+        .ok_or_else(|| PlanError::IdOutOfRange(text.to_owned()))
 }
 
-fn without_repetitions(numbers: Vec<u32>) -> Vec<u32> {
+fn deduplicate(numbers: Vec<u32>) -> Vec<u32> {
     let mut seen = std::collections::BTreeSet::new();
     numbers
         .into_iter()
@@ -202,8 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn users_and_groups() {
-        for (text, wanted) in [
+    fn resolves_users_and_groups() {
+        for (text, expected) in [
             ("", "0:0 [0, 4] /root"),
             ("root", "0:0 [0, 4] /root"),
             ("0", "0:0 [0, 4] /root"),
@@ -236,12 +236,12 @@ mod tests {
                 "unable to find group no: no matching entries in group file",
             ),
         ] {
-            assert_eq!(find(text, &[]), wanted, "{text:?}");
+            assert_eq!(find(text, &[]), expected, "{text:?}");
         }
     }
 
     #[test]
-    fn numbers_out_of_range() {
+    fn out_of_range_ids_are_rejected() {
         let out_of_range = |text: &str| format!("uid or gid {text:?} is out of range: 0 to 4294967294");
         for (text, number) in [
             ("4294967295", "4294967295"),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn more_groups() {
+    fn resolves_supplementary_groups() {
         assert_eq!(
             find("web", &["root", "4", "100"]),
             "33:34 [34, 4, 6, 0, 100] /srv"
@@ -273,18 +273,18 @@ mod tests {
     }
 
     #[test]
-    fn hostile_texts() {
+    fn handles_malformed_passwd_files() {
         let long = format!("{}:x:0:0::/:\nweb:x:1:1::/w:\n", "a".repeat(MAX_LINE));
         let many = "x\n".repeat(MAX_LINES) + "web:x:1:1::/w:\n";
-        for (passwd, wanted) in [
+        for (passwd, expected) in [
             (long.as_str(), Ok(1)),
             (many.as_str(), Err(PlanError::NoSuchUser("web".to_owned()))),
             (":::::\n::0:0\nweb:x:1:1", Ok(1)),
             ("web:x:1:1\0::/:", Err(PlanError::NoSuchUser("web".to_owned()))),
-            ("web:x::0::/:", Err(PlanError::AccountRange(String::new()))),
+            ("web:x::0::/:", Err(PlanError::IdOutOfRange(String::new()))),
             (
                 "web:x:\u{661}:0::/:",
-                Err(PlanError::AccountRange("\u{661}".to_owned())),
+                Err(PlanError::IdOutOfRange("\u{661}".to_owned())),
             ),
         ] {
             let accounts = Accounts {
@@ -292,7 +292,7 @@ mod tests {
                 group: ":::\n",
             };
             let found = accounts.find("web", &[]);
-            assert_eq!(found.map(|account| account.credentials.uid), wanted);
+            assert_eq!(found.map(|account| account.credentials.uid), expected);
         }
     }
 }

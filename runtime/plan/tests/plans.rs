@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use berth_plan::{
-    AppArmor, Architecture, CgroupLayout, Context, DeviceKind, DeviceRule, Endpoint, ExecPlacement, Facts,
-    FoundDevice, Hierarchy, IdMap, IdRange, IoWeight, Network, Placement, PlanError, PublishedPort, Selinux,
-    Spec, plan, plan_exec, resolve, resolve_exec,
+    AppArmor, Architecture, CgroupLayout, DeviceKind, DeviceRule, Endpoint, ExecPlacement, Hierarchy,
+    HostFeatures, IdMap, IdRange, IoWeight, Network, Placement, PlanError, PublishedPort, ResolvedDevice,
+    Selinux, SelinuxContext, Spec, plan, plan_exec, resolve, resolve_exec,
 };
 use berth_wire::docker::{CreateRequest, ExecConfig, ExecStart, ImageConfig};
 use serde_json::Value;
@@ -32,7 +32,7 @@ const GROUPS: IdRange = IdRange {
     count: 65_536,
 };
 
-fn facts(v2: bool) -> Facts {
+fn features(v2: bool) -> HostFeatures {
     let hierarchy = |directory: &str, controllers: &[&str], name: Option<&str>| Hierarchy {
         controllers: controllers.iter().map(|name| (*name).to_owned()).collect(),
         name: name.map(ToOwned::to_owned),
@@ -54,7 +54,7 @@ fn facts(v2: bool) -> Facts {
             .map(ToOwned::to_owned)
             .to_vec(),
     };
-    Facts {
+    HostFeatures {
         cgroup: if v2 { v2_layout() } else { v1_layout() },
         swap_limit: true,
         cpu_quota: true,
@@ -85,8 +85,8 @@ fn selinux(contexts: &str) -> Selinux {
         return Selinux::default();
     }
     Selinux {
-        process: Context::parse("system_u:system_r:container_t:s0"),
-        file: Context::parse("system_u:object_r:container_file_t:s0"),
+        process: SelinuxContext::parse("system_u:system_r:container_t:s0"),
+        file: SelinuxContext::parse("system_u:object_r:container_file_t:s0"),
     }
 }
 
@@ -119,24 +119,24 @@ impl Case {
     }
 
     /// The host of the case: with the security modules that its line `host` names, otherwise with none.
-    fn facts(&self) -> Facts {
-        let mut facts = facts(self.v2);
-        facts.users = self.users.then_some(IdMap {
+    fn features(&self) -> HostFeatures {
+        let mut features = features(self.v2);
+        features.users = self.users.then_some(IdMap {
             users: USERS,
             groups: GROUPS,
         });
-        for word in self.modules.split(' ') {
-            match word.split_once('=').unwrap_or((word, "")) {
+        for module in self.modules.split(' ') {
+            match module.split_once('=').unwrap_or((module, "")) {
                 ("apparmor", profiles) => {
-                    facts.apparmor = Some(AppArmor {
+                    features.apparmor = Some(AppArmor {
                         profiles: profiles.split(',').map(ToOwned::to_owned).collect(),
                     });
                 }
-                ("selinux", contexts) => facts.selinux = Some(selinux(contexts)),
+                ("selinux", contexts) => features.selinux = Some(selinux(contexts)),
                 _ => {}
             }
         }
-        facts
+        features
     }
 
     fn plain(v2: bool) -> Self {
@@ -151,7 +151,7 @@ impl Case {
     }
 
     fn plan(&self) -> Result<Vec<String>, PlanError> {
-        let facts = self.facts();
+        let features = self.features();
         let mut request = self.request.clone();
         if request.config.cmd.is_none()
             && request.config.entrypoint.is_none()
@@ -159,9 +159,9 @@ impl Case {
         {
             request.config.cmd = Self::plain(self.v2).request.config.cmd;
         }
-        let spec = resolve(&request, &self.image, ID, "name", &facts)?;
+        let spec = resolve(&request, &self.image, ID, "name", &features)?;
         if let Some(exec) = &self.exec {
-            return exec_plan(exec, &spec, &facts);
+            return exec_plan(exec, &spec, &features);
         }
         let ports = spec
             .published
@@ -191,17 +191,17 @@ impl Case {
             volumes_dir: PathBuf::from("/data/volumes"),
             init_dir: PathBuf::from("/data/init"),
         };
-        plan(&spec, &facts, &placement).map(|plan| lines(&plan))
+        plan(&spec, &features, &placement).map(|plan| lines(&plan))
     }
 }
 
 /// As if every device that is wished for were there: the major number is 10.
-fn devices(spec: &Spec) -> Vec<FoundDevice> {
+fn devices(spec: &Spec) -> Vec<ResolvedDevice> {
     let found = spec
         .devices
         .iter()
         .zip(100..)
-        .map(|(request, minor)| FoundDevice {
+        .map(|(request, minor)| ResolvedDevice {
             source: request.host.clone(),
             path: request.container.clone(),
             kind: if request.host.ends_with("disk") {
@@ -230,14 +230,14 @@ fn devices(spec: &Spec) -> Vec<FoundDevice> {
     found.collect()
 }
 
-fn exec_plan(exec: &ExecConfig, spec: &Spec, facts: &Facts) -> Result<Vec<String>, PlanError> {
+fn exec_plan(exec: &ExecConfig, spec: &Spec, features: &HostFeatures) -> Result<Vec<String>, PlanError> {
     let exec = resolve_exec(exec, &ExecStart::default(), "EXEC", spec)?;
     let placement = ExecPlacement {
         passwd: PASSWD.to_owned(),
         group: GROUP.to_owned(),
         cgroup_parent: "berth".to_owned(),
     };
-    plan_exec(spec, facts, &exec, &placement).map(|plan| lines(&plan))
+    plan_exec(spec, features, &exec, &placement).map(|plan| lines(&plan))
 }
 
 fn endpoint() -> Endpoint {
@@ -261,7 +261,7 @@ fn lines(plan: &berth_plan::Plan) -> Vec<String> {
     let value = serde_json::to_value(plan).expect("a value");
     let mut lines = Vec::new();
     for key in ["version", "id", "log_path", "stdin", "born_in", "oom_counter"] {
-        lines.push(format!("{key} {}", word(&value[key])));
+        lines.push(format!("{key} {}", render_value(&value[key])));
     }
     if let Some(limit) = &plan.log_limit {
         let (size, files) = (limit.max_size, limit.max_files);
@@ -277,23 +277,23 @@ fn lines(plan: &berth_plan::Plan) -> Vec<String> {
 
 fn step_line(step: &Value) -> String {
     let Some((name, fields)) = step.as_object().and_then(|object| object.iter().next()) else {
-        return word(step);
+        return render_value(step);
     };
     if name == "Seccomp" {
         let program = fields["program"].as_array().expect("a program");
         return format!("Seccomp of {} instructions", program.len());
     }
-    format!("{name}{}", all_fields(fields))
+    format!("{name}{}", render_fields(fields))
 }
 
-fn all_fields(fields: &Value) -> String {
+fn render_fields(fields: &Value) -> String {
     let Some(object) = fields.as_object() else {
-        return format!(" {}", word(fields));
+        return format!(" {}", render_value(fields));
     };
     let field = |(key, value): (&String, &Value)| match value {
         Value::Null | Value::Bool(false) => None,
         Value::Array(list) if list.is_empty() => None,
-        Value::Object(_) if key == "endpoint" => Some(all_fields(value)),
+        Value::Object(_) if key == "endpoint" => Some(render_fields(value)),
         // Masks are read in hexadecimal, modes in octal.
         Value::Number(number) if ["keep", "permitted", "effective"].contains(&key.as_str()) => {
             Some(format!(" {key}={:#x}", number.as_u64().expect("a mask")))
@@ -303,14 +303,14 @@ fn all_fields(fields: &Value) -> String {
         }
         Value::Bool(true) => Some(format!(" {key}")),
         Value::Number(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
-            Some(format!(" {key}={}", word(value)))
+            Some(format!(" {key}={}", render_value(value)))
         }
     };
     object.iter().filter_map(field).collect()
 }
 
 /// Flags and options as one word, rules as `c1:3rwm`, everything else as JSON without needless quotes.
-fn word(value: &Value) -> String {
+fn render_value(value: &Value) -> String {
     match value {
         Value::String(text) if !text.is_empty() && !text.contains([' ', '\n', '\t', '"']) => text.clone(),
         Value::Object(object) if object.contains_key("kind") => rule(value),
@@ -318,21 +318,28 @@ fn word(value: &Value) -> String {
             format!("{}+{}", object["first"], object["count"])
         }
         Value::Object(object) if object.contains_key("groups") => {
-            format!("{}/{}", word(&object["users"]), word(&object["groups"]))
+            format!(
+                "{}/{}",
+                render_value(&object["users"]),
+                render_value(&object["groups"])
+            )
         }
         Value::Object(object) if object.contains_key("rows") => {
             format!("{}x{}", object["rows"], object["columns"])
         }
         Value::Object(object) => match (object.get("key"), object.get("value")) {
-            (Some(key), Some(Value::Null)) => word(key),
-            (Some(key), Some(value)) => format!("{}={}", word(key), word(value)),
+            (Some(key), Some(Value::Null)) => render_value(key),
+            (Some(key), Some(value)) => format!("{}={}", render_value(key), render_value(value)),
             _ => {
                 let set = object.iter().filter(|(_, value)| **value == Value::Bool(true));
                 let names: Vec<&str> = set.map(|(name, _)| name.as_str()).collect();
                 format!("({})", names.join(","))
             }
         },
-        Value::Array(list) => format!("[{}]", list.iter().map(word).collect::<Vec<_>>().join(" ")),
+        Value::Array(list) => format!(
+            "[{}]",
+            list.iter().map(render_value).collect::<Vec<_>>().join(" ")
+        ),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.to_string(),
     }
 }
@@ -344,17 +351,17 @@ fn rule(rule: &Value) -> String {
             .map_or("*".to_owned(), |number| number.to_string())
     };
     let kind = rule["kind"].as_str().expect("a kind").to_ascii_lowercase();
-    let letters = [("read", 'r'), ("write", 'w'), ("mknod", 'm')];
-    let access: String = letters
+    let chars = [("read", 'r'), ("write", 'w'), ("mknod", 'm')];
+    let access: String = chars
         .iter()
         .filter(|(key, _)| rule[*key] == Value::Bool(true))
-        .map(|(_, letter)| letter)
+        .map(|(_, ch)| ch)
         .collect();
     format!("{}{}:{}{access}", &kind[..1], number("major"), number("minor"))
 }
 
 /// What has to be taken from and added to the first list to get the second.
-fn difference(before: &[String], after: &[String]) -> Vec<String> {
+fn diff_lines(before: &[String], after: &[String]) -> Vec<String> {
     let (rows, columns) = (before.len(), after.len());
     let mut common = vec![vec![0_usize; columns + 1]; rows + 1];
     for row in (0..rows).rev() {
@@ -384,7 +391,7 @@ fn difference(before: &[String], after: &[String]) -> Vec<String> {
 
 fn render(name: &str, text: &str) -> String {
     let case = Case::read(text);
-    let head = text.split("\n\n").next().unwrap_or_default().trim_end();
+    let header = text.split("\n\n").next().unwrap_or_default().trim_end();
     let body = match case.plan() {
         Err(error) => vec![format!("refused: {error}")],
         Ok(lines) if name.starts_with("plain") || case.exec.is_some() => lines,
@@ -394,46 +401,46 @@ fn render(name: &str, text: &str) -> String {
                 users: true,
                 ..Case::plain(case.v2)
             };
-            difference(&plain.plan().expect("a plan"), &lines)
+            diff_lines(&plain.plan().expect("a plan"), &lines)
         }
-        Ok(lines) => difference(&Case::plain(case.v2).plan().expect("a plan"), &lines),
+        Ok(lines) => diff_lines(&Case::plain(case.v2).plan().expect("a plan"), &lines),
     };
-    format!("{head}\n\n{}\n", body.join("\n"))
+    format!("{header}\n\n{}\n", body.join("\n"))
 }
 
 #[allow(
     clippy::disallowed_methods,
     reason = "the crate writes no files, its test may"
 )]
-fn keep(name: &str, text: &str) -> PathBuf {
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    fs::write(&place, text).expect("the target directory");
-    place
+fn write_actual(name: &str, text: &str) -> PathBuf {
+    let actual_path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    fs::write(&actual_path, text).expect("the target directory");
+    actual_path
 }
 
 #[test]
-fn plans() {
+fn plans_match_golden_files() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans");
     let mut count = 0;
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for entry in fs::read_dir(directory).expect("the cases") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
         let text = fs::read_to_string(&path).expect("a text");
         let rendered = render(&name, &text);
         if rendered != text {
-            let place = keep(&name, &rendered);
-            wrong.push(format!("{name}: now {}\n{rendered}", place.display()));
+            let actual_path = write_actual(&name, &rendered);
+            mismatches.push(format!("{name}: now {}\n{rendered}", actual_path.display()));
         }
         count += 1;
     }
     assert!(count >= 30, "only {count} cases were found");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// `refusals.txt`: a request in a line, why it is refused in the next.
 #[test]
-fn refusals() {
+fn invalid_requests_match_golden_errors() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/refusals.txt");
     let text = fs::read_to_string(&path).expect("a text");
     let mut rendered = String::new();
@@ -452,16 +459,16 @@ fn refusals() {
                 users,
                 ..Case::read(&format!("request {request}"))
             };
-            let answer = match case.plan() {
+            let result = match case.plan() {
                 Ok(_) => "accepted".to_owned(),
                 Err(error) => error.to_string(),
             };
-            rendered.push_str(&format!("    {answer}\n"));
+            rendered.push_str(&format!("    {result}\n"));
         }
     }
     if rendered != text {
-        let place = keep("refusals.txt", &rendered);
-        panic!("now {}\n{rendered}", place.display());
+        let actual_path = write_actual("refusals.txt", &rendered);
+        panic!("now {}\n{rendered}", actual_path.display());
     }
     assert!(!text.contains("    accepted"), "something is accepted");
 }
@@ -470,7 +477,7 @@ fn refusals() {
 const RECORDED: [&str; 4] = ["cli-20.10.txt", "cli-28.txt", "docker-py.txt", "from-inspect.txt"];
 
 /// Options of a request's host part that stand in no inspect of a plain container, and so in no default document.
-const LEFT_OUT: [&str; 7] = [
+const OMITTED_BY_DEFAULT: [&str; 7] = [
     "Annotations",
     "Init",
     "KernelMemory",
@@ -495,9 +502,9 @@ fn every_option_has_a_case() {
     }
     let document = serde_json::to_value(CreateRequest::default()).expect("a document");
     let host = document["HostConfig"].as_object().expect("the host's part");
-    let options = host.keys().map(String::as_str).chain(LEFT_OUT);
-    let bare: Vec<&str> = options
+    let options = host.keys().map(String::as_str).chain(OMITTED_BY_DEFAULT);
+    let untested: Vec<&str> = options
         .filter(|option| !cases.contains(&format!("\"{option}\":")))
         .collect();
-    assert!(bare.is_empty(), "options without a case: {bare:?}");
+    assert!(untested.is_empty(), "options without a case: {untested:?}");
 }

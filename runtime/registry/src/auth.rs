@@ -24,7 +24,7 @@ pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
         .get_all(WWW_AUTHENTICATE)
         .into_iter()
         .filter_map(|value| value.to_str().ok());
-    let mut found: Vec<Challenge> = texts.flat_map(challenges).collect();
+    let mut found: Vec<Challenge> = texts.flat_map(parse_challenges).collect();
     let token = found
         .iter()
         .position(|challenge| matches!(challenge, Challenge::Bearer { .. }));
@@ -35,21 +35,21 @@ pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
 }
 
 /// `Scheme key="value", key=value, Scheme …`
-fn challenges(text: &str) -> Vec<Challenge> {
+fn parse_challenges(text: &str) -> Vec<Challenge> {
     let mut found: Vec<(String, Vec<(String, String)>)> = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let end = rest.find([' ', '=', ',']).unwrap_or(rest.len());
-        let (word, after) = rest.split_at(end);
+        let (token, after) = rest.split_at(end);
         if let Some(value) = after.strip_prefix('=') {
-            let (value, after) = value_of(value);
+            let (value, after) = parse_value(value);
             if let Some((_, pairs)) = found.last_mut() {
-                pairs.push((word.to_ascii_lowercase(), value));
+                pairs.push((token.to_ascii_lowercase(), value));
             }
             rest = after;
         } else {
-            if !word.is_empty() {
-                found.push((word.to_ascii_lowercase(), Vec::new()));
+            if !token.is_empty() {
+                found.push((token.to_ascii_lowercase(), Vec::new()));
             }
             rest = after;
         }
@@ -57,13 +57,13 @@ fn challenges(text: &str) -> Vec<Challenge> {
     }
     found
         .into_iter()
-        .filter_map(|(scheme, pairs)| known(&scheme, &pairs))
+        .filter_map(|(scheme, pairs)| supported_challenge(&scheme, &pairs))
         .collect()
 }
 
-fn known(scheme: &str, pairs: &[(String, String)]) -> Option<Challenge> {
-    let value = |wanted: &str| {
-        let pair = pairs.iter().find(|(key, _)| key == wanted);
+fn supported_challenge(scheme: &str, pairs: &[(String, String)]) -> Option<Challenge> {
+    let value = |name: &str| {
+        let pair = pairs.iter().find(|(key, _)| key == name);
         pair.map(|(_, value)| value.clone())
             .filter(|value| !value.is_empty())
     };
@@ -79,18 +79,18 @@ fn known(scheme: &str, pairs: &[(String, String)]) -> Option<Challenge> {
 }
 
 /// A value, with or without quotes, and what follows it.
-fn value_of(text: &str) -> (String, &str) {
+fn parse_value(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([',', ' ']).unwrap_or(text.len());
         return (text[..end].to_owned(), &text[end..]);
     };
     let mut value = String::new();
-    let mut letters = quoted.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match letter {
+    let mut chars = quoted.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match ch {
             '"' => return (value, &quoted[at + 1..]),
-            '\\' => value.extend(letters.next().map(|(_, letter)| letter)),
-            letter => value.push(letter),
+            '\\' => value.extend(chars.next().map(|(_, ch)| ch)),
+            ch => value.push(ch),
         }
     }
     (value, "")
@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    fn of(texts: &[&str]) -> Option<Challenge> {
+    fn parse_headers(texts: &[&str]) -> Option<Challenge> {
         let mut headers = HeaderMap::new();
         for text in texts {
             headers.append(WWW_AUTHENTICATE, HeaderValue::from_str(text).unwrap());
@@ -111,22 +111,22 @@ mod tests {
     }
 
     #[test]
-    fn challenges_are_read_as_registries_write_them() {
+    fn parses_www_authenticate_challenges() {
         let token = Challenge::Bearer {
             realm: "https://auth.docker.io/token".to_owned(),
             service: Some("registry.docker.io".to_owned()),
             scope: Some("repository:library/a:pull,push".to_owned()),
         };
         let text = r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io",scope="repository:library/a:pull,push""#;
-        assert_eq!(of(&[text]), Some(token.clone()));
-        assert_eq!(of(&["Basic realm=\"x\"", text]), Some(token.clone()));
+        assert_eq!(parse_headers(&[text]), Some(token.clone()));
+        assert_eq!(parse_headers(&["Basic realm=\"x\"", text]), Some(token.clone()));
         assert_eq!(
-            of(&[&format!("Basic realm=\"a, \\\"b\\\"\", {text}")]),
+            parse_headers(&[&format!("Basic realm=\"a, \\\"b\\\"\", {text}")]),
             Some(token)
         );
-        assert_eq!(of(&["basic realm=x"]), Some(Challenge::Basic));
+        assert_eq!(parse_headers(&["basic realm=x"]), Some(Challenge::Basic));
         for none in ["", "Bearer", "Digest realm=\"x\"", ",,= ,", "Bearer realm=\"\""] {
-            assert_eq!(of(&[none]), None, "{none}");
+            assert_eq!(parse_headers(&[none]), None, "{none}");
         }
     }
 }

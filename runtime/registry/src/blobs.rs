@@ -11,28 +11,28 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{sleep, timeout};
 
 use crate::error::{RegistryError, RegistryErrorKind};
-use crate::repository::{Place, Repository, digest_of};
-use crate::requests::{Ask, empty};
+use crate::repository::{RegistryEndpoint, Repository, digest_of};
+use crate::requests::{RegistryRequest, empty_body};
 
 /// How long a registry may send nothing.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pieces that may wait to be taken.
-const PIECES: usize = 16;
+const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// Tries in a row that bring nothing new.
-const TRIES: u32 = 5;
+const MAX_STALLED_ATTEMPTS: u32 = 5;
 
 /// The wait after the first such try; it doubles each time.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BASE_DELAY: Duration = Duration::from_millis(500);
 
 impl Repository {
     /// A short blob as a whole, such as the configuration of an image.
     ///
     /// # Errors
     /// When it is not there, is longer than any that makes sense, or is another one.
-    pub async fn document(&self, blob: &Descriptor) -> Result<Vec<u8>, RegistryError> {
-        let host = &self.own().host.authority;
+    pub async fn fetch_small_blob(&self, blob: &Descriptor) -> Result<Vec<u8>, RegistryError> {
+        let host = &self.upstream().host.authority;
         if blob.size > MAX_DOCUMENT as u64 {
             let reason = format!(
                 "blob {} has {} bytes, the limit is {MAX_DOCUMENT}",
@@ -40,24 +40,24 @@ impl Repository {
             );
             return Err(RegistryError::unexpected(host, reason));
         }
-        let (pieces, mut arrived) = mpsc::channel::<Bytes>(PIECES);
-        let gathering = async {
+        let (chunks, mut receiver) = mpsc::channel::<Bytes>(CHUNK_QUEUE_CAPACITY);
+        let collecting = async {
             let mut bytes = Vec::new();
-            while let Some(piece) = arrived.recv().await {
-                bytes.extend_from_slice(&piece);
+            while let Some(chunk) = receiver.recv().await {
+                bytes.extend_from_slice(&chunk);
             }
             bytes
         };
         let downloading = async {
-            let done = self.download(blob, 0, &pieces).await;
-            drop(pieces);
+            let done = self.download(blob, 0, &chunks).await;
+            drop(chunks);
             done
         };
-        let (done, bytes) = tokio::join!(downloading, gathering);
+        let (done, bytes) = tokio::join!(downloading, collecting);
         done?;
-        let found = digest_of(&bytes);
-        if found != blob.digest {
-            let reason = format!("blob {} came with the digest {found}", blob.digest);
+        let actual = digest_of(&bytes);
+        if actual != blob.digest {
+            let reason = format!("blob {} came with the digest {actual}", blob.digest);
             return Err(RegistryError::unexpected(host, reason));
         }
         Ok(bytes)
@@ -73,86 +73,89 @@ impl Repository {
         from: u64,
         to: &Sender<Bytes>,
     ) -> Result<(), RegistryError> {
-        let mut at = from;
+        let mut offset = from;
         let mut tries = 0;
         loop {
-            let before = at;
+            let before = offset;
             let mut failed = None;
-            for place in &self.places {
-                match self.read_from(place, blob, &mut at, to).await {
+            for endpoint in &self.endpoints {
+                match self.read_from(endpoint, blob, &mut offset, to).await {
                     Ok(()) => return Ok(()),
                     Err(error @ RegistryError::Local(_)) => return Err(error),
                     Err(error) => failed = Some(error),
                 }
-                if at > before {
+                if offset > before {
                     break;
                 }
             }
-            tries = if at > before { 0 } else { tries + 1 };
+            tries = if offset > before { 0 } else { tries + 1 };
             let failed = failed.expect("the registry itself is always there");
             let is_final = failed.kind() != RegistryErrorKind::Temporary;
-            if is_final || tries == TRIES {
+            if is_final || tries == MAX_STALLED_ATTEMPTS {
                 return Err(failed);
             }
-            tracing::debug!(blob = blob.digest, at, error = %failed, "a download goes on after a break");
-            sleep(PAUSE * 2_u32.saturating_pow(tries)).await;
+            tracing::debug!(blob = blob.digest, offset, error = %failed, "a download goes on after a break");
+            sleep(RETRY_BASE_DELAY * 2_u32.saturating_pow(tries)).await;
         }
     }
 
     async fn read_from(
         &self,
-        place: &Place,
+        endpoint: &RegistryEndpoint,
         blob: &Descriptor,
-        at: &mut u64,
+        offset: &mut u64,
         to: &Sender<Bytes>,
     ) -> Result<(), RegistryError> {
-        if *at == blob.size {
+        if *offset == blob.size {
             return Ok(());
         }
-        let host = &place.host.authority;
-        let mut ask = Ask::new(Method::GET, format!("/blobs/{}", blob.digest), "pull");
-        if *at > 0 {
-            ask = ask.header(RANGE, &format!("bytes={at}-"));
+        let host = &endpoint.host.authority;
+        let mut request = RegistryRequest::new(Method::GET, format!("/blobs/{}", blob.digest), "pull");
+        if *offset > 0 {
+            request = request.header(RANGE, &format!("bytes={offset}-"));
         }
-        let answer = self.ask(place, &ask, empty()).await?;
+        let response = self.request(endpoint, &request, empty_body()).await?;
         // Who knows no ranges sends all of it again.
-        let mut skip = if answer.status() == StatusCode::PARTIAL_CONTENT {
+        let mut skip = if response.status() == StatusCode::PARTIAL_CONTENT {
             0
         } else {
-            *at
+            *offset
         };
-        let range = answer
+        let range = response
             .headers()
             .get(CONTENT_RANGE)
             .and_then(|value| value.to_str().ok());
-        if skip == 0 && *at > 0 && !range.is_some_and(|range| range.starts_with(&format!("bytes {at}-"))) {
+        if skip == 0
+            && *offset > 0
+            && !range.is_some_and(|range| range.starts_with(&format!("bytes {offset}-")))
+        {
             return Err(RegistryError::unexpected(
                 host,
                 "it sends another part of a blob than was asked for",
             ));
         }
-        let mut body = answer.into_body();
+        let mut body = response.into_body();
         loop {
-            let frame = timeout(IDLE, body.frame()).await;
+            let frame = timeout(IDLE_TIMEOUT, body.frame()).await;
             let frame = frame.map_err(|_| RegistryError::unreachable(host, "it has stopped sending"))?;
             let Some(frame) = frame else { break };
             let frame = frame.map_err(|error| RegistryError::unreachable(host, error))?;
-            let Ok(mut piece) = frame.into_data() else {
+            let Ok(mut chunk) = frame.into_data() else {
                 continue;
             };
-            let skipped = skip.min(piece.len() as u64);
+            let skipped = skip.min(chunk.len() as u64);
             skip -= skipped;
-            drop(piece.split_to(usize::try_from(skipped).unwrap_or(usize::MAX)));
-            if *at + piece.len() as u64 > blob.size {
+            drop(chunk.split_to(usize::try_from(skipped).unwrap_or(usize::MAX)));
+            if *offset + chunk.len() as u64 > blob.size {
                 let reason = format!("blob {} is longer than {} bytes", blob.digest, blob.size);
                 return Err(RegistryError::unexpected(host, reason));
             }
-            *at += piece.len() as u64;
-            if !piece.is_empty() && to.send(piece).await.is_err() {
+            *offset += chunk.len() as u64;
+            if !chunk.is_empty() && to.send(chunk).await.is_err() {
                 return Err(std::io::Error::from(std::io::ErrorKind::BrokenPipe).into());
             }
         }
-        if *at < blob.size {
+        if *offset < blob.size {
             return Err(RegistryError::unreachable(host, "it broke off"));
         }
         Ok(())

@@ -21,17 +21,17 @@ use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::hosts::host_of;
-use crate::trust::Trust;
+use crate::trust::TlsConfigCache;
 
 /// Longest wait for a connection, with its handshake.
-const CONNECT_LIMIT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Makes connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
-    trust: Arc<Trust>,
+    trust: Arc<TlsConfigCache>,
     proxies: Arc<Matcher>,
 }
 
@@ -39,13 +39,13 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A connection.
-pub(crate) struct Link {
+pub(crate) struct RegistryConnection {
     stream: TokioIo<Box<dyn Stream>>,
     /// The other end is a proxy that wants whole URLs.
     is_proxied: bool,
 }
 
-impl Link {
+impl RegistryConnection {
     fn new(stream: impl Stream + 'static) -> Self {
         Self {
             stream: TokioIo::new(Box::new(stream)),
@@ -54,13 +54,13 @@ impl Link {
     }
 }
 
-impl Connection for Link {
+impl Connection for RegistryConnection {
     fn connected(&self) -> Connected {
         Connected::new().proxy(self.is_proxied)
     }
 }
 
-impl Read for Link {
+impl Read for RegistryConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -70,7 +70,7 @@ impl Read for Link {
     }
 }
 
-impl Write for Link {
+impl Write for RegistryConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -89,64 +89,70 @@ impl Write for Link {
 }
 
 impl Connector {
-    pub(crate) fn new(trust: Trust, proxies: Arc<Matcher>) -> Self {
+    pub(crate) fn new(trust: TlsConfigCache, proxies: Arc<Matcher>) -> Self {
         Self {
             trust: Arc::new(trust),
             proxies,
         }
     }
 
-    async fn connect(self, uri: Uri) -> Result<Link, Failure> {
+    async fn connect(self, uri: Uri) -> Result<RegistryConnection, BoxError> {
         let Some(proxy) = proxy_for(&self.proxies, &uri) else {
-            return self.direct(uri).await;
+            return self.connect_direct(uri).await;
         };
-        let way = proxy.uri().clone();
-        if !matches!(way.scheme_str(), Some("http" | "https")) {
-            return Err(format!("proxy {way}: only proxies that speak HTTP are used").into());
+        let proxy_uri = proxy.uri().clone();
+        if !matches!(proxy_uri.scheme_str(), Some("http" | "https")) {
+            return Err(format!("proxy {proxy_uri}: only proxies that speak HTTP are used").into());
         }
         if uri.scheme_str() == Some("http") {
-            let link = self.direct(way).await?;
-            return Ok(Link {
+            let connection = self.connect_direct(proxy_uri).await?;
+            return Ok(RegistryConnection {
                 is_proxied: true,
-                ..link
+                ..connection
             });
         }
-        let mut tunnel = Tunnel::new(way.clone(), Direct(self.clone()));
+        let mut tunnel = Tunnel::new(proxy_uri.clone(), DirectConnector(self.clone()));
         if let Some(user) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(user.clone());
         }
-        let link = tunnel
+        let connection = tunnel
             .call(uri.clone())
             .await
-            .map_err(|error| format!("proxy {way}: {error}"))?;
-        self.secure(link.stream.into_inner(), &uri).await
+            .map_err(|error| format!("proxy {proxy_uri}: {error}"))?;
+        self.tls_handshake(connection.stream.into_inner(), &uri).await
     }
 
-    async fn direct(&self, uri: Uri) -> Result<Link, Failure> {
+    async fn connect_direct(&self, uri: Uri) -> Result<RegistryConnection, BoxError> {
         let is_secure = uri.scheme_str() == Some("https");
         let host = host_of(uri.host().unwrap_or_default()).to_owned();
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
-        let addresses = addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", words(&error)))?;
+        let addresses =
+            addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
         let addresses: Vec<SocketAddr> = addresses.collect();
         let stream = TcpStream::connect(addresses.as_slice()).await;
-        let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {}", words(&error)))?;
+        let stream =
+            stream.map_err(|error| format!("dial tcp {host}:{port}: {}", os_error_message(&error)))?;
         drop(stream.set_nodelay(true));
         if is_secure {
-            self.secure(stream, &uri).await
+            self.tls_handshake(stream, &uri).await
         } else {
-            Ok(Link::new(stream))
+            Ok(RegistryConnection::new(stream))
         }
     }
 
-    async fn secure(&self, stream: impl Stream + 'static, uri: &Uri) -> Result<Link, Failure> {
+    async fn tls_handshake(
+        &self,
+        stream: impl Stream + 'static,
+        uri: &Uri,
+    ) -> Result<RegistryConnection, BoxError> {
         let authority = uri
             .authority()
             .map(http::uri::Authority::as_str)
             .unwrap_or_default();
         let connector = self.trust.connector(authority)?;
         let name = ServerName::try_from(host_of(uri.host().unwrap_or_default()).to_owned())?;
-        Ok(Link::new(connector.connect(name, stream).await?))
+        Ok(RegistryConnection::new(connector.connect(name, stream).await?))
     }
 }
 
@@ -156,36 +162,36 @@ pub(crate) fn proxy_for(
     uri: &Uri,
 ) -> Option<hyper_util::client::proxy::matcher::Intercept> {
     let host = host_of(uri.host()?);
-    let is_here = host == "localhost"
+    let is_loopback = host == "localhost"
         || host
             .parse::<std::net::IpAddr>()
             .is_ok_and(|address| address.is_loopback());
-    if is_here { None } else { proxies.intercept(uri) }
+    if is_loopback { None } else { proxies.intercept(uri) }
 }
 
 /// The kernel's answer in small letters and without its number.
-fn words(error: &io::Error) -> String {
+fn os_error_message(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text).to_lowercase();
     let plain = text.strip_prefix("failed to lookup address information: ");
     plain.unwrap_or(&text).to_owned()
 }
 
-type Connecting = Pin<Box<dyn Future<Output = Result<Link, Failure>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = Result<RegistryConnection, BoxError>> + Send>>;
 
 impl Service<Uri> for Connector {
-    type Response = Link;
-    type Error = Failure;
-    type Future = Connecting;
+    type Response = RegistryConnection;
+    type Error = BoxError;
+    type Future = ConnectFuture;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, uri: Uri) -> Connecting {
+    fn call(&mut self, uri: Uri) -> ConnectFuture {
         let connecting = self.clone().connect(uri);
         Box::pin(async move {
-            let connected = timeout(CONNECT_LIMIT, connecting).await;
+            let connected = timeout(CONNECT_TIMEOUT, connecting).await;
             connected.unwrap_or_else(|_| Err("no connection in time".into()))
         })
     }
@@ -193,19 +199,19 @@ impl Service<Uri> for Connector {
 
 /// The way to a proxy.
 #[derive(Debug, Clone)]
-struct Direct(Connector);
+struct DirectConnector(Connector);
 
-impl Service<Uri> for Direct {
-    type Response = Link;
-    type Error = Failure;
-    type Future = Connecting;
+impl Service<Uri> for DirectConnector {
+    type Response = RegistryConnection;
+    type Error = BoxError;
+    type Future = ConnectFuture;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, uri: Uri) -> Connecting {
+    fn call(&mut self, uri: Uri) -> ConnectFuture {
         let connector = self.0.clone();
-        Box::pin(async move { connector.direct(uri).await })
+        Box::pin(async move { connector.connect_direct(uri).await })
     }
 }

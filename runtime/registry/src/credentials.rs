@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Clients send either alphabet, with or without padding.
 const LENIENT: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
-const URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
-const PLAIN: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
+const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
+const BASE64_STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 
 /// A user of a registry.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,15 +59,18 @@ impl Credentials {
     /// something, and many send `123` or `{}`.
     #[must_use]
     pub fn from_header(text: &str) -> Option<Self> {
-        let bytes = URL.decode(text).or_else(|_| PLAIN.decode(text)).ok()?;
-        Self::from_document(&bytes)
+        let bytes = BASE64_URL
+            .decode(text)
+            .or_else(|_| BASE64_STANDARD.decode(text))
+            .ok()?;
+        Self::from_json(&bytes)
     }
 
     /// Reads the document itself, which old clients send in the body of a request.
     #[must_use]
-    pub fn from_document(bytes: &[u8]) -> Option<Self> {
+    pub fn from_json(bytes: &[u8]) -> Option<Self> {
         let credentials: Self = serde_json::from_slice(bytes).ok()?;
-        let credentials = credentials.whole().ok()?;
+        let credentials = credentials.normalized().ok()?;
         Some(credentials).filter(|credentials| !credentials.is_empty())
     }
 
@@ -82,9 +85,11 @@ impl Credentials {
     ///
     /// # Errors
     /// When what should hold both does not.
-    pub fn whole(mut self) -> Result<Self, CredentialsError> {
+    pub fn normalized(mut self) -> Result<Self, CredentialsError> {
         if self.username.is_empty() && !self.auth.is_empty() {
-            let bytes = PLAIN.decode(self.auth.trim()).map_err(|_| CredentialsError)?;
+            let bytes = BASE64_STANDARD
+                .decode(self.auth.trim())
+                .map_err(|_| CredentialsError)?;
             let text = String::from_utf8(bytes).map_err(|_| CredentialsError)?;
             let (name, password) = text.split_once(':').ok_or(CredentialsError)?;
             // Some clients end it with a zero byte.
@@ -104,15 +109,15 @@ impl Credentials {
 
     /// Name and password in one, as they are kept in files and sent in headers.
     #[must_use]
-    pub fn joined(&self) -> String {
+    pub fn to_basic_auth(&self) -> String {
         base64::engine::general_purpose::STANDARD.encode(format!("{}:{}", self.username, self.password))
     }
 }
 
 /// Writes a header that is a document in base64: something for each name.
 #[must_use]
-pub fn named_to_header<T: Serialize>(named: &BTreeMap<String, T>) -> String {
-    let bytes = serde_json::to_vec(named).unwrap_or_default();
+pub fn encode_map_header<T: Serialize>(map: &BTreeMap<String, T>) -> String {
+    let bytes = serde_json::to_vec(map).unwrap_or_default();
     base64::engine::general_purpose::URL_SAFE.encode(bytes)
 }
 
@@ -120,11 +125,11 @@ pub fn named_to_header<T: Serialize>(named: &BTreeMap<String, T>) -> String {
 ///
 /// # Errors
 /// When it is no such document.
-pub fn named_from_header<T: DeserializeOwned>(text: &str) -> Result<BTreeMap<String, T>, CredentialsError> {
+pub fn decode_map_header<T: DeserializeOwned>(text: &str) -> Result<BTreeMap<String, T>, CredentialsError> {
     if text.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let bytes = URL.decode(text).or_else(|_| PLAIN.decode(text));
+    let bytes = BASE64_URL.decode(text).or_else(|_| BASE64_STANDARD.decode(text));
     let found: Option<_> =
         serde_json::from_slice(&bytes.map_err(|_| CredentialsError)?).map_err(|_| CredentialsError)?;
     Ok(found.unwrap_or_default())
@@ -135,12 +140,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clients_send_is_read() {
+    fn parses_registry_auth_headers() {
         // Nothing, and `{}`, `123`, `""` and `null` as they are or in base64.
-        for nobody in [
+        for anonymous in [
             "", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg==",
         ] {
-            assert_eq!(Credentials::from_header(nobody), None, "{nobody}");
+            assert_eq!(Credentials::from_header(anonymous), None, "{anonymous}");
         }
         let sent = Credentials {
             username: "me".to_owned(),
@@ -152,7 +157,7 @@ mod tests {
         let joined = r#"{"auth":"bWU6YT9iPmM=","email":null}"#;
         let header = base64::engine::general_purpose::STANDARD_NO_PAD.encode(joined);
         assert_eq!(Credentials::from_header(&header).unwrap(), sent);
-        assert_eq!(Credentials::from_document(joined.as_bytes()).unwrap(), sent);
+        assert_eq!(Credentials::from_json(joined.as_bytes()).unwrap(), sent);
         assert!(!format!("{sent:?}").contains("a?b"));
     }
 }

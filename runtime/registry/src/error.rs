@@ -15,7 +15,7 @@ pub enum RegistryError {
     },
     /// It answers that it does not.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// The host.
         host: String,
         /// The status of its answer.
@@ -60,7 +60,7 @@ pub enum RegistryErrorKind {
     /// It is there for others only, or not at all.
     Denied,
     /// Too many have been asked for.
-    TooMany,
+    RateLimited,
     /// Another try may help.
     Temporary,
     /// Something else.
@@ -72,13 +72,13 @@ impl RegistryError {
     #[must_use]
     pub fn kind(&self) -> RegistryErrorKind {
         match self {
-            Self::Refused { status: 404, .. } => RegistryErrorKind::NotFound,
-            Self::Refused {
+            Self::Rejected { status: 404, .. } => RegistryErrorKind::NotFound,
+            Self::Rejected {
                 status: 401 | 403, ..
             } => RegistryErrorKind::Denied,
-            Self::Refused { status: 429, .. } => RegistryErrorKind::TooMany,
-            Self::Refused { status: 500.., .. } | Self::Unreachable { .. } => RegistryErrorKind::Temporary,
-            Self::Refused { .. }
+            Self::Rejected { status: 429, .. } => RegistryErrorKind::RateLimited,
+            Self::Rejected { status: 500.., .. } | Self::Unreachable { .. } => RegistryErrorKind::Temporary,
+            Self::Rejected { .. }
             | Self::Unexpected { .. }
             | Self::Search { .. }
             | Self::Certificates { .. }
@@ -111,15 +111,15 @@ fn no_search(status: u16, host: &str) -> String {
 
 /// What is behind an error; what only repeats, or says no more than that there was one, is left out.
 fn chain(error: &(dyn Error + 'static)) -> String {
-    let mut words = vec![error.to_string()];
+    let mut messages = vec![error.to_string()];
     let mut cause = error.source();
     while let Some(error) = cause {
-        words.push(error.to_string());
+        messages.push(error.to_string());
         cause = error.source();
     }
-    if words.len() > 1 && words[0].starts_with("client error") {
-        words.remove(0);
+    if messages.len() > 1 && messages[0].starts_with("client error") {
+        messages.remove(0);
     }
-    words.dedup();
-    words.join(": ")
+    messages.dedup();
+    messages.join(": ")
 }

@@ -58,7 +58,7 @@ impl Default for RegistryOptions {
 
 /// An entry that names no host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InsecureError {
+pub enum RegistryOptionsError {
     /// Of the hosts without TLS.
     #[error("insecure registry {0:?} is neither HOST, HOST:PORT nor a network such as 10.0.0.0/8")]
     Host(String),
@@ -87,39 +87,39 @@ impl RegistryOptions {
     ///
     /// # Errors
     /// The first that cannot.
-    pub fn check(&self) -> Result<(), InsecureError> {
+    pub fn validate(&self) -> Result<(), RegistryOptionsError> {
         for entry in &self.insecure {
-            let is_network = entry.contains('/') && network(entry).is_some();
+            let is_network = entry.contains('/') && parse_cidr(entry).is_some();
             let is_host = !entry.contains('/')
                 && entry
                     .parse::<http::uri::Authority>()
                     .is_ok_and(|host| !host.as_str().contains('@'));
             if !is_network && !is_host {
-                return Err(InsecureError::Host(entry.clone()));
+                return Err(RegistryOptionsError::Host(entry.clone()));
             }
         }
-        let wrong = self.mirrors.iter().find(|url| mirror(url).is_none());
-        wrong.map_or(Ok(()), |url| Err(InsecureError::Mirror(url.clone())))
+        let invalid = self.mirrors.iter().find(|url| parse_mirror(url).is_none());
+        invalid.map_or(Ok(()), |url| Err(RegistryOptionsError::Mirror(url.clone())))
     }
 
     /// The hosts to ask for images of a registry, the best first; the last one is the registry itself.
     pub(crate) fn hosts(&self, registry: &str) -> Vec<Host> {
         let is_hub = registry == HUB;
         let mirrors = self.mirrors.iter().filter(|_| is_hub).filter_map(|url| {
-            let host = mirror(url)?;
+            let host = parse_mirror(url)?;
             let insecure = self.is_insecure(&host.authority);
             Some(Host { insecure, ..host })
         });
         let authority = if is_hub { HUB_HOST } else { registry };
         let insecure = self.is_insecure(authority);
-        let own = Host {
+        let upstream = Host {
             authority: authority.to_owned(),
             scheme: (!insecure).then_some("https"),
             prefix: String::new(),
             insecure,
             is_mirror: false,
         };
-        mirrors.chain(std::iter::once(own)).collect()
+        mirrors.chain(std::iter::once(upstream)).collect()
     }
 
     pub(crate) fn is_insecure(&self, authority: &str) -> bool {
@@ -131,8 +131,9 @@ impl RegistryOptions {
         self.insecure.iter().any(|entry| {
             entry == authority
                 || entry == host
-                || address
-                    .is_some_and(|address| network(entry).is_some_and(|network| contains(network, address)))
+                || address.is_some_and(|address| {
+                    parse_cidr(entry).is_some_and(|network| contains(network, address))
+                })
         })
     }
 }
@@ -146,7 +147,7 @@ pub(crate) fn host_of(authority: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-fn mirror(url: &str) -> Option<Host> {
+fn parse_mirror(url: &str) -> Option<Host> {
     let uri: http::Uri = url.parse().ok()?;
     let scheme = match uri.scheme_str()? {
         "https" => "https",
@@ -163,12 +164,12 @@ fn mirror(url: &str) -> Option<Host> {
     })
 }
 
-fn network(text: &str) -> Option<(IpAddr, u32)> {
+fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     let (address, length) = text.split_once('/')?;
     let address: IpAddr = address.parse().ok()?;
     let length: u32 = length.parse().ok()?;
-    let longest = if address.is_ipv4() { 32 } else { 128 };
-    (length <= longest).then_some((address, length))
+    let max_length = if address.is_ipv4() { 32 } else { 128 };
+    (length <= max_length).then_some((address, length))
 }
 
 fn contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
@@ -176,9 +177,9 @@ fn contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
         IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, true),
         IpAddr::V6(address) => (address.to_bits(), false),
     };
-    let ((network, is_old), (address, same)) = (bits(network), bits(address));
+    let ((network, network_is_v4), (address, address_is_v4)) = (bits(network), bits(address));
     let differing = network ^ address;
-    is_old == same && (length == 0 || differing.leading_zeros() >= length)
+    network_is_v4 == address_is_v4 && (length == 0 || differing.leading_zeros() >= length)
 }
 
 #[cfg(test)]
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_for_all_spellings_of_a_registry() {
+    fn login_key_normalizes_registry_addresses() {
         for (address, key) in [
             ("", HUB_KEY),
             ("docker.io", HUB_KEY),
@@ -208,32 +209,32 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_names() {
+    fn resolves_registry_names_to_hosts() {
         let options = options(&[], &["https://mirror.example.org/hub/"]);
         let hosts = options.hosts(HUB);
-        let shown: Vec<_> = hosts
+        let actual: Vec<_> = hosts
             .iter()
             .map(|host| (host.authority.as_str(), host.prefix.as_str(), host.is_mirror))
             .collect();
         assert_eq!(
-            shown,
+            actual,
             [
                 ("mirror.example.org", "/hub", true),
                 ("registry-1.docker.io", "", false)
             ]
         );
-        let own = options.hosts("registry.example.org:5000");
-        assert_eq!((own.len(), own[0].scheme), (1, Some("https")));
+        let private = options.hosts("registry.example.org:5000");
+        assert_eq!((private.len(), private[0].scheme), (1, Some("https")));
         assert_eq!(options.hosts("localhost:5000")[0].scheme, None);
     }
 
     #[test]
-    fn who_is_not_verified() {
+    fn matches_insecure_registries() {
         let options = options(
             &["10.1.0.0/16", "registry.lan", "other.lan:5000", "fd00::/8"],
             &[],
         );
-        options.check().unwrap();
+        options.validate().unwrap();
         for host in [
             "10.1.2.3:5000",
             "10.1.2.3",
@@ -257,12 +258,12 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_say_nothing_are_refused() {
-        for wrong in ["10.0.0.0/33", "http://x", "a b", ""] {
-            assert!(options(&[wrong], &[]).check().is_err(), "{wrong:?}");
+    fn invalid_entries_are_rejected() {
+        for invalid in ["10.0.0.0/33", "http://x", "a b", ""] {
+            assert!(options(&[invalid], &[]).validate().is_err(), "{invalid:?}");
         }
-        for wrong in ["mirror", "ftp://mirror", ""] {
-            assert!(options(&[], &[wrong]).check().is_err(), "{wrong:?}");
+        for invalid in ["mirror", "ftp://mirror", ""] {
+            assert!(options(&[], &[invalid]).validate().is_err(), "{invalid:?}");
         }
     }
 }

@@ -27,14 +27,14 @@ use crate::connect::Connector;
 use crate::credentials::Credentials;
 use crate::error::{RegistryError, RegistryErrorKind};
 use crate::hosts::{Host, RegistryOptions, registry_of};
-use crate::requests::{Ask, empty, refusal};
-use crate::trust::Trust;
+use crate::requests::{RegistryRequest, empty_body, response_error};
+use crate::trust::TlsConfigCache;
 
 /// Longest wait for the head of an answer; registries that fetch from others take their time.
-pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tags of one repository; pages beyond are not asked for.
-const TAG_LIMIT: usize = 10_000;
+const MAX_TAGS: usize = 10_000;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
@@ -48,7 +48,7 @@ pub struct Registries {
 /// A repository, asked with the credentials of one user.
 #[derive(Debug)]
 pub struct Repository {
-    pub(crate) places: Vec<Place>,
+    pub(crate) endpoints: Vec<RegistryEndpoint>,
     pub(crate) client: Client<Connector, Body>,
     pub(crate) proxies: Arc<Matcher>,
     pub(crate) options: Arc<RegistryOptions>,
@@ -58,16 +58,16 @@ pub struct Repository {
 
 /// A host, and what it has told about itself.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct RegistryEndpoint {
     pub(crate) host: Host,
     pub(crate) scheme: OnceCell<&'static str>,
     /// What opens it, by what is to be done.
-    pub(crate) keys: Mutex<BTreeMap<String, HeaderValue>>,
+    pub(crate) auth_headers: Mutex<BTreeMap<String, HeaderValue>>,
 }
 
 /// A manifest, or a list of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchedManifest {
     /// What names it.
     pub descriptor: Descriptor,
     /// It itself.
@@ -100,18 +100,25 @@ impl Registries {
     /// A repository of the registry with this name.
     #[must_use]
     pub fn repository(&self, registry: &str, name: &str, credentials: Option<Credentials>) -> Repository {
-        let connector = Connector::new(Trust::new(Arc::clone(&self.options)), Arc::clone(&self.proxies));
+        let connector = Connector::new(
+            TlsConfigCache::new(Arc::clone(&self.options)),
+            Arc::clone(&self.proxies),
+        );
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(30))
             .build(connector);
-        let places = self.options.hosts(registry).into_iter().map(|host| Place {
-            scheme: OnceCell::new_with(host.scheme),
-            host,
-            keys: Mutex::default(),
-        });
+        let endpoints = self
+            .options
+            .hosts(registry)
+            .into_iter()
+            .map(|host| RegistryEndpoint {
+                scheme: OnceCell::new_with(host.scheme),
+                host,
+                auth_headers: Mutex::default(),
+            });
         Repository {
-            places: places.collect(),
+            endpoints: endpoints.collect(),
             client,
             proxies: Arc::clone(&self.proxies),
             options: Arc::clone(&self.options),
@@ -133,29 +140,39 @@ impl Registries {
 
 impl Repository {
     /// The registry itself.
-    pub(crate) fn own(&self) -> &Place {
-        self.places.last().expect("the registry itself is always there")
+    pub(crate) fn upstream(&self) -> &RegistryEndpoint {
+        self.endpoints
+            .last()
+            .expect("the registry itself is always there")
     }
 
     async fn login(&self) -> Result<Option<String>, RegistryError> {
-        let place = self.own();
-        let root = self.url(place, "/v2/").await?;
-        let answer = self
-            .exchange(place, &Method::GET, root.clone(), HeaderMap::new(), empty())
+        let endpoint = self.upstream();
+        let root = self.url(endpoint, "/v2/").await?;
+        let response = self
+            .exchange(
+                endpoint,
+                &Method::GET,
+                root.clone(),
+                HeaderMap::new(),
+                empty_body(),
+            )
             .await?;
-        let known = match (answer.status(), challenge(answer.headers())) {
-            (StatusCode::UNAUTHORIZED, Some(known)) => known,
+        let auth_challenge = match (response.status(), challenge(response.headers())) {
+            (StatusCode::UNAUTHORIZED, Some(auth_challenge)) => auth_challenge,
             (status, _) if status.is_success() => return Ok(None),
-            _ => return Err(refusal(&place.host.authority, answer).await),
+            _ => return Err(response_error(&endpoint.host.authority, response).await),
         };
-        let key = self.key(place, &known, None).await?;
+        let auth = self.authorize(endpoint, &auth_challenge, None).await?;
         let mut headers = HeaderMap::new();
-        headers.insert(AUTHORIZATION, key.header);
-        let answer = self.exchange(place, &Method::GET, root, headers, empty()).await?;
-        if answer.status().is_success() {
-            return Ok(key.refresh);
+        headers.insert(AUTHORIZATION, auth.header);
+        let response = self
+            .exchange(endpoint, &Method::GET, root, headers, empty_body())
+            .await?;
+        if response.status().is_success() {
+            return Ok(auth.refresh_token);
         }
-        Err(refusal(&place.host.authority, answer).await)
+        Err(response_error(&endpoint.host.authority, response).await)
     }
 
     /// What names a manifest, by its tag or digest; none where the registry does not say it without sending it.
@@ -163,10 +180,10 @@ impl Repository {
     /// # Errors
     /// When there is none, or the registry does not answer.
     pub async fn describe(&self, version: &str) -> Result<Option<Descriptor>, RegistryError> {
-        let ask = manifest_ask(Method::HEAD, version);
-        let answer = self.ask_any(&ask).await?;
+        let request = manifest_request(Method::HEAD, version);
+        let response = self.request_with_mirrors(&request).await?;
         let text = |name: &str| {
-            answer
+            response
                 .headers()
                 .get(name)
                 .and_then(|value| value.to_str().ok())
@@ -185,9 +202,11 @@ impl Repository {
     ///
     /// # Errors
     /// When there is none, it is longer than any that makes sense, or has another digest than it was asked by.
-    pub async fn manifest(&self, version: &str) -> Result<Fetched, RegistryError> {
-        let answer = self.ask_any(&manifest_ask(Method::GET, version)).await?;
-        let media_type = answer
+    pub async fn manifest(&self, version: &str) -> Result<FetchedManifest, RegistryError> {
+        let response = self
+            .request_with_mirrors(&manifest_request(Method::GET, version))
+            .await?;
+        let media_type = response
             .headers()
             .get(CONTENT_TYPE)
             .and_then(|value| value.to_str().ok());
@@ -198,13 +217,13 @@ impl Repository {
             .unwrap_or_default()
             .trim()
             .to_owned();
-        let bytes = self.short_body(answer, MAX_DOCUMENT).await?;
+        let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
         let digest = digest_of(&bytes);
         if version.starts_with("sha256:") && digest != version {
             let reason = format!("manifest {version} came with the digest {digest}");
-            return Err(RegistryError::unexpected(&self.own().host.authority, reason));
+            return Err(RegistryError::unexpected(&self.upstream().host.authority, reason));
         }
-        Ok(Fetched {
+        Ok(FetchedManifest {
             descriptor: Descriptor {
                 media_type,
                 digest,
@@ -220,21 +239,25 @@ impl Repository {
     /// # Errors
     /// When the registry does not tell them.
     pub async fn tags(&self) -> Result<Vec<String>, RegistryError> {
-        let mut found = Vec::new();
+        let mut tags = Vec::new();
         let mut next = Some("/tags/list".to_owned());
-        while let Some(path) = next.filter(|_| found.len() < TAG_LIMIT) {
-            let place = self.own();
-            let answer = self
-                .ask(place, &Ask::new(Method::GET, path, "pull"), empty())
+        while let Some(path) = next.filter(|_| tags.len() < MAX_TAGS) {
+            let endpoint = self.upstream();
+            let response = self
+                .request(
+                    endpoint,
+                    &RegistryRequest::new(Method::GET, path, "pull"),
+                    empty_body(),
+                )
                 .await?;
-            next = next_page(answer.headers());
-            let bytes = self.short_body(answer, MAX_DOCUMENT).await?;
+            next = next_page(response.headers());
+            let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
             let page: Tags = serde_json::from_slice(&bytes).map_err(|error| {
-                RegistryError::unexpected(&place.host.authority, format!("list of tags: {error}"))
+                RegistryError::unexpected(&endpoint.host.authority, format!("list of tags: {error}"))
             })?;
-            found.extend(page.tags);
+            tags.extend(page.tags);
         }
-        Ok(found)
+        Ok(tags)
     }
 
     /// Puts a manifest under a tag or its digest.
@@ -247,11 +270,11 @@ impl Repository {
         manifest: &[u8],
         media_type: &str,
     ) -> Result<(), RegistryError> {
-        let ask = Ask::new(Method::PUT, format!("/manifests/{version}"), "pull,push")
+        let request = RegistryRequest::new(Method::PUT, format!("/manifests/{version}"), "pull,push")
             .header(CONTENT_TYPE, media_type);
         let put = || {
             let body = Full::new(Bytes::copy_from_slice(manifest)).map_err(|never| match never {});
-            self.ask(self.own(), &ask, body.boxed_unsync())
+            self.request(self.upstream(), &request, body.boxed_unsync())
         };
         match put().await {
             // The token has ended since the last blob; there is a new one now.
@@ -261,13 +284,17 @@ impl Repository {
     }
 
     /// The whole of a short answer.
-    pub(crate) async fn short_body(
+    pub(crate) async fn read_limited_body(
         &self,
-        answer: Response<Incoming>,
+        response: Response<Incoming>,
         limit: usize,
     ) -> Result<Bytes, RegistryError> {
-        let host = &self.own().host.authority;
-        let body = timeout(ANSWER_LIMIT, Limited::new(answer.into_body(), limit).collect()).await;
+        let host = &self.upstream().host.authority;
+        let body = timeout(
+            RESPONSE_TIMEOUT,
+            Limited::new(response.into_body(), limit).collect(),
+        )
+        .await;
         let body = body.map_err(|_| RegistryError::unreachable(host, "the answer did not end in time"))?;
         Ok(body
             .map_err(|error| RegistryError::unreachable(host, error))?
@@ -275,10 +302,12 @@ impl Repository {
     }
 }
 
-fn manifest_ask(method: Method, version: &str) -> Ask {
-    let ask = Ask::new(method, format!("/manifests/{version}"), "pull");
+fn manifest_request(method: Method, version: &str) -> RegistryRequest {
+    let request = RegistryRequest::new(method, format!("/manifests/{version}"), "pull");
     let kinds = [DOCKER_MANIFEST, DOCKER_LIST, OCI_MANIFEST, OCI_INDEX];
-    kinds.into_iter().fold(ask, |ask, kind| ask.header(ACCEPT, kind))
+    kinds
+        .into_iter()
+        .fold(request, |request, kind| request.header(ACCEPT, kind))
 }
 
 /// `<URL>; rel="next"`

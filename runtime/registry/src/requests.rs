@@ -14,26 +14,26 @@ use tokio::time::timeout;
 use crate::auth::{Challenge, challenge};
 use crate::connect::proxy_for;
 use crate::error::RegistryError;
-use crate::repository::{ANSWER_LIMIT, Body, Place, Repository};
+use crate::repository::{Body, RESPONSE_TIMEOUT, RegistryEndpoint, Repository};
 
 /// Redirections in a row.
-const REDIRECTIONS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// What a refusal may say.
-const REFUSAL_LIMIT: usize = 64 * 1024;
+const MAX_ERROR_BODY_BYTES: usize = 64 * 1024;
 
 /// Where a place with TLS may send its clients on to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum RedirectPolicy {
     /// To places with TLS.
-    Guarded,
+    HttpsOnly,
     /// Anywhere: what comes is checked by its digest.
     Any,
 }
 
 /// A request that can be sent again, except for its body.
 #[derive(Debug, Clone)]
-pub(crate) struct Ask {
+pub(crate) struct RegistryRequest {
     pub(crate) method: Method,
     /// Behind the name of the repository, or a whole URL.
     pub(crate) path: String,
@@ -41,27 +41,27 @@ pub(crate) struct Ask {
     /// `pull` or `pull,push`.
     pub(crate) actions: &'static str,
     /// Further repositories that are read.
-    pub(crate) from: Option<String>,
+    pub(crate) mount_source: Option<String>,
 }
 
-impl Ask {
+impl RegistryRequest {
     pub(crate) fn new(method: Method, path: impl Into<String>, actions: &'static str) -> Self {
         Self {
             method,
             path: path.into(),
             headers: HeaderMap::new(),
             actions,
-            from: None,
+            mount_source: None,
         }
     }
 
     /// Many registries keep their blobs on hosts without TLS.
-    fn way(&self) -> Way {
+    fn redirect_policy(&self) -> RedirectPolicy {
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
         if is_read && self.path.starts_with("/blobs/sha256:") {
-            Way::Any
+            RedirectPolicy::Any
         } else {
-            Way::Guarded
+            RedirectPolicy::HttpsOnly
         }
     }
 
@@ -75,9 +75,9 @@ impl Ask {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Refusals {
+struct ErrorResponse {
     #[serde(deserialize_with = "nullable")]
-    errors: Vec<Refusal>,
+    errors: Vec<ErrorEntry>,
     /// What token servers say.
     #[serde(deserialize_with = "nullable")]
     details: String,
@@ -85,7 +85,7 @@ struct Refusals {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct ErrorEntry {
     #[serde(deserialize_with = "nullable")]
     code: String,
     #[serde(deserialize_with = "nullable")]
@@ -94,101 +94,121 @@ struct Refusal {
 
 impl Repository {
     /// Asks every place in turn until one answers with success; the registry's own answer is the one that counts.
-    pub(crate) async fn ask_any(&self, ask: &Ask) -> Result<Response<Incoming>, RegistryError> {
-        let (own, mirrors) = self
-            .places
+    pub(crate) async fn request_with_mirrors(
+        &self,
+        request: &RegistryRequest,
+    ) -> Result<Response<Incoming>, RegistryError> {
+        let (upstream, mirrors) = self
+            .endpoints
             .split_last()
             .expect("the registry itself is always there");
         for mirror in mirrors {
-            match self.ask(mirror, ask, empty()).await {
-                Ok(answer) => return Ok(answer),
+            match self.request(mirror, request, empty_body()).await {
+                Ok(response) => return Ok(response),
                 Err(error) => {
                     tracing::debug!(mirror = mirror.host.authority, %error, "a mirror does not have it")
                 }
             }
         }
-        self.ask(own, ask, empty()).await
+        self.request(upstream, request, empty_body()).await
     }
 
     /// Sends a request with what opens the place, follows where it leads, and turns refusals into errors. Where the place does
     /// not yet know who asks, a request with a body may have to be sent again. What opens the place is for its host alone: where
     /// the place sends its clients on to another one, that one gets the request without it, also when it asks for a password.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
-        place: &Place,
-        ask: &Ask,
+        endpoint: &RegistryEndpoint,
+        request: &RegistryRequest,
         body: Body,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let host = &place.host.authority;
-        let url = self.url_of(place, &ask.path).await?;
-        let root = self.url(place, "/v2/").await?;
-        check_guarded(place, &root, &url)?;
-        if !may_see_key(&root, &url) {
-            let answer = self
-                .exchange(place, &ask.method, url, ask.headers.clone(), body)
+        let host = &endpoint.host.authority;
+        let url = self.url_of(endpoint, &request.path).await?;
+        let root = self.url(endpoint, "/v2/").await?;
+        check_no_tls_downgrade(endpoint, &root, &url)?;
+        if !may_forward_credentials(&root, &url) {
+            let response = self
+                .exchange(endpoint, &request.method, url, request.headers.clone(), body)
                 .await?;
-            return if answer.status().is_success() {
-                Ok(answer)
+            return if response.status().is_success() {
+                Ok(response)
             } else {
-                Err(refusal(host, answer).await)
+                Err(response_error(host, response).await)
             };
         }
-        let keys = || place.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let scope = self.scope(ask);
-        let mut headers = ask.headers.clone();
-        let known = keys().get(&scope).cloned();
-        headers.extend(known.map(|key| (AUTHORIZATION, key)));
-        let answer = self
-            .follow(place, (&ask.method, url.clone()), headers, body, ask.way())
+        let auth_headers = || {
+            endpoint
+                .auth_headers
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let scope = self.scope(request);
+        let mut headers = request.headers.clone();
+        let cached = auth_headers().get(&scope).cloned();
+        headers.extend(cached.map(|auth_header| (AUTHORIZATION, auth_header)));
+        let response = self
+            .follow_redirects(
+                endpoint,
+                (&request.method, url.clone()),
+                headers,
+                body,
+                request.redirect_policy(),
+            )
             .await?;
-        let challenge = match answer.status() {
-            StatusCode::UNAUTHORIZED => challenge(answer.headers()),
-            status if status.is_success() => return Ok(answer),
+        let challenge = match response.status() {
+            StatusCode::UNAUTHORIZED => challenge(response.headers()),
+            status if status.is_success() => return Ok(response),
             _ => None,
         };
         let Some(challenge) = challenge else {
-            return Err(refusal(host, answer).await);
+            return Err(response_error(host, response).await);
         };
-        if place.host.is_mirror && challenge == Challenge::Basic {
-            return Err(refusal(host, answer).await);
+        if endpoint.host.is_mirror && challenge == Challenge::Basic {
+            return Err(response_error(host, response).await);
         }
-        let key = self.key(place, &challenge, Some(&scope)).await?.header;
-        let mut headers = ask.headers.clone();
-        headers.insert(AUTHORIZATION, key.clone());
-        keys().insert(scope, key);
-        if !matches!(ask.method, Method::GET | Method::HEAD | Method::POST) {
-            return Err(refusal(host, answer).await);
+        let auth_header = self.authorize(endpoint, &challenge, Some(&scope)).await?.header;
+        let mut headers = request.headers.clone();
+        headers.insert(AUTHORIZATION, auth_header.clone());
+        auth_headers().insert(scope, auth_header);
+        if !matches!(request.method, Method::GET | Method::HEAD | Method::POST) {
+            return Err(response_error(host, response).await);
         }
-        let answer = self
-            .follow(place, (&ask.method, url), headers, empty(), ask.way())
+        let response = self
+            .follow_redirects(
+                endpoint,
+                (&request.method, url),
+                headers,
+                empty_body(),
+                request.redirect_policy(),
+            )
             .await?;
-        if answer.status().is_success() {
-            return Ok(answer);
+        if response.status().is_success() {
+            return Ok(response);
         }
-        Err(refusal(host, answer).await)
+        Err(response_error(host, response).await)
     }
 
     /// What is to be done, in the words of token servers.
-    fn scope(&self, ask: &Ask) -> String {
-        let own = format!("repository:{}:{}", self.name, ask.actions);
-        match &ask.from {
+    fn scope(&self, request: &RegistryRequest) -> String {
+        let own = format!("repository:{}:{}", self.name, request.actions);
+        match &request.mount_source {
             None => own,
             Some(other) => format!("{own} repository:{other}:pull"),
         }
     }
 
     /// The URL of a path within the repository, or of a whole one.
-    pub(crate) async fn url_of(&self, place: &Place, path: &str) -> Result<Uri, RegistryError> {
+    pub(crate) async fn url_of(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
         if path.starts_with('/') && !path.starts_with("/v2/") {
-            self.url(place, &format!("/v2/{}{path}", self.name)).await
+            self.url(endpoint, &format!("/v2/{}{path}", self.name)).await
         } else {
-            self.url(place, path).await
+            self.url(endpoint, path).await
         }
     }
 
     /// The URL of a path at a place. Whether a host without verified TLS speaks TLS at all is found out once.
-    pub(crate) async fn url(&self, place: &Place, path: &str) -> Result<Uri, RegistryError> {
-        let host = &place.host.authority;
+    pub(crate) async fn url(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
+        let host = &endpoint.host.authority;
         let parse = |text: String| {
             text.parse::<Uri>()
                 .map_err(|error| RegistryError::unexpected(host, error.to_string()))
@@ -196,49 +216,53 @@ impl Repository {
         if path.starts_with("http://") || path.starts_with("https://") {
             return parse(path.to_owned());
         }
-        let scheme = place.scheme.get_or_try_init(async || {
+        let scheme = endpoint.scheme.get_or_try_init(async || {
             let root = parse(format!("https://{host}/v2/"))?;
             match self
-                .exchange(place, &Method::GET, root, HeaderMap::new(), empty())
+                .exchange(endpoint, &Method::GET, root, HeaderMap::new(), empty_body())
                 .await
             {
                 Ok(_) => Ok("https"),
                 Err(error) => {
                     tracing::debug!(host, %error, "a registry without TLS, or none");
                     let root = parse(format!("http://{host}/v2/"))?;
-                    let plain = self.exchange(place, &Method::GET, root, HeaderMap::new(), empty());
+                    let plain = self.exchange(endpoint, &Method::GET, root, HeaderMap::new(), empty_body());
                     plain.await.map(|_| "http")
                 }
             }
         });
-        parse(format!("{}://{host}{}{path}", scheme.await?, place.host.prefix))
+        parse(format!(
+            "{}://{host}{}{path}",
+            scheme.await?,
+            endpoint.host.prefix
+        ))
     }
 
     /// One request and all that it leads to. What opens one host is not shown to another one.
     pub(crate) async fn exchange(
         &self,
-        place: &Place,
+        endpoint: &RegistryEndpoint,
         method: &Method,
         url: Uri,
         headers: HeaderMap,
         body: Body,
     ) -> Result<Response<Incoming>, RegistryError> {
-        self.follow(place, (method, url), headers, body, Way::Guarded)
+        self.follow_redirects(endpoint, (method, url), headers, body, RedirectPolicy::HttpsOnly)
             .await
     }
 
-    async fn follow(
+    async fn follow_redirects(
         &self,
-        place: &Place,
+        endpoint: &RegistryEndpoint,
         (method, mut url): (&Method, Uri),
         mut headers: HeaderMap,
         body: Body,
-        way: Way,
+        policy: RedirectPolicy,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let host = &place.host.authority;
+        let host = &endpoint.host.authority;
         let mut body = Some(body);
-        for _ in 0..REDIRECTIONS {
-            let mut request = Request::new(body.take().unwrap_or_else(empty));
+        for _ in 0..MAX_REDIRECTS {
+            let mut request = Request::new(body.take().unwrap_or_else(empty_body));
             *request.method_mut() = method.clone();
             *request.uri_mut() = url.clone();
             *request.headers_mut() = headers.clone();
@@ -253,25 +277,27 @@ impl Repository {
             let limit = if matches!(*method, Method::PUT | Method::PATCH) {
                 Duration::MAX
             } else {
-                ANSWER_LIMIT
+                RESPONSE_TIMEOUT
             };
-            let answer = timeout(limit, self.client.request(request)).await;
-            let asked = || format!("Get \"{url}\"");
-            let answer = answer.map_err(|_| RegistryError::unreachable(&asked(), "no answer in time"))?;
-            let answer = answer.map_err(|error| RegistryError::unreachable(&asked(), error))?;
-            if !answer.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
-                return Ok(answer);
+            let response = timeout(limit, self.client.request(request)).await;
+            let describe_request = || format!("Get \"{url}\"");
+            let response =
+                response.map_err(|_| RegistryError::unreachable(&describe_request(), "no answer in time"))?;
+            let response =
+                response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
+            if !response.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
+                return Ok(response);
             }
-            let next = answer
+            let next = response
                 .headers()
                 .get(LOCATION)
                 .and_then(|value| value.to_str().ok());
-            let next = next.and_then(|next| joined(&url, next));
+            let next = next.and_then(|next| resolve_location(&url, next));
             let next = next.ok_or_else(|| RegistryError::unexpected(host, "it redirects to nowhere"))?;
-            if way == Way::Guarded {
-                check_guarded(place, &url, &next)?;
+            if policy == RedirectPolicy::HttpsOnly {
+                check_no_tls_downgrade(endpoint, &url, &next)?;
             }
-            if !may_see_key(&url, &next) {
+            if !may_forward_credentials(&url, &next) {
                 headers.remove(AUTHORIZATION);
             }
             url = next;
@@ -281,48 +307,51 @@ impl Repository {
 }
 
 /// Fails where a place with TLS sends its clients to one without.
-fn check_guarded(place: &Place, from: &Uri, to: &Uri) -> Result<(), RegistryError> {
-    if from.scheme_str() != Some("https") || to.scheme_str() == Some("https") || place.host.insecure {
+fn check_no_tls_downgrade(endpoint: &RegistryEndpoint, from: &Uri, to: &Uri) -> Result<(), RegistryError> {
+    if from.scheme_str() != Some("https") || to.scheme_str() == Some("https") || endpoint.host.insecure {
         return Ok(());
     }
     let reason = format!("it redirects to {to}, which has no TLS");
-    Err(RegistryError::unexpected(&place.host.authority, reason))
+    Err(RegistryError::unexpected(&endpoint.host.authority, reason))
 }
 
 /// Whether what opens one URL may be sent to another: to the same host, and never without TLS where there was some.
-fn may_see_key(from: &Uri, to: &Uri) -> bool {
+fn may_forward_credentials(from: &Uri, to: &Uri) -> bool {
     let is_secure = |uri: &Uri| uri.scheme_str() == Some("https");
     let port = |uri: &Uri| {
-        let usual = if is_secure(uri) { 443 } else { 80 };
-        uri.port_u16().filter(|port| *port != usual)
+        let default_port = if is_secure(uri) { 443 } else { 80 };
+        uri.port_u16().filter(|port| *port != default_port)
     };
     let host = |uri: &Uri| uri.host().map(str::to_ascii_lowercase);
     host(from) == host(to) && port(from) == port(to) && (is_secure(to) || !is_secure(from))
 }
 
-pub(crate) fn empty() -> Body {
+pub(crate) fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Where a redirection leads.
-pub(crate) fn joined(from: &Uri, to: &str) -> Option<Uri> {
+pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     if to.starts_with("http://") || to.starts_with("https://") {
         return to.parse().ok();
     }
-    let place = format!("{}://{}", from.scheme_str()?, from.authority()?);
+    let origin = format!("{}://{}", from.scheme_str()?, from.authority()?);
     if to.starts_with('/') {
-        return format!("{place}{to}").parse().ok();
+        return format!("{origin}{to}").parse().ok();
     }
-    let folder = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
-    format!("{place}{folder}/{to}").parse().ok()
+    let directory = from
+        .path()
+        .rsplit_once('/')
+        .map_or("", |(directory, _)| directory);
+    format!("{origin}{directory}/{to}").parse().ok()
 }
 
 /// The registry's words, as docker shows them.
-pub(crate) async fn refusal(host: &str, answer: Response<Incoming>) -> RegistryError {
-    let status = answer.status();
+pub(crate) async fn response_error(host: &str, response: Response<Incoming>) -> RegistryError {
+    let status = response.status();
     let body = timeout(
-        ANSWER_LIMIT,
-        Limited::new(answer.into_body(), REFUSAL_LIMIT).collect(),
+        RESPONSE_TIMEOUT,
+        Limited::new(response.into_body(), MAX_ERROR_BODY_BYTES).collect(),
     )
     .await;
     let bytes = body
@@ -330,8 +359,8 @@ pub(crate) async fn refusal(host: &str, answer: Response<Incoming>) -> RegistryE
         .and_then(Result::ok)
         .map(http_body_util::Collected::to_bytes)
         .unwrap_or_default();
-    let refusals: Refusals = serde_json::from_slice(&bytes).unwrap_or_default();
-    let words = |refusal: &Refusal| {
+    let parsed: ErrorResponse = serde_json::from_slice(&bytes).unwrap_or_default();
+    let text_of = |refusal: &ErrorEntry| {
         let code = refusal.code.to_ascii_lowercase().replace('_', " ");
         match (code.as_str(), refusal.message.as_str()) {
             ("", message) => message.to_owned(),
@@ -339,14 +368,14 @@ pub(crate) async fn refusal(host: &str, answer: Response<Incoming>) -> RegistryE
             (code, message) => format!("{code}: {message}"),
         }
     };
-    let mut said: Vec<String> = refusals
+    let mut messages: Vec<String> = parsed
         .errors
         .iter()
-        .map(words)
-        .filter(|words| !words.is_empty())
+        .map(text_of)
+        .filter(|text_of| !text_of.is_empty())
         .collect();
-    said.extend(Some(refusals.details).filter(|details| !details.is_empty()));
-    let message = if said.is_empty() {
+    messages.extend(Some(parsed.details).filter(|details| !details.is_empty()));
+    let message = if messages.is_empty() {
         let text = String::from_utf8_lossy(&bytes);
         let text = text.trim();
         let is_page = text.starts_with('<') || text.starts_with('{');
@@ -360,9 +389,9 @@ pub(crate) async fn refusal(host: &str, answer: Response<Incoming>) -> RegistryE
             if text.is_empty() { "" } else { ": " }
         )
     } else {
-        said.join("; ")
+        messages.join("; ")
     };
-    RegistryError::Refused {
+    RegistryError::Rejected {
         host: host.to_owned(),
         status: status.as_u16(),
         message,
@@ -374,8 +403,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_opens_a_host_is_for_that_host_alone() {
-        for (from, to, may) in [
+    fn credentials_are_forwarded_only_to_the_same_host() {
+        for (from, to, allowed) in [
             (
                 "https://r.example.org/v2/",
                 "https://r.example.org/v2/a/blobs/uploads/1?x=y",
@@ -411,7 +440,11 @@ mod tests {
             ("http://127.0.0.1:5000/v2/", "http://127.0.0.2:5000/upload", false),
         ] {
             let uri = |text: &str| text.parse::<Uri>().unwrap();
-            assert_eq!(may_see_key(&uri(from), &uri(to)), may, "{from} to {to}");
+            assert_eq!(
+                may_forward_credentials(&uri(from), &uri(to)),
+                allowed,
+                "{from} to {to}"
+            );
         }
     }
 }

@@ -12,11 +12,11 @@ use crate::credentials::Credentials;
 use crate::error::RegistryError;
 use crate::hosts::{HUB, HUB_INDEX};
 use crate::repository::{Registries, Repository};
-use crate::requests::empty;
+use crate::requests::empty_body;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct SearchResponse {
     #[serde(deserialize_with = "nullable")]
     results: Vec<SearchResult>,
 }
@@ -33,9 +33,9 @@ impl Registries {
         limit: u8,
         credentials: Option<Credentials>,
     ) -> Result<Vec<SearchResult>, RegistryError> {
-        let (registry, words) = parts(term);
+        let (registry, query) = split_term(term);
         self.repository(registry, "", credentials)
-            .search(words, limit)
+            .search(query, limit)
             .await
     }
 }
@@ -43,51 +43,59 @@ impl Registries {
 /// The registry that a search for a term asks.
 #[must_use]
 pub fn searched_registry(term: &str) -> &str {
-    parts(term).0
+    split_term(term).0
 }
 
 /// The registry, and what is looked for there.
-fn parts(term: &str) -> (&str, &str) {
+fn split_term(term: &str) -> (&str, &str) {
     let named = term.split_once('/');
     match named.filter(|(first, _)| first.contains(['.', ':']) || *first == "localhost") {
-        Some((HUB | HUB_INDEX, words)) => (HUB_INDEX, of_hub(words)),
+        Some((HUB | HUB_INDEX, query)) => (HUB_INDEX, strip_library_prefix(query)),
         Some(named) => named,
-        None => (HUB_INDEX, of_hub(term)),
+        None => (HUB_INDEX, strip_library_prefix(term)),
     }
 }
 
 /// Images of Docker itself are known there without their folder.
-fn of_hub(words: &str) -> &str {
-    words.strip_prefix("library/").unwrap_or(words)
+fn strip_library_prefix(query: &str) -> &str {
+    query.strip_prefix("library/").unwrap_or(query)
 }
 
 impl Repository {
-    async fn search(&self, words: &str, limit: u8) -> Result<Vec<SearchResult>, RegistryError> {
-        let place = self.own();
-        let words = utf8_percent_encode(words, NON_ALPHANUMERIC);
+    async fn search(&self, query: &str, limit: u8) -> Result<Vec<SearchResult>, RegistryError> {
+        let endpoint = self.upstream();
+        let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
         let url = self
-            .url(place, &format!("/v1/search?q={words}&n={limit}"))
+            .url(endpoint, &format!("/v1/search?q={query}&n={limit}"))
             .await?;
-        let asked = self.exchange(place, &Method::GET, url.clone(), HeaderMap::new(), empty());
-        let mut answer = asked.await?;
-        if answer.status() == StatusCode::UNAUTHORIZED
-            && let Some(challenge) = challenge(answer.headers())
+        let request = self.exchange(
+            endpoint,
+            &Method::GET,
+            url.clone(),
+            HeaderMap::new(),
+            empty_body(),
+        );
+        let mut response = request.await?;
+        if response.status() == StatusCode::UNAUTHORIZED
+            && let Some(challenge) = challenge(response.headers())
         {
-            let key = self.key(place, &challenge, Some("")).await?;
-            let headers = HeaderMap::from_iter([(AUTHORIZATION, key.header)]);
-            answer = self.exchange(place, &Method::GET, url, headers, empty()).await?;
+            let auth = self.authorize(endpoint, &challenge, Some("")).await?;
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, auth.header)]);
+            response = self
+                .exchange(endpoint, &Method::GET, url, headers, empty_body())
+                .await?;
         }
-        let host = &place.host.authority;
-        if !answer.status().is_success() {
+        let host = &endpoint.host.authority;
+        if !response.status().is_success() {
             return Err(RegistryError::Search {
                 host: host.clone(),
-                status: answer.status().as_u16(),
+                status: response.status().as_u16(),
             });
         }
-        let bytes = self.short_body(answer, MAX_DOCUMENT).await?;
-        let answer: Answer = serde_json::from_slice(&bytes)
+        let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
+        let response: SearchResponse = serde_json::from_slice(&bytes)
             .map_err(|error| RegistryError::unexpected(host, format!("its answer to a search: {error}")))?;
-        Ok(answer.results)
+        Ok(response.results)
     }
 }
 
@@ -96,8 +104,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_name_their_registry() {
-        for (term, wanted) in [
+    fn search_term_selects_the_registry() {
+        for (term, expected) in [
             ("redis", (HUB_INDEX, "redis")),
             ("team/app", (HUB_INDEX, "team/app")),
             ("library/redis", (HUB_INDEX, "redis")),
@@ -106,7 +114,7 @@ mod tests {
             ("localhost:5000/team/app", ("localhost:5000", "team/app")),
             ("registry.example.org/", ("registry.example.org", "")),
         ] {
-            assert_eq!(parts(term), wanted, "{term}");
+            assert_eq!(split_term(term), expected, "{term}");
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::auth::Challenge;
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
 use crate::hosts::host_of;
-use crate::repository::{Place, Repository};
-use crate::requests::refusal;
+use crate::repository::{RegistryEndpoint, Repository};
+use crate::requests::response_error;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -29,9 +29,9 @@ struct Token {
 
 /// What opens a place, and what may be used instead of the password from now on.
 #[derive(Debug)]
-pub(crate) struct Key {
+pub(crate) struct Authorization {
     pub(crate) header: HeaderValue,
-    pub(crate) refresh: Option<String>,
+    pub(crate) refresh_token: Option<String>,
 }
 
 /// How a token is asked for.
@@ -44,39 +44,39 @@ struct TokenRequest {
 
 impl Repository {
     /// Answers a challenge; `scope` is what is to be done, and nothing at a login.
-    pub(crate) async fn key(
+    pub(crate) async fn authorize(
         &self,
-        place: &Place,
+        endpoint: &RegistryEndpoint,
         challenge: &Challenge,
         scope: Option<&str>,
-    ) -> Result<Key, RegistryError> {
-        let host = &place.host.authority;
-        let credentials = self.credentials.as_ref().filter(|_| !place.host.is_mirror);
+    ) -> Result<Authorization, RegistryError> {
+        let host = &endpoint.host.authority;
+        let credentials = self.credentials.as_ref().filter(|_| !endpoint.host.is_mirror);
         let plain = |text: &str| {
-            let header = secret(host, text)?;
-            Ok(Key {
+            let header = sensitive_header(host, text)?;
+            Ok(Authorization {
                 header,
-                refresh: None,
+                refresh_token: None,
             })
         };
         let Challenge::Bearer {
             realm,
             service,
-            scope: told,
+            scope: challenge_scope,
         } = challenge
         else {
-            let known = credentials.filter(|known| !known.username.is_empty());
-            let known = known.ok_or_else(|| RegistryError::Refused {
+            let login = credentials.filter(|login| !login.username.is_empty());
+            let login = login.ok_or_else(|| RegistryError::Rejected {
                 host: host.clone(),
                 status: StatusCode::UNAUTHORIZED.as_u16(),
                 message: "no basic auth credentials".to_owned(),
             })?;
-            return plain(&format!("Basic {}", known.joined()));
+            return plain(&format!("Basic {}", login.to_basic_auth()));
         };
-        if let Some(known) = credentials.filter(|known| !known.registrytoken.is_empty()) {
-            return plain(&format!("Bearer {}", known.registrytoken));
+        if let Some(login) = credentials.filter(|login| !login.registrytoken.is_empty()) {
+            return plain(&format!("Bearer {}", login.registrytoken));
         }
-        if credentials.is_some() && !self.may_have_password(place, realm) {
+        if credentials.is_some() && !self.may_send_password(endpoint, realm) {
             let reason = format!("it wants the password to be sent to {realm}, which has no TLS");
             return Err(RegistryError::unexpected(host, reason));
         }
@@ -84,7 +84,10 @@ impl Repository {
             .iter()
             .map(|service| ("service", service.as_str()))
             .collect();
-        let scopes = scope.or(told.as_deref()).unwrap_or_default().split(' ');
+        let scopes = scope
+            .or(challenge_scope.as_deref())
+            .unwrap_or_default()
+            .split(' ');
         query.extend(
             scopes
                 .filter(|scope| !scope.is_empty())
@@ -94,23 +97,31 @@ impl Repository {
             query.extend([("offline_token", "true"), ("client_id", "berth")]);
         }
         let request = token_request(host, realm, query, credentials)?;
-        self.token(place, realm, request).await
+        self.token(endpoint, realm, request).await
     }
 
     /// Whether a server that gives tokens has TLS, or is one of those that are spoken to without.
-    fn may_have_password(&self, place: &Place, realm: &str) -> bool {
+    fn may_send_password(&self, endpoint: &RegistryEndpoint, realm: &str) -> bool {
         let Ok(uri) = realm.parse::<Uri>() else {
             return false;
         };
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let authority = authority.rsplit('@').next().unwrap_or_default();
-        let is_beside = place.host.insecure && host_of(authority) == host_of(&place.host.authority);
-        uri.scheme_str() == Some("https") || is_beside || self.options.is_insecure(authority)
+        let is_on_insecure_registry_host =
+            endpoint.host.insecure && host_of(authority) == host_of(&endpoint.host.authority);
+        uri.scheme_str() == Some("https")
+            || is_on_insecure_registry_host
+            || self.options.is_insecure(authority)
     }
 
     /// Asks the server that gives tokens.
-    async fn token(&self, place: &Place, realm: &str, request: TokenRequest) -> Result<Key, RegistryError> {
-        let host = &place.host.authority;
+    async fn token(
+        &self,
+        endpoint: &RegistryEndpoint,
+        realm: &str,
+        request: TokenRequest,
+    ) -> Result<Authorization, RegistryError> {
+        let host = &endpoint.host.authority;
         let url: Uri = request
             .url
             .parse()
@@ -118,23 +129,23 @@ impl Repository {
         let body = Full::new(Bytes::from(request.body))
             .map_err(|never| match never {})
             .boxed_unsync();
-        let answer = self
-            .exchange(place, &request.method, url, request.headers, body)
+        let response = self
+            .exchange(endpoint, &request.method, url, request.headers, body)
             .await?;
-        if !answer.status().is_success() {
-            return Err(refusal(host, answer).await);
+        if !response.status().is_success() {
+            return Err(response_error(host, response).await);
         }
-        let bytes = self.short_body(answer, MAX_DOCUMENT).await?;
+        let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
         let token: Token = serde_json::from_slice(&bytes)
             .map_err(|error| RegistryError::unexpected(host, format!("the token cannot be read: {error}")))?;
-        let own = if token.token.is_empty() {
+        let bearer = if token.token.is_empty() {
             &token.access_token
         } else {
             &token.token
         };
-        Ok(Key {
-            header: secret(host, &format!("Bearer {own}"))?,
-            refresh: Some(token.refresh_token).filter(|token| !token.is_empty()),
+        Ok(Authorization {
+            header: sensitive_header(host, &format!("Bearer {bearer}"))?,
+            refresh_token: Some(token.refresh_token).filter(|token| !token.is_empty()),
         })
     }
 }
@@ -147,10 +158,10 @@ fn token_request<'a>(
     credentials: Option<&'a Credentials>,
 ) -> Result<TokenRequest, RegistryError> {
     let mut headers = HeaderMap::new();
-    if let Some(known) = credentials.filter(|known| !known.identitytoken.is_empty()) {
+    if let Some(login) = credentials.filter(|login| !login.identitytoken.is_empty()) {
         query.extend([
             ("grant_type", "refresh_token"),
-            ("refresh_token", known.identitytoken.as_str()),
+            ("refresh_token", login.identitytoken.as_str()),
             ("client_id", "berth"),
         ]);
         let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
@@ -159,23 +170,26 @@ fn token_request<'a>(
             method: Method::POST,
             url: realm.to_owned(),
             headers,
-            body: form(&query),
+            body: form_encode(&query),
         });
     }
-    if let Some(known) = credentials {
-        query.push(("account", known.username.as_str()));
-        headers.insert(AUTHORIZATION, secret(host, &format!("Basic {}", known.joined()))?);
+    if let Some(login) = credentials {
+        query.push(("account", login.username.as_str()));
+        headers.insert(
+            AUTHORIZATION,
+            sensitive_header(host, &format!("Basic {}", login.to_basic_auth()))?,
+        );
     }
-    let sign = if realm.contains('?') { '&' } else { '?' };
+    let separator = if realm.contains('?') { '&' } else { '?' };
     Ok(TokenRequest {
         method: Method::GET,
-        url: format!("{realm}{sign}{}", form(&query)),
+        url: format!("{realm}{separator}{}", form_encode(&query)),
         headers,
         body: String::new(),
     })
 }
 
-fn secret(host: &str, text: &str) -> Result<HeaderValue, RegistryError> {
+fn sensitive_header(host: &str, text: &str) -> Result<HeaderValue, RegistryError> {
     let mut value = HeaderValue::from_str(text).map_err(|_| {
         RegistryError::unexpected(host, "its token, or the password, does not fit into a header")
     })?;
@@ -183,7 +197,7 @@ fn secret(host: &str, text: &str) -> Result<HeaderValue, RegistryError> {
     Ok(value)
 }
 
-fn form(pairs: &[(&str, &str)]) -> String {
+fn form_encode(pairs: &[(&str, &str)]) -> String {
     let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
     let pairs: Vec<String> = pairs
         .iter()
@@ -198,13 +212,13 @@ mod tests {
     use crate::repository::Registries;
 
     #[test]
-    fn passwords_go_to_servers_with_tls_or_to_those_that_need_none() {
+    fn password_is_sent_only_to_tls_or_configured_insecure_servers() {
         let options = RegistryOptions {
             insecure: vec!["registry.lan:5000".to_owned(), "10.1.0.0/16".to_owned()],
             ..RegistryOptions::default()
         };
         let registries = Registries::new(options);
-        for (registry, realm, may) in [
+        for (registry, realm, allowed) in [
             ("r.example.org", "https://auth.example.org/token", true),
             ("r.example.org", "http://auth.example.org/token", false),
             ("r.example.org", "http://r.example.org/token", false),
@@ -216,8 +230,8 @@ mod tests {
             ("localhost:5000", "token", false),
         ] {
             let repository = registries.repository(registry, "app", None);
-            let found = repository.may_have_password(repository.own(), realm);
-            assert_eq!(found, may, "{registry}: {realm}");
+            let actual = repository.may_send_password(repository.upstream(), realm);
+            assert_eq!(actual, allowed, "{registry}: {realm}");
         }
     }
 }

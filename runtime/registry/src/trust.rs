@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_tls::{Anybody, Authorities, Pem, Servers, Shown, VERSIONS, provider, system_authorities};
+use berth_tls::{
+    CaServerVerifier, InsecureVerifier, Pem, TlsIdentity, TrustedCas, VERSIONS, provider, system_ca_bundle,
+};
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::TlsConnector;
@@ -15,31 +17,31 @@ use crate::hosts::RegistryOptions;
 
 /// Connectors by host. Files are read when a host is first spoken to.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub(crate) struct TlsConfigCache {
     options: Arc<RegistryOptions>,
-    known: Mutex<BTreeMap<String, Arc<ClientConfig>>>,
+    configs: Mutex<BTreeMap<String, Arc<ClientConfig>>>,
 }
 
 /// The files of one host.
 #[derive(Debug, Default)]
-struct Files {
+struct CertFiles {
     /// Authorities that are believed.
-    authorities: Vec<PathBuf>,
+    ca_certs: Vec<PathBuf>,
     /// A certificate that is shown, and its key.
-    own: Option<(PathBuf, PathBuf)>,
+    client_cert: Option<(PathBuf, PathBuf)>,
 }
 
-impl Trust {
+impl TlsConfigCache {
     pub(crate) fn new(options: Arc<RegistryOptions>) -> Self {
         Self {
             options,
-            known: Mutex::default(),
+            configs: Mutex::default(),
         }
     }
 
     pub(crate) fn connector(&self, authority: &str) -> Result<TlsConnector, RegistryError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(config) = known.get(authority) {
+        let mut configs = self.configs.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(config) = configs.get(authority) {
             return Ok(TlsConnector::from(Arc::clone(config)));
         }
         let config = self
@@ -49,7 +51,7 @@ impl Trust {
                 reason,
             })?;
         let config = Arc::new(config);
-        known.insert(authority.to_owned(), Arc::clone(&config));
+        configs.insert(authority.to_owned(), Arc::clone(&config));
         Ok(TlsConnector::from(config))
     }
 
@@ -59,31 +61,31 @@ impl Trust {
             .options
             .certificates
             .iter()
-            .map(|directory| files_in(&directory.join(authority)));
+            .map(|directory| cert_files_in(&directory.join(authority)));
         let files = files.reduce(|mut all, more| {
-            all.authorities.extend(more.authorities);
-            all.own = all.own.or(more.own);
+            all.ca_certs.extend(more.ca_certs);
+            all.client_cert = all.client_cert.or(more.client_cert);
             all
         });
         let files = files.unwrap_or_default();
         let verifier: Arc<dyn ServerCertVerifier> = if self.options.is_insecure(authority) {
-            Arc::new(Anybody(Arc::clone(&provider)))
+            Arc::new(InsecureVerifier(Arc::clone(&provider)))
         } else {
-            let mut believed = Vec::new();
-            for path in system_authorities().iter().chain(&files.authorities) {
-                believed.extend(
+            let mut trusted = Vec::new();
+            for path in system_ca_bundle().iter().chain(&files.ca_certs) {
+                trusted.extend(
                     Pem::read(path)
                         .and_then(|pem| pem.certificates())
                         .map_err(|error| error.to_string())?,
                 );
             }
-            if believed.is_empty() {
+            if trusted.is_empty() {
                 return Err(
                     "this system has no list of trusted authorities (package ca-certificates)".to_owned(),
                 );
             }
-            Arc::new(Servers::new(Arc::new(Authorities::known(
-                believed,
+            Arc::new(CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(
+                trusted,
                 Arc::clone(&provider),
             ))))
         };
@@ -92,14 +94,14 @@ impl Trust {
             .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        let mut config = match files.own {
+        let mut config = match files.client_cert {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let read = |path: &Path| Pem::read(path).map_err(|error| error.to_string());
-                let shown = Shown::new(&read(&cert)?, &read(&key)?, &provider);
-                let shown =
-                    shown.map_err(|_| format!("{} and its key do not go together", cert.display()))?;
-                builder.with_client_cert_resolver(shown.to_all())
+                let identity = TlsIdentity::new(&read(&cert)?, &read(&key)?, &provider);
+                let identity =
+                    identity.map_err(|_| format!("{} and its key do not go together", cert.display()))?;
+                builder.with_client_cert_resolver(identity.resolver())
             }
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -107,17 +109,17 @@ impl Trust {
     }
 }
 
-fn files_in(directory: &Path) -> Files {
-    let mut files = Files::default();
+fn cert_files_in(directory: &Path) -> CertFiles {
+    let mut files = CertFiles::default();
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     paths.sort();
     for path in paths {
         match path.extension().and_then(|extension| extension.to_str()) {
-            Some("crt") => files.authorities.push(path),
-            Some("cert") if files.own.is_none() => {
+            Some("crt") => files.ca_certs.push(path),
+            Some("cert") if files.client_cert.is_none() => {
                 let key = path.with_extension("key");
-                files.own = Some((path, key));
+                files.client_cert = Some((path, key));
             }
             Some(_) | None => {}
         }

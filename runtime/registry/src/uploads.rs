@@ -13,13 +13,13 @@ use http_body_util::{BodyExt, StreamBody};
 
 use crate::error::{RegistryError, RegistryErrorKind};
 use crate::repository::Repository;
-use crate::requests::{Ask, empty, joined};
+use crate::requests::{RegistryRequest, empty_body, resolve_location};
 
 /// What became of a blob that a registry is to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Upload {
+pub enum UploadOutcome {
     /// It was there.
-    Known,
+    AlreadyExists,
     /// It was there in another repository.
     Mounted,
     /// It was sent.
@@ -27,15 +27,15 @@ pub enum Upload {
 }
 
 /// Pieces of a file that somebody reads.
-struct Pieces<S>(S);
+struct FrameStream<S>(S);
 
-impl<S: Stream<Item = std::io::Result<Bytes>> + Unpin> Stream for Pieces<S> {
+impl<S: Stream<Item = std::io::Result<Bytes>> + Unpin> Stream for FrameStream<S> {
     type Item = std::io::Result<Frame<Bytes>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         Pin::new(&mut self.0)
             .poll_next(context)
-            .map(|piece| piece.map(|piece| piece.map(Frame::data)))
+            .map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
     }
 }
 
@@ -50,43 +50,45 @@ impl Repository {
         blob: &Descriptor,
         from: &[String],
         read: impl Fn() -> S + Send + Sync,
-    ) -> Result<Upload, RegistryError>
+    ) -> Result<UploadOutcome, RegistryError>
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static,
     {
         /// Tries of one blob.
-        const TRIES: u32 = 3;
-        let ask = Ask::new(Method::HEAD, format!("/blobs/{}", blob.digest), "pull,push");
-        match self.ask(self.own(), &ask, empty()).await {
-            Ok(_) => return Ok(Upload::Known),
+        const MAX_ATTEMPTS: u32 = 3;
+        let request = RegistryRequest::new(Method::HEAD, format!("/blobs/{}", blob.digest), "pull,push");
+        match self.request(self.upstream(), &request, empty_body()).await {
+            Ok(_) => return Ok(UploadOutcome::AlreadyExists),
             // Who may only push is not told what is there; whether that may be done is said by the upload.
-            Err(RegistryError::Refused { .. }) => {}
+            Err(RegistryError::Rejected { .. }) => {}
             Err(error) => return Err(error),
         }
         for other in from.iter().filter(|other| **other != self.name) {
             if self.mount(blob, other).await? {
-                return Ok(Upload::Mounted);
+                return Ok(UploadOutcome::Mounted);
             }
         }
-        let mut tries = 1;
+        let mut attempts = 1;
         loop {
             match self.send(blob, read()).await {
-                Err(error) if error.kind() == RegistryErrorKind::Temporary && tries < TRIES => tries += 1,
-                sent => return sent.map(|()| Upload::Sent),
+                Err(error) if error.kind() == RegistryErrorKind::Temporary && attempts < MAX_ATTEMPTS => {
+                    attempts += 1
+                }
+                sent => return sent.map(|()| UploadOutcome::Sent),
             }
         }
     }
 
     async fn mount(&self, blob: &Descriptor, other: &str) -> Result<bool, RegistryError> {
         let path = format!("/blobs/uploads/?mount={}&from={other}", blob.digest);
-        let ask = Ask {
-            from: Some(other.to_owned()),
-            ..Ask::new(Method::POST, path, "pull,push").header(CONTENT_LENGTH, "0")
+        let request = RegistryRequest {
+            mount_source: Some(other.to_owned()),
+            ..RegistryRequest::new(Method::POST, path, "pull,push").header(CONTENT_LENGTH, "0")
         };
         // A registry that does not do it, or not for this user, begins an upload instead, or refuses; either is no harm.
-        match self.ask(self.own(), &ask, empty()).await {
-            Ok(answer) => Ok(answer.status() == StatusCode::CREATED),
-            Err(RegistryError::Refused { .. }) => Ok(false),
+        match self.request(self.upstream(), &request, empty_body()).await {
+            Ok(response) => Ok(response.status() == StatusCode::CREATED),
+            Err(RegistryError::Rejected { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -95,26 +97,28 @@ impl Repository {
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static,
     {
-        let place = self.own();
-        let host = &place.host.authority;
-        let ask = Ask::new(Method::POST, "/blobs/uploads/", "pull,push").header(CONTENT_LENGTH, "0");
-        let begun = self.ask(place, &ask, empty()).await?;
-        let to = begun
+        let endpoint = self.upstream();
+        let host = &endpoint.host.authority;
+        let request =
+            RegistryRequest::new(Method::POST, "/blobs/uploads/", "pull,push").header(CONTENT_LENGTH, "0");
+        let started = self.request(endpoint, &request, empty_body()).await?;
+        let location = started
             .headers()
             .get(LOCATION)
             .and_then(|value| value.to_str().ok());
-        let base = self.url_of(place, "/blobs/uploads/").await?;
-        let to = to.and_then(|to| joined(&base, to));
-        let to = to.ok_or_else(|| RegistryError::unexpected(host, "it does not say where a blob goes"))?;
-        let sign = if to.query().is_some() { '&' } else { '?' };
-        let ask = Ask::new(
+        let base = self.url_of(endpoint, "/blobs/uploads/").await?;
+        let location = location.and_then(|location| resolve_location(&base, location));
+        let location =
+            location.ok_or_else(|| RegistryError::unexpected(host, "it does not say where a blob goes"))?;
+        let separator = if location.query().is_some() { '&' } else { '?' };
+        let request = RegistryRequest::new(
             Method::PUT,
-            format!("{to}{sign}digest={}", blob.digest),
+            format!("{location}{separator}digest={}", blob.digest),
             "pull,push",
         )
         .header(CONTENT_TYPE, "application/octet-stream")
         .header(CONTENT_LENGTH, &blob.size.to_string());
-        let body = StreamBody::new(Pieces(bytes)).boxed_unsync();
-        self.ask(place, &ask, body).await.map(drop)
+        let body = StreamBody::new(FrameStream(bytes)).boxed_unsync();
+        self.request(endpoint, &request, body).await.map(drop)
     }
 }

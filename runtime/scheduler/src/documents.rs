@@ -13,7 +13,7 @@ pub const AWAY: &str = "away";
 
 /// The fact of a host whose agent and scheduler know [`Handover`]. Until all hosts have it, a planned move removes the old
 /// instance first.
-pub const HANDOVER_FACT: &str = "handover";
+pub const HANDOVER_ATTRIBUTE: &str = "handover";
 
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub struct Request {
     /// Where the things were that it names.
     pub pins: Vec<Pin>,
     /// Whether it moves when its host is lost.
-    pub reschedule: Reschedule,
+    pub reschedule: ReschedulePolicy,
     /// What it is a copy of: `spread` puts copies on different hosts.
     pub service: String,
     /// Which copy of a compose service it is. Compose creates a successor while its predecessor still has the ports.
@@ -82,13 +82,13 @@ pub struct Requirements {
     /// What it has that only its host can give, such as `volume data`.
     pub bound: Option<String>,
     /// Networks and containers that it has to be on one host with.
-    pub ties: BTreeSet<Tie>,
+    pub ties: BTreeSet<LocalResource>,
 }
 
 /// Something that exists on one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Tie {
+pub enum LocalResource {
     /// A bridge network, by its id.
     Network(String),
     /// A container, by its id.
@@ -103,7 +103,7 @@ pub enum Tie {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
     /// The thing.
-    pub tie: Tie,
+    pub tie: LocalResource,
     /// The same for people.
     #[serde(rename = "words")]
     pub description: String,
@@ -116,7 +116,7 @@ pub struct Pin {
 /// Whether a container moves when its host is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Reschedule {
+pub enum ReschedulePolicy {
     /// If its restart policy would start it after a reboot.
     #[default]
     ByPolicy,
@@ -331,7 +331,7 @@ pub struct Eviction {
 
 /// An operator wants a container on another host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct MoveOrder {
     /// That host's id.
     pub to: String,
 }
@@ -349,7 +349,7 @@ pub struct Rejection {
 
 /// The process that schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Role {
+pub struct SchedulerRole {
     /// Its host.
     pub host: String,
     /// The value of that host's lease, which is another one after each start.

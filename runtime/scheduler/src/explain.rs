@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::PlacementRow;
 
-use crate::choice::{Check, Demand};
 use crate::group::{Group, groups};
-use crate::ledger::Ledger;
+use crate::host_selection::{HostCheck, PlacementQuery};
+use crate::ledger::ResourceLedger;
 use crate::networks;
 use crate::state::{Container, ContainerState, State};
 
@@ -14,9 +14,9 @@ use crate::state::{Container, ContainerState, State};
 #[must_use]
 pub fn explain(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
-    let ledger = Ledger::of(state);
+    let ledger = ResourceLedger::of(state);
     for group in groups(state.containers.iter()) {
-        let description = if_lost(&ledger, &group);
+        let description = describe_failover(&ledger, &group);
         fail_over.extend(
             group
                 .members
@@ -25,7 +25,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
         );
     }
     let rows = state.containers.iter().map(|(id, container)| {
-        let plan = container.planned();
+        let plan = container.clone_plan();
         PlacementRow {
             id: id.clone(),
             name: container.name().to_owned(),
@@ -39,7 +39,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
             reasons: plan.reasons,
             fail_over: fail_over.remove(id.as_str()).unwrap_or_default(),
             waits: state
-                .waits(container)
+                .wait_reason(container)
                 .or_else(|| progress(state, container))
                 .unwrap_or_default(),
             stays: if is_plan_current(state, container) {
@@ -59,12 +59,12 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     let rejections = state
         .rejections
         .iter()
-        .filter(|(_, refusal)| refusal.name == name);
-    let (id, refusal) = rejections.max_by_key(|(_, refusal)| refusal.index)?;
+        .filter(|(_, rejection)| rejection.name == name);
+    let (id, rejection) = rejections.max_by_key(|(_, rejection)| rejection.index)?;
     Some(PlacementRow {
         id: id.clone(),
         name: name.to_owned(),
-        refusal: refusal.message.clone(),
+        refusal: rejection.message.clone(),
         ..PlacementRow::default()
     })
 }
@@ -82,7 +82,7 @@ fn is_plan_current(state: &State, container: &Container) -> bool {
 }
 
 fn is_arriving(state: &State, container: &Container) -> bool {
-    container.is_arriving() && container.host().is_some_and(|host| !state.is_lost(host))
+    container.is_starting_after_move() && container.host().is_some_and(|host| !state.is_lost(host))
 }
 
 /// What keeps a container that has moved from serving requests.
@@ -98,40 +98,42 @@ fn progress(state: &State, container: &Container) -> Option<String> {
     if is_in_group && container.is_handing_over() && container.is_old_stopped() {
         return Some(format!("waits until its group has started on {host}"));
     }
-    container.trouble().map(|trouble| format!("{trouble} on {host}"))
+    container
+        .problem_after_move()
+        .map(|trouble| format!("{trouble} on {host}"))
 }
 
-fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
+fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> String {
     let state = ledger.state;
-    if let Some(bound) = group.bound() {
+    if let Some(bound) = group.pin_reason() {
         return format!("it waits for that host: {bound}");
     }
-    if group.is_awaited(state) || state.restored.contains_key(group.home()) {
+    if group.awaits_restore_confirmation(state) || state.restored.contains_key(group.current_host()) {
         return "it waits for that host, until the host has confirmed it after the restore, or berth hosts rm has removed the host".to_owned();
     }
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();
     }
-    let mut demand = Demand::new(
+    let mut demand = PlacementQuery::new(
         ledger,
         group.members.iter().map(|member| (member.id, member.container)),
     );
     demand.filters = vec![
-        Check::Outside(String::new(), vec![group.home()]),
-        Check::can_fetch(state, group, 0),
-        Check::has_no_stray(state, group),
+        HostCheck::NoneOf(String::new(), vec![group.current_host()]),
+        HostCheck::can_fetch(state, group, 0),
+        HostCheck::has_no_stray(state, group),
     ];
-    let Some(first) = successor(ledger, group, &demand) else {
+    let Some(first) = failover_host(ledger, group, &demand) else {
         return "it moves when another host fits; none does now".to_owned();
     };
     let mut host = first;
-    if let Some(network) = networks::taken_name(state, group, first) {
+    if let Some(network) = networks::conflicting_name(state, group, first) {
         let hosts = state.hosts.keys().map(String::as_str);
-        let taken = hosts.filter(|host| networks::taken_name(state, group, host).is_some());
+        let taken = hosts.filter(|host| networks::conflicting_name(state, group, host).is_some());
         demand
             .filters
-            .push(Check::Outside(String::new(), taken.collect()));
-        let Some(other) = successor(ledger, group, &demand) else {
+            .push(HostCheck::NoneOf(String::new(), taken.collect()));
+        let Some(other) = failover_host(ledger, group, &demand) else {
             return format!("it moves only if another host can replace its own network {network}");
         };
         host = other;
@@ -151,7 +153,11 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
 }
 
 /// The host that would take a group. The stand-by may have filled up since it was chosen.
-fn successor<'a>(ledger: &Ledger<'a>, group: &Group<'a>, demand: &Demand<'a>) -> Option<&'a str> {
+fn failover_host<'a>(
+    ledger: &ResourceLedger<'a>,
+    group: &Group<'a>,
+    demand: &PlacementQuery<'a>,
+) -> Option<&'a str> {
     let plan = group.first().container.plan.as_ref();
     let standby = plan.and_then(|plan| ledger.account(&plan.standby));
     let standby = standby.filter(|account| demand.fits(ledger, account));

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::documents::{ContainerStatus, Placement, Request, Reschedule, RunState, Tie};
+use crate::documents::{ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState};
 use crate::state::{Container, State, Stored};
 
 /// A container that has a place and was made once.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Member<'a> {
+pub(crate) struct GroupMember<'a> {
     pub(crate) id: &'a str,
     pub(crate) container: &'a Container,
     pub(crate) request: &'a Stored<Request>,
@@ -15,7 +15,7 @@ pub(crate) struct Member<'a> {
     pub(crate) observed: &'a ContainerStatus,
 }
 
-impl<'a> Member<'a> {
+impl<'a> GroupMember<'a> {
     pub(crate) fn of(id: &'a str, container: &'a Container) -> Option<Self> {
         Some(Self {
             id,
@@ -26,7 +26,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.observed.run_state == RunState::Running
     }
 
@@ -35,17 +35,17 @@ impl<'a> Member<'a> {
         if !self.container.is_settled() {
             return self.container.plan.as_ref().is_some_and(|plan| plan.starts);
         }
-        self.runs() && (self.observed.restarts || self.request.reschedule == Reschedule::Always)
+        self.is_running() && (self.observed.restarts || self.request.reschedule == ReschedulePolicy::Always)
     }
 
     /// Another host starts it when an operator moves it. A `--rm` container belongs to the client that waits for it.
-    pub(crate) fn is_handed_over(&self) -> bool {
-        self.fails_over() || self.container.is_settled() && self.runs() && !self.observed.is_temporary
+    pub(crate) fn starts_after_handover(&self) -> bool {
+        self.fails_over() || self.container.is_settled() && self.is_running() && !self.observed.is_temporary
     }
 
     /// What keeps it on its host.
-    fn bound(&self) -> Option<&'a str> {
-        let never = (self.request.reschedule == Reschedule::Never).then_some("reschedule:no");
+    fn pin_reason(&self) -> Option<&'a str> {
+        let never = (self.request.reschedule == ReschedulePolicy::Never).then_some("reschedule:no");
         self.observed.requirements.bound.as_deref().or(never)
     }
 }
@@ -53,28 +53,28 @@ impl<'a> Member<'a> {
 /// Containers that stay together, the oldest first.
 #[derive(Debug, Clone)]
 pub(crate) struct Group<'a> {
-    pub(crate) members: Vec<Member<'a>>,
+    pub(crate) members: Vec<GroupMember<'a>>,
 }
 
 impl<'a> Group<'a> {
     /// The oldest member; there is always one.
-    pub(crate) fn first(&self) -> Member<'a> {
+    pub(crate) fn first(&self) -> GroupMember<'a> {
         self.members[0]
     }
 
     /// Its host. A large group moves in several transactions: then the last move counts.
-    pub(crate) fn home(&self) -> &'a str {
-        let order = |member: &&Member<'a>| (member.bound().is_some(), member.placement.index);
+    pub(crate) fn current_host(&self) -> &'a str {
+        let order = |member: &&GroupMember<'a>| (member.pin_reason().is_some(), member.placement.index);
         let last = self.members.iter().max_by_key(order).copied();
         &last.unwrap_or(self.first()).placement.value.host
     }
 
     /// What keeps it on its host.
-    pub(crate) fn bound(&self) -> Option<String> {
+    pub(crate) fn pin_reason(&self) -> Option<String> {
         let (member, bound) = self
             .members
             .iter()
-            .find_map(|member| Some((member, member.bound()?)))?;
+            .find_map(|member| Some((member, member.pin_reason()?)))?;
         Some(if self.members.len() == 1 {
             bound.to_owned()
         } else {
@@ -83,44 +83,45 @@ impl<'a> Group<'a> {
     }
 
     /// A running member with `--rm`: a planned move would stop it, and so remove it.
-    pub(crate) fn temporary(&self) -> Option<&Member<'a>> {
+    pub(crate) fn auto_remove_member(&self) -> Option<&GroupMember<'a>> {
         self.members
             .iter()
-            .find(|member| member.runs() && member.observed.is_temporary)
+            .find(|member| member.is_running() && member.observed.is_temporary)
     }
 
     /// Its host has made all of them.
     pub(crate) fn is_settled(&self) -> bool {
-        let home = self.home();
+        let home = self.current_host();
         let mut members = self.members.iter();
         members.all(|member| member.container.is_settled() && member.placement.host == home)
     }
 
     /// Its records come from a backup, and its host is lost and has not corrected them.
-    pub(crate) fn is_awaited(&self, state: &State) -> bool {
+    pub(crate) fn awaits_restore_confirmation(&self, state: &State) -> bool {
         self.members
             .iter()
             .any(|member| state.awaited_host(member.container).is_some())
     }
 
     pub(crate) fn fails_over(&self) -> bool {
-        self.members.iter().any(Member::fails_over)
+        self.members.iter().any(GroupMember::fails_over)
     }
 
     /// The members that a fail-over starts: those that fail over, and the running ones that they name, directly or not.
     pub(crate) fn started_by_fail_over(&self) -> BTreeSet<&'a str> {
-        let mut open: Vec<&Member<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
+        let mut pending: Vec<&GroupMember<'a>> =
+            self.members.iter().filter(|member| member.fails_over()).collect();
         let mut started = BTreeSet::new();
-        while let Some(member) = open.pop() {
+        while let Some(member) = pending.pop() {
             if started.insert(member.id) {
-                let named = member
+                let referenced = member
                     .observed
                     .requirements
                     .ties
                     .iter()
-                    .filter_map(Tie::container);
-                let named = named.filter_map(|id| self.members.iter().find(|other| other.id == id));
-                open.extend(named.filter(|other| other.runs()));
+                    .filter_map(LocalResource::container);
+                let referenced = referenced.filter_map(|id| self.members.iter().find(|other| other.id == id));
+                pending.extend(referenced.filter(|other| other.is_running()));
             }
         }
         started
@@ -129,28 +130,35 @@ impl<'a> Group<'a> {
 
 /// All groups of these containers, the oldest first.
 pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
-    let mut members: Vec<Member<'a>> = containers.filter_map(|(id, one)| Member::of(id, one)).collect();
+    let mut members: Vec<GroupMember<'a>> = containers
+        .filter_map(|(id, container)| GroupMember::of(id, container))
+        .collect();
     members.sort_by_cached_key(|member| member.request.index);
-    let named = members
+    let referenced = members
         .iter()
         .flat_map(|member| &member.observed.requirements.ties);
-    let named: BTreeSet<&str> = named.filter_map(Tie::container).collect();
+    let referenced: BTreeSet<&str> = referenced.filter_map(LocalResource::container).collect();
     // Each member points to an older one of its group, and the oldest to itself.
-    let mut older: Vec<usize> = (0..members.len()).collect();
+    let mut parents: Vec<usize> = (0..members.len()).collect();
     let mut first_with: BTreeMap<&str, usize> = BTreeMap::new();
-    for (at, member) in members.iter().enumerate() {
-        let ties = member.observed.requirements.ties.iter().filter_map(Tie::id);
-        for tie in ties.chain(named.contains(member.id).then_some(member.id)) {
-            let other = oldest(&mut older, *first_with.entry(tie).or_insert(at));
-            let own = oldest(&mut older, at);
-            older[own.max(other)] = own.min(other);
+    for (index, member) in members.iter().enumerate() {
+        let ties = member
+            .observed
+            .requirements
+            .ties
+            .iter()
+            .filter_map(LocalResource::id);
+        for tie in ties.chain(referenced.contains(member.id).then_some(member.id)) {
+            let other = find_root(&mut parents, *first_with.entry(tie).or_insert(index));
+            let own = find_root(&mut parents, index);
+            parents[own.max(other)] = own.min(other);
         }
     }
-    let mut groups: Vec<Vec<Member<'a>>> = members.iter().map(|member| vec![*member]).collect();
-    for (at, member) in members.into_iter().enumerate() {
-        let first = oldest(&mut older, at);
-        if first != at {
-            groups[at].clear();
+    let mut groups: Vec<Vec<GroupMember<'a>>> = members.iter().map(|member| vec![*member]).collect();
+    for (index, member) in members.into_iter().enumerate() {
+        let first = find_root(&mut parents, index);
+        if first != index {
+            groups[index].clear();
             groups[first].push(member);
         }
     }
@@ -158,23 +166,25 @@ pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Conta
     groups.map(|members| Group { members }).collect()
 }
 
-fn oldest(older: &mut [usize], mut at: usize) -> usize {
-    while older[at] != at {
-        older[at] = older[older[at]];
-        at = older[at];
+fn find_root(parents: &mut [usize], mut index: usize) -> usize {
+    while parents[index] != index {
+        parents[index] = parents[parents[index]];
+        index = parents[index];
     }
-    at
+    index
 }
 
 /// The containers of a host that no other host can have: they need not ask the cluster before they start after a reboot.
 #[must_use]
-pub fn bound_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
-    let own = state
+pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
+    let on_host = state
         .containers
         .iter()
-        .filter(|(_, one)| one.host() == Some(host));
-    let bound = groups(own).into_iter().filter(|group| group.bound().is_some());
-    bound
+        .filter(|(_, container)| container.host() == Some(host));
+    let pinned = groups(on_host)
+        .into_iter()
+        .filter(|group| group.pin_reason().is_some());
+    pinned
         .flat_map(|group| group.members)
         .map(|member| member.id)
         .collect()
@@ -183,30 +193,30 @@ pub fn bound_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
 /// The containers of a host that a fail-over starts only because others name them.
 #[must_use]
 pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
-    let own = state
+    let on_host = state
         .containers
         .iter()
-        .filter(|(_, one)| one.host() == Some(host));
-    let mut found = BTreeSet::new();
-    for group in groups(own).iter().filter(|group| group.members.len() > 1) {
+        .filter(|(_, container)| container.host() == Some(host));
+    let mut dependencies = BTreeSet::new();
+    for group in groups(on_host).iter().filter(|group| group.members.len() > 1) {
         let started = group.started_by_fail_over();
         let others = group.members.iter().filter(|member| !member.fails_over());
-        found.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
+        dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
     }
-    found
+    dependencies
 }
 
-impl Tie {
+impl LocalResource {
     /// The id of a network or a container.
     pub(crate) fn id(&self) -> Option<&str> {
         match self {
-            Tie::Network(id) | Tie::Container(id) => Some(id),
-            Tie::Volume(_) | Tie::Host => None,
+            LocalResource::Network(id) | LocalResource::Container(id) => Some(id),
+            LocalResource::Volume(_) | LocalResource::Host => None,
         }
     }
 
     /// The id of a container.
     pub(crate) fn container(&self) -> Option<&str> {
-        self.id().filter(|_| matches!(self, Tie::Container(_)))
+        self.id().filter(|_| matches!(self, LocalResource::Container(_)))
     }
 }

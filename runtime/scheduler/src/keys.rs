@@ -44,7 +44,7 @@ pub fn membership() -> String {
 
 /// The key that exists while the cluster's authority is being replaced.
 #[must_use]
-pub fn next_authority() -> String {
+pub fn next_ca() -> String {
     of("authority", "next")
 }
 

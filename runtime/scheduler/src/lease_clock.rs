@@ -14,7 +14,7 @@ use crate::state::State;
 pub const SINGLE_LABEL: &str = "berth.single";
 
 /// How long before the earliest end of the lease an instance is killed: clocks differ in their speed, and a kill takes time.
-const MARGIN: Duration = Duration::from_secs(1);
+const FENCING_MARGIN: Duration = Duration::from_secs(1);
 
 impl Request {
     /// Whether two copies of the container must never run at once.
@@ -27,7 +27,7 @@ impl Request {
 /// A write to the host's lease that is under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseWrite {
-    sent: Duration,
+    sent_at: Duration,
     /// It has to reach the host's own state, which a mere refresh does not.
     pub is_visible: bool,
 }
@@ -36,61 +36,65 @@ pub struct LeaseWrite {
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     /// The lease is certain to last until then.
-    until: Duration,
+    valid_until: Duration,
     /// The index of the write since which it has lasted; none once the state has reached that.
-    awaited: Option<u64>,
+    awaited_index: Option<u64>,
     /// The containers that the state has had here since, with their generations.
     held: BTreeSet<(String, u64)>,
 }
 
 impl LeaseClock {
-    fn see(&mut self, state: &State) {
-        self.awaited = self.awaited.filter(|index| state.index < *index);
+    fn observe(&mut self, state: &State) {
+        self.awaited_index = self.awaited_index.filter(|index| state.index < *index);
     }
 
     /// The host is about to take or renew its lease.
-    pub fn begin(&mut self, state: &State, now: Duration) -> LeaseWrite {
-        self.see(state);
+    pub fn start_write(&mut self, state: &State, now: Duration) -> LeaseWrite {
+        self.observe(state);
         LeaseWrite {
-            sent: now,
-            is_visible: now >= self.until || self.awaited.is_some(),
+            sent_at: now,
+            is_visible: now >= self.valid_until || self.awaited_index.is_some(),
         }
     }
 
     /// The store has applied that write at `index`, for at least the time `lease`.
     pub fn confirm(&mut self, write: LeaseWrite, lease: Duration, index: u64, now: Duration) {
-        if now >= self.until {
+        if now >= self.valid_until {
             // The lease may have ended meanwhile, and a late write may have brought it back.
             if !write.is_visible {
                 return;
             }
-            self.awaited = Some(index);
+            self.awaited_index = Some(index);
             self.held.clear();
         }
         // A restored backup takes the index back.
-        self.awaited = self.awaited.map(|awaited| awaited.min(index));
-        self.until = self.until.max(write.sent + lease.saturating_sub(MARGIN));
+        self.awaited_index = self.awaited_index.map(|awaited| awaited.min(index));
+        self.valid_until = self
+            .valid_until
+            .max(write.sent_at + lease.saturating_sub(FENCING_MARGIN));
     }
 
     /// The store does not have the lease.
-    pub fn lose(&mut self) {
-        self.until = Duration::ZERO;
+    pub fn mark_lost(&mut self) {
+        self.valid_until = Duration::ZERO;
     }
 
     /// Whether the lease is certain to last now, and the state has everything that happened before it was last in doubt.
-    pub fn is_certain(&mut self, state: &State, now: Duration) -> bool {
-        self.see(state);
-        self.awaited.is_none() && now < self.until
+    pub fn is_guaranteed_valid(&mut self, state: &State, now: Duration) -> bool {
+        self.observe(state);
+        self.awaited_index.is_none() && now < self.valid_until
     }
 
     /// When an instance has to have been killed, as far as is known now; zero if it may not start. An earlier result stays valid.
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
-        self.see(state);
+        self.observe(state);
         let instance = (id.to_owned(), generation);
         // One that is handed over has its time to stop: the next host waits for that.
-        if self.held.contains(&instance) || self.awaited.is_none() && may_run(state, agent, id, generation) {
+        if self.held.contains(&instance)
+            || self.awaited_index.is_none() && may_run(state, agent, id, generation)
+        {
             self.held.insert(instance);
-            return self.until;
+            return self.valid_until;
         }
         Duration::ZERO
     }
@@ -101,8 +105,8 @@ impl LeaseClock {
     }
 
     /// Forgets the containers that the host does not have any more.
-    pub fn retain(&mut self, is_there: impl Fn(&str) -> bool) {
-        self.held.retain(|(id, _)| is_there(id));
+    pub fn retain(&mut self, exists: impl Fn(&str) -> bool) {
+        self.held.retain(|(id, _)| exists(id));
     }
 }
 
@@ -123,15 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_runs_while_the_lease_is_certain_and_waits_for_the_state_after_a_doubt() {
+    fn instance_runs_under_valid_lease_and_waits_for_state_after_possible_expiry() {
         let at = Duration::from_secs;
         let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
         let host = serde_json::to_string(&berth_wire::cluster::HostDocument::default()).expect("a document");
         state.apply(&keys::of("hosts", "a"), Some(&host), 1);
         placement(&mut state, "a", 2);
-        let mut renew = |state: &State, sent, answered, index| {
-            let write = lease_clock.begin(state, at(sent));
-            lease_clock.confirm(write, LEASE, index, at(answered));
+        let mut renew = |state: &State, sent, confirmed, index| {
+            let write = lease_clock.start_write(state, at(sent));
+            lease_clock.confirm(write, LEASE, index, at(confirmed));
             (
                 write.is_visible,
                 lease_clock.deadline(state, AGENT, "c", 1).as_secs(),
@@ -163,16 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_certain_from_when_the_state_has_caught_up_until_it_may_end() {
+    fn lease_is_guaranteed_from_state_catch_up_until_earliest_expiry() {
         let at = Duration::from_secs;
         let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
-        assert!(!lease_clock.is_certain(&state, at(100)));
-        let write = lease_clock.begin(&state, at(100));
+        assert!(!lease_clock.is_guaranteed_valid(&state, at(100)));
+        let write = lease_clock.start_write(&state, at(100));
         lease_clock.confirm(write, LEASE, 3, at(100));
         placement(&mut state, "a", 2);
-        assert!(!lease_clock.is_certain(&state, at(101)));
+        assert!(!lease_clock.is_guaranteed_valid(&state, at(101)));
         placement(&mut state, "b", 3);
-        assert!(lease_clock.is_certain(&state, at(107)));
-        assert!(!lease_clock.is_certain(&state, at(108)));
+        assert!(lease_clock.is_guaranteed_valid(&state, at(107)));
+        assert!(!lease_clock.is_guaranteed_valid(&state, at(108)));
     }
 }

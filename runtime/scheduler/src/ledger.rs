@@ -9,11 +9,11 @@ use crate::documents::RunState;
 use crate::state::{Container, State};
 
 /// Billionths in a processor.
-const NANO: u64 = 1_000_000_000;
+const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
 
 /// One host.
 #[derive(Debug)]
-pub(crate) struct Account<'a> {
+pub(crate) struct HostUsage<'a> {
     pub(crate) host: &'a HostDocument,
     pub(crate) settings: Option<&'a HostSettings>,
     pub(crate) status: Option<&'a HostStatus>,
@@ -23,17 +23,17 @@ pub(crate) struct Account<'a> {
     /// How many containers have each port.
     pub(crate) ports: BTreeMap<&'a str, usize>,
     /// The cluster's containers, also those that have ended.
-    pub(crate) residents: Vec<(&'a str, &'a Container)>,
+    pub(crate) containers: Vec<(&'a str, &'a Container)>,
     /// Containers that take something of it.
     pub(crate) count: usize,
     /// How many of them each service has.
     pub(crate) replicas: BTreeMap<&'a str, usize>,
     /// Containers for which it is the stand-by.
-    pub(crate) standing_by: usize,
+    pub(crate) standby_count: usize,
 }
 
 /// What a container takes while it has not ended: its reservations, and all of its ports.
-pub(crate) fn taken(container: &Container) -> Option<(&Reserved, impl Iterator<Item = &str>)> {
+pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, impl Iterator<Item = &str>)> {
     let requirements = container
         .requirements()
         .filter(|_| container.run_state() != RunState::Ended)?;
@@ -46,7 +46,7 @@ pub(crate) fn taken(container: &Container) -> Option<(&Reserved, impl Iterator<I
 }
 
 /// The hosts on which a container counts: that of its place, and that of an instance which may still run.
-pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
+pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
     let instance = container
         .report
         .as_ref()
@@ -57,32 +57,33 @@ pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
         .chain(instance.filter(|instance| Some(*instance) != placement))
 }
 
-impl<'a> Account<'a> {
+impl<'a> HostUsage<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
         let status = state.status.get(&host.id).map(|status| &status.host);
-        let own = status.map(|status| &status.inventory.reserved);
+        let local = status.map(|status| &status.inventory.reserved);
         let containers = state.listed_on(&host.id);
-        let running =
-            containers.filter(|one| one.state == "running" && !state.containers.contains_key(&one.id));
-        let ports = own.into_iter().flat_map(|own| &own.ports);
+        let running = containers.filter(|container| {
+            container.state == "running" && !state.containers.contains_key(&container.id)
+        });
+        let ports = local.into_iter().flat_map(|local| &local.ports);
         Self {
             host,
             settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
             status,
             is_ready: state.is_ready(&host.id),
-            memory: own.map_or(0, |own| own.memory),
-            nano_cpus: own.map_or(0, |own| own.nano_cpus),
+            memory: local.map_or(0, |local| local.memory),
+            nano_cpus: local.map_or(0, |local| local.nano_cpus),
             ports: ports.map(|port| (port.as_str(), 1)).collect(),
-            residents: Vec::new(),
+            containers: Vec::new(),
             count: running.count(),
             replicas: BTreeMap::new(),
-            standing_by: 0,
+            standby_count: 0,
         }
     }
 
     pub(crate) fn add(&mut self, id: &'a str, container: &'a Container) {
-        self.residents.push((id, container));
-        let Some((reserved, ports)) = taken(container) else {
+        self.containers.push((id, container));
+        let Some((reserved, ports)) = reserved_resources(container) else {
             return;
         };
         self.memory = self.memory.saturating_add(reserved.memory);
@@ -102,14 +103,14 @@ impl<'a> Account<'a> {
             .unwrap_or_default()
     }
 
-    pub(crate) fn all_nano_cpus(&self) -> u64 {
-        u64::from(self.host.cpus) * NANO
+    pub(crate) fn total_nano_cpus(&self) -> u64 {
+        u64::from(self.host.cpus) * NANO_CPUS_PER_CPU
     }
 
     /// Its reserved share of memory and that of processors, added, in millionths.
-    pub(crate) fn fullness(&self) -> u128 {
-        let share = |part: u64, all: u64| u128::from(part) * 1_000_000 / u128::from(all.max(1));
-        share(self.memory, self.host.memory) + share(self.nano_cpus, self.all_nano_cpus())
+    pub(crate) fn utilization(&self) -> u128 {
+        let share = |part: u64, total: u64| u128::from(part) * 1_000_000 / u128::from(total.max(1));
+        share(self.memory, self.host.memory) + share(self.nano_cpus, self.total_nano_cpus())
     }
 
     pub(crate) fn has_image(&self, id: &str) -> bool {
@@ -119,35 +120,35 @@ impl<'a> Account<'a> {
 
     /// The value of a label, or of a fact, in whichever case its name is written.
     pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
-        let said = self.settings.into_iter().flat_map(|settings| &settings.labels);
-        let mut all = said.chain(&self.host.labels).chain(&self.host.facts);
-        all.find(|(known, _)| known.eq_ignore_ascii_case(name))
+        let operator_labels = self.settings.into_iter().flat_map(|settings| &settings.labels);
+        let mut all = operator_labels.chain(&self.host.labels).chain(&self.host.facts);
+        all.find(|(key, _)| key.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.as_str())
     }
 }
 
 /// All hosts, in the order of their ids.
 #[derive(Debug)]
-pub(crate) struct Ledger<'a> {
+pub(crate) struct ResourceLedger<'a> {
     pub(crate) state: &'a State,
-    pub(crate) accounts: Vec<Account<'a>>,
+    pub(crate) accounts: Vec<HostUsage<'a>>,
     /// The cluster's containers by the copy of a compose service that they are.
     pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
 }
 
-impl<'a> Ledger<'a> {
+impl<'a> ResourceLedger<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
         let mut ledger = Self {
             state,
             accounts: state
                 .hosts
                 .values()
-                .map(|host| Account::new(state, host))
+                .map(|host| HostUsage::new(state, host))
                 .collect(),
             slots: BTreeMap::new(),
         };
         for (id, container) in &state.containers {
-            for host in hosts_of(container) {
+            for host in accounted_hosts(container) {
                 ledger.add(host, id, container);
             }
             if let Some(account) = container
@@ -155,7 +156,7 @@ impl<'a> Ledger<'a> {
                 .as_ref()
                 .and_then(|plan| ledger.account_mut(&plan.standby))
             {
-                account.standing_by += 1;
+                account.standby_count += 1;
             }
             if let Some(request) = container
                 .request
@@ -178,11 +179,11 @@ impl<'a> Ledger<'a> {
             .ok()
     }
 
-    pub(crate) fn account(&self, host: &str) -> Option<&Account<'a>> {
+    pub(crate) fn account(&self, host: &str) -> Option<&HostUsage<'a>> {
         self.accounts.get(self.position(host)?)
     }
 
-    pub(crate) fn account_mut(&mut self, host: &str) -> Option<&mut Account<'a>> {
+    pub(crate) fn account_mut(&mut self, host: &str) -> Option<&mut HostUsage<'a>> {
         let at = self.position(host)?;
         self.accounts.get_mut(at)
     }
@@ -197,8 +198,8 @@ impl<'a> Ledger<'a> {
 /// Bytes of memory and billionths of processors that containers have reserved, by the id of their host.
 #[must_use]
 pub fn reserved_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
-    let accounts = Ledger::of(state).accounts.into_iter();
+    let accounts = ResourceLedger::of(state).accounts.into_iter();
     accounts
-        .map(|one| (one.host.id.as_str(), (one.memory, one.nano_cpus)))
+        .map(|account| (account.host.id.as_str(), (account.memory, account.nano_cpus)))
         .collect()
 }

@@ -14,10 +14,10 @@
 //! list was the alternative: a restored backup would then end every container that is younger than the backup.
 #![forbid(unsafe_code)]
 
-mod choice;
 mod documents;
 mod explain;
 mod group;
+mod host_selection;
 pub mod keys;
 mod lease_clock;
 mod ledger;
@@ -33,21 +33,21 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
-pub use choice::meets_constraints;
 pub use documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Image, Order, Pin,
-    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings,
-    StoredStatus, Tie, Upload,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image,
+    LocalResource, MoveOrder, Pin, Placement, Plan, Rejection, Report, Request, Requirements,
+    ReschedulePolicy, RunState, SchedulerRole, Settings, StoredStatus, Upload,
 };
 pub use explain::{explain, explain_rejection};
-pub use group::{bound_on, dependencies_on};
+pub use group::{dependencies_on, pinned_containers_on};
+pub use host_selection::meets_constraints;
 pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_LABEL};
 pub use ledger::reserved_by_host;
 pub use networks::{is_fixed_endpoint, needs_subnet};
 pub use rebalance::rebalance;
-pub use reconcile::{Agent, Instance, Local, Step, is_superseded, may_run};
+pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run};
 pub use restore::writes_after_restore;
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, ContainerState, State, Stored};
-pub use writes::{cancel_start, fence, order, release, retire, submit, upload, withdraw};
+pub use writes::{cancel_start, fence, move_order, release, retire, submit, upload, withdraw};

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::documents::Tie;
+use crate::documents::LocalResource;
 use crate::group::Group;
 use crate::state::{Container, State};
 
@@ -30,11 +30,11 @@ fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
 /// Whether a container has a fixed address in a network, which then cannot get another subnet on another host.
 #[must_use]
 pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
-    let tie = Tie::Network(id.to_owned());
+    let tie = LocalResource::Network(id.to_owned());
     state.containers.values().any(|container| {
         let is_member = container
             .requirements()
-            .is_some_and(|needs| needs.ties.contains(&tie));
+            .is_some_and(|requirements| requirements.ties.contains(&tie));
         is_member && has_fixed_address(container, id, name)
     })
 }
@@ -51,10 +51,13 @@ fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)
 }
 
 /// The name of a network of a group that a host has given to another one.
-pub(crate) fn taken_name<'a>(state: &State, group: &Group<'a>, host: &str) -> Option<&'a str> {
+pub(crate) fn conflicting_name<'a>(state: &State, group: &Group<'a>, host: &str) -> Option<&'a str> {
     let reported = &state.status.get(host)?.inventory.networks;
-    let is_taken =
-        |(id, name): &(&str, &str)| reported.iter().any(|(other, known)| other != id && known == name);
+    let is_taken = |(id, name): &(&str, &str)| {
+        reported
+            .iter()
+            .any(|(other, other_name)| other != id && other_name == name)
+    };
     networks_of(group).find(is_taken).map(|(_, name)| name)
 }
 

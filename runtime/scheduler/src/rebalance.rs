@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::{MoveRow, Strategy};
 
-use crate::choice::{Check, Demand};
 use crate::group::{Group, groups};
-use crate::ledger::{Ledger, taken};
+use crate::host_selection::{HostCheck, PlacementQuery};
+use crate::ledger::{ResourceLedger, reserved_resources};
 use crate::state::State;
 
 /// Moves of groups that would fail over, each from a fuller host to one that has fewer containers afterwards than that had before.
@@ -17,47 +17,47 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
     if state.strategy == Strategy::Binpack {
         return Vec::new();
     }
-    let mut ledger = Ledger::of(state);
+    let mut ledger = ResourceLedger::of(state);
     let mut counts: BTreeMap<&str, usize> = ledger
         .accounts
         .iter()
-        .map(|one| (one.host.id.as_str(), one.count))
+        .map(|account| (account.host.id.as_str(), account.count))
         .collect();
     let mut movable: BTreeMap<&str, Vec<Group<'_>>> = BTreeMap::new();
     for group in groups(state.containers.iter()) {
         if group.is_settled()
             && group.fails_over()
-            && group.temporary().is_none()
-            && group.bound().is_none()
-            && state.is_ready(group.home())
+            && group.auto_remove_member().is_none()
+            && group.pin_reason().is_none()
+            && state.is_ready(group.current_host())
         {
-            movable.entry(group.home()).or_default().push(group);
+            movable.entry(group.current_host()).or_default().push(group);
         }
     }
     let mut moves = Vec::new();
     // The youngest group of the fullest host, until each group was looked at.
-    while let Some((&from, left)) = movable
+    while let Some((&from, remaining)) = movable
         .iter_mut()
         .min_by_key(|(host, _)| Reverse(counts.get(*host)))
     {
-        let Some(group) = left.pop() else {
+        let Some(group) = remaining.pop() else {
             movable.remove(from);
             continue;
         };
         let size = group
             .members
             .iter()
-            .filter(|member| taken(member.container).is_some())
+            .filter(|member| reserved_resources(member.container).is_some())
             .count();
-        let full = counts.get(from).copied().unwrap_or(0);
-        let emptier = counts
+        let source_count = counts.get(from).copied().unwrap_or(0);
+        let less_loaded = counts
             .iter()
-            .filter(|(_, count)| **count + size < full)
+            .filter(|(_, count)| **count + size < source_count)
             .map(|(host, _)| *host);
-        let Some(to) = target(&ledger, &group, emptier.collect()) else {
+        let Some(to) = select_target(&ledger, &group, less_loaded.collect()) else {
             continue;
         };
-        counts.insert(from, full.saturating_sub(size));
+        counts.insert(from, source_count.saturating_sub(size));
         *counts.entry(to).or_default() += size;
         for member in &group.members {
             ledger.add(to, member.id, member.container);
@@ -77,17 +77,21 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
 }
 
 /// Nothing has to move, so a host that would do only in an emergency is no target.
-fn target<'a>(ledger: &Ledger<'a>, group: &Group<'a>, emptier: Vec<&'a str>) -> Option<&'a str> {
+fn select_target<'a>(
+    ledger: &ResourceLedger<'a>,
+    group: &Group<'a>,
+    less_loaded: Vec<&'a str>,
+) -> Option<&'a str> {
     let state = ledger.state;
-    let mut demand = Demand::new(
+    let mut demand = PlacementQuery::new(
         ledger,
         group.members.iter().map(|member| (member.id, member.container)),
     );
-    demand.filters = demand.reachable(state).into();
+    demand.filters = demand.reachability_preferences(state).into();
     demand.filters.extend([
-        Check::Among(String::new(), emptier),
-        Check::can_fetch(state, group, 0),
-        Check::has_no_stray(state, group),
+        HostCheck::OneOf(String::new(), less_loaded),
+        HostCheck::can_fetch(state, group, 0),
+        HostCheck::has_no_stray(state, group),
     ]);
     demand.choose(ledger).host
 }

@@ -20,9 +20,9 @@ use crate::documents::{
     ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState, Upload,
 };
 use crate::keys;
-use crate::ledger::taken;
+use crate::ledger::reserved_resources;
 use crate::state::{Container, ContainerState, State};
-use crate::writes::{MAX_EVICTIONS, Writes};
+use crate::writes::{MAX_EVICTIONS, TransactionBuilder};
 
 /// A container that this host has made for the cluster. The host keeps a record of it on its disk.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ impl Instance {
 
 /// What a host knows of itself.
 #[derive(Debug, Clone, Default)]
-pub struct Local {
+pub struct LocalState {
     /// By their ids.
     pub instances: BTreeMap<String, Instance>,
     /// The last step that failed for each container.
@@ -61,7 +61,7 @@ pub struct Local {
     pub images: BTreeSet<String>,
 }
 
-impl Local {
+impl LocalState {
     fn failure(&self, id: &str, container: &Container) -> Option<&Failure> {
         let index = container.placement.as_ref()?.index;
         self.failures.get(id).filter(|failure| failure.placement == index)
@@ -86,7 +86,7 @@ impl Local {
     }
 
     /// Whether this host has to start its instance of a container that is placed here.
-    fn is_due(&self, id: &str, container: &Container) -> bool {
+    fn needs_start(&self, id: &str, container: &Container) -> bool {
         let run_state = self.instances.get(id).and_then(Instance::run_state);
         if container.state() == ContainerState::Resuming {
             let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
@@ -96,10 +96,10 @@ impl Local {
     }
 }
 
-/// The next thing to do about a container. When `Fetch`, `Create` or `Start` fails, that goes into [`Local::failures`] with the
+/// The next thing to do about a container. When `Fetch`, `Create` or `Start` fails, that goes into [`LocalState::failures`] with the
 /// index of the container's placement.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum ReconcileStep {
     /// Send this to the store.
     Write(Transaction),
     /// Get the image for a container that moves here.
@@ -116,7 +116,7 @@ pub enum Step {
     Release(Transaction),
     /// After a restore: send this to the store once that knows this host's volumes.
     Confirm(Transaction),
-    /// Put this into [`Local::failures`].
+    /// Put this into [`LocalState::failures`].
     Fail(Failure),
     /// Clear [`Instance::staged`].
     Adopt,
@@ -171,91 +171,93 @@ impl Agent<'_> {
 
     /// The next step for each container that needs one. The caller does one step for a container at a time.
     #[must_use]
-    pub fn reconcile(&self, state: &State, local: &Local) -> Vec<(String, Step)> {
+    pub fn reconcile(&self, state: &State, local: &LocalState) -> Vec<(String, ReconcileStep)> {
         let evicted = state
             .evictions
             .keys()
             .filter(|(host, _)| host == self.host)
             .map(|(_, id)| id);
-        let concerned = state.containers.iter().filter(|(_, container)| {
+        let relevant = state.containers.iter().filter(|(_, container)| {
             container.host() == Some(self.host)
-                || container.holder() == Some(self.host)
+                || container.instance_host() == Some(self.host)
                 || container
                     .plan
                     .as_ref()
                     .is_some_and(|plan| plan.standby == self.host)
         });
         let ids: BTreeSet<&String> = evicted
-            .chain(concerned.map(|(id, _)| id))
+            .chain(relevant.map(|(id, _)| id))
             .chain(local.instances.keys())
             .collect();
-        let mut steps: Vec<(String, Step)> = ids
+        let mut steps: Vec<(String, ReconcileStep)> = ids
             .into_iter()
             .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
             .collect();
-        let is_correction = |(_, step): &(String, Step)| matches!(step, Step::Write(_) | Step::Release(_));
+        let is_correction = |(_, step): &(String, ReconcileStep)| {
+            matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_))
+        };
         if state.restored.contains_key(self.host)
             && self.is_current(state)
             && !steps.iter().any(is_correction)
         {
             // The store has its containers as they are now. This step is about none of them.
-            let confirm = self.writes().delete(keys::of("restored", self.host)).done();
-            steps.push((String::new(), Step::Confirm(confirm)));
+            let confirm = self.writes().delete(keys::of("restored", self.host)).build();
+            steps.push((String::new(), ReconcileStep::Confirm(confirm)));
         }
         steps
     }
 
-    fn writes(&self) -> Writes {
-        let mut writes = Writes::default();
+    fn writes(&self) -> TransactionBuilder {
+        let mut writes = TransactionBuilder::default();
         writes.if_lease(self.host, self.lease);
         writes
     }
 
-    fn step(&self, state: &State, local: &Local, id: &str) -> Option<Step> {
+    fn step(&self, state: &State, local: &LocalState, id: &str) -> Option<ReconcileStep> {
         let instance = local.instances.get(id);
         if let Some(eviction) = state.eviction(self.host, id) {
             let observed = instance.and_then(|instance| instance.observed.as_ref());
             let is_spared = eviction.is_unmade
                 && observed.is_some_and(|observed| observed.run_state != RunState::Created);
             if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
-                return Some(Step::Remove);
+                return Some(ReconcileStep::Remove);
             }
             let key = keys::eviction(self.host, id);
-            return Some(Step::Write(
-                Writes::default()
-                    .if_still(key.clone(), Some(eviction))
+            return Some(ReconcileStep::Write(
+                TransactionBuilder::default()
+                    .if_key_unchanged(key.clone(), Some(eviction))
                     .delete(key)
-                    .done(),
+                    .build(),
             ));
         }
         if !self.is_current(state) {
             return None;
         }
-        let nothing = Container::default();
-        let container = state.containers.get(id).unwrap_or(&nothing);
+        let empty = Container::default();
+        let container = state.containers.get(id).unwrap_or(&empty);
         let is_here = container.host() == Some(self.host);
         if let Some(instance) = instance {
             let index = container.placement.as_ref().map(|placement| placement.index);
             match (instance.staged, self.is_reported(container, instance)) {
                 (None, true) => {}
-                (Some(_), true) => return Some(Step::Adopt),
+                (Some(_), true) => return Some(ReconcileStep::Adopt),
                 (staged, false) if staged == index && is_here && container.is_handing_over() => {}
                 (Some(_), false)
                     if instance
                         .run_state()
                         .is_none_or(|run_state| run_state == RunState::Created) =>
                 {
-                    return Some(Step::Remove);
+                    return Some(ReconcileStep::Remove);
                 }
                 (_, false) => return Some(self.unknown_instance(state, id, container, instance)),
             }
         }
         match container.state() {
             ContainerState::HandingOver if is_here => return self.take_over(state, local, id, container),
-            ContainerState::HandingOver if container.holder() == Some(self.host) => {
+            ContainerState::HandingOver if container.instance_host() == Some(self.host) => {
                 return self.hand_over(state, local, id, container);
             }
-            _ if is_here => return self.placed_here(state, local, id, container),
+            _ if is_here => return self.reconcile_placed(state, local, id, container),
             ContainerState::Pending
             | ContainerState::Assigned
             | ContainerState::HandingOver
@@ -268,7 +270,7 @@ impl Agent<'_> {
             .as_ref()
             .is_some_and(|plan| plan.standby == self.host);
         let image = &container.request.as_ref()?.image;
-        (is_standby && !local.images.contains(&image.id)).then(|| Step::Prefetch(image.clone()))
+        (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
     }
 
     fn is_reported(&self, container: &Container, instance: &Instance) -> bool {
@@ -279,9 +281,15 @@ impl Agent<'_> {
     }
 
     /// An instance without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
-    fn unknown_instance(&self, state: &State, id: &str, container: &Container, instance: &Instance) -> Step {
+    fn unknown_instance(
+        &self,
+        state: &State,
+        id: &str,
+        container: &Container,
+        instance: &Instance,
+    ) -> ReconcileStep {
         let Some(observed) = &instance.observed else {
-            return Step::Remove;
+            return ReconcileStep::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
         // A later instance wins if it can stand in. One that was made for a restored request has no client to start it.
@@ -292,10 +300,12 @@ impl Agent<'_> {
         let is_aborted = instance.staged.is_some()
             && state.restored.contains_key(self.host)
             && !state.is_unconfirmed(container)
-            && container.holder().is_some_and(|holder| state.is_ready(holder))
+            && container
+                .instance_host()
+                .is_some_and(|holder| state.is_ready(holder))
             && container.run_state() == RunState::Running;
         if (is_later && is_in_use || is_aborted) && container.is_settled() {
-            return Step::Remove;
+            return ReconcileStep::Remove;
         }
         let placement = Placement {
             host: self.host.to_owned(),
@@ -324,7 +334,7 @@ impl Agent<'_> {
             if host != self.host
                 && state
                     .eviction(&host, id)
-                    .is_none_or(|known| known.generation <= generation)
+                    .is_none_or(|existing| existing.generation <= generation)
             {
                 writes.evict(id, &Placement { host, generation });
             }
@@ -349,40 +359,56 @@ impl Agent<'_> {
         writes
             .set(keys::container(id, "report"), &report)
             .set(keys::container(id, "request"), &*instance.request);
-        Step::Write(writes.done())
+        ReconcileStep::Write(writes.build())
     }
 
     /// The container is not here: a client has removed it, or it has left since a backup.
-    fn forget(&self, state: &State, local: &Local, id: &str, container: &Container) -> Step {
+    fn delete_records(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> ReconcileStep {
         let mut writes = self.writes();
         writes.if_unchanged(id, container).evict_staged(id, container);
         // Before this host has confirmed its containers, the client may have removed a copy that it knew to be replaced.
         if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
-            writes.evict_on_marked_hosts(state, id, false);
+            writes.evict_on_restored_hosts(state, id, false);
         }
-        Step::Write(writes.forget(id).done())
+        ReconcileStep::Write(writes.delete_container(id).build())
     }
 
     /// The write that reports a failure, unless the store has it.
     fn report_failure(&self, id: &str, container: &Container, failure: &Failure) -> Option<Transaction> {
         let key = keys::container(id, "failure");
-        container
-            .failed()
-            .is_none()
-            .then(|| self.writes().if_placed(id, container).set(key, failure).done())
+        container.failed().is_none().then(|| {
+            self.writes()
+                .if_placement_unchanged(id, container)
+                .set(key, failure)
+                .build()
+        })
     }
 
-    fn placed_here(&self, state: &State, local: &Local, id: &str, container: &Container) -> Option<Step> {
+    fn reconcile_placed(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> Option<ReconcileStep> {
         let request = container.request.as_ref()?;
-        let instance = local.instances.get(id).filter(|_| container.is_taken());
+        let instance = local.instances.get(id).filter(|_| container.is_claimed());
         if instance.map_or(container.is_settled(), |instance| instance.observed.is_none()) {
-            return Some(self.forget(state, local, id, container));
+            return Some(self.delete_records(state, local, id, container));
         }
         let is_unstarted = instance.is_none_or(|instance| {
-            instance.run_state() == Some(RunState::Created) || local.is_due(id, container)
+            instance.run_state() == Some(RunState::Created) || local.needs_start(id, container)
         });
         if let Some(failure) = local.failure(id, container).filter(|_| is_unstarted) {
-            return self.report_failure(id, container, failure).map(Step::Write);
+            return self
+                .report_failure(id, container, failure)
+                .map(ReconcileStep::Write);
         }
         let has_moved = container.observed().is_some();
         match (
@@ -391,17 +417,18 @@ impl Agent<'_> {
         ) {
             // The old instance is given up as late as can be: its host may come back meanwhile.
             (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
-                Some(Step::Fetch)
+                Some(ReconcileStep::Fetch)
             }
-            (ContainerState::Assigned, _) => self.take(state, id, container).map(Step::Write),
-            (ContainerState::Resuming, _) if is_unstarted && local.is_due(id, container) => {
-                self.may_start(state, local, id, container).then_some(Step::Start)
-            }
+            (ContainerState::Assigned, _) => self.claim(state, id, container).map(ReconcileStep::Write),
+            (ContainerState::Resuming, _) if is_unstarted && local.needs_start(id, container) => self
+                .may_start(state, local, id, container)
+                .then_some(ReconcileStep::Start),
             (_, Some(observed)) => self.report(state, local, (id, container), observed.clone()),
             // A new container waits for none that it names: if that has left, the client gets the engine's error.
             (_, None) => {
                 let is_next = !has_moved || self.may_create(state, local, container);
-                (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Create)
+                (is_next && !self.conflicts_with_evicted(state, local, container))
+                    .then_some(ReconcileStep::Create)
             }
         }
     }
@@ -410,15 +437,15 @@ impl Agent<'_> {
     fn report(
         &self,
         state: &State,
-        local: &Local,
+        local: &LocalState,
         (id, container): (&str, &Container),
         mut observed: ContainerStatus,
-    ) -> Option<Step> {
-        let (is_due, is_unstarted) = (
-            local.is_due(id, container),
+    ) -> Option<ReconcileStep> {
+        let (needs_start, is_unstarted) = (
+            local.needs_start(id, container),
             observed.run_state == RunState::Created,
         );
-        if is_due {
+        if needs_start {
             // If this host is lost before the start, the next one starts it.
             (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         } else if is_unstarted && container.run_state() == RunState::Ended {
@@ -430,7 +457,8 @@ impl Agent<'_> {
             && container.observed() == Some(&observed)
             && !is_stale_failure
         {
-            return (is_due && self.may_start(state, local, id, container)).then_some(Step::Start);
+            return (needs_start && self.may_start(state, local, id, container))
+                .then_some(ReconcileStep::Start);
         }
         if report_order::must_wait(state, local, (id, container), &observed) {
             return None;
@@ -449,11 +477,11 @@ impl Agent<'_> {
         if is_stale_failure {
             writes.delete(keys::container(id, "failure"));
         }
-        Some(Step::Write(writes.done()))
+        Some(ReconcileStep::Write(writes.build()))
     }
 
     /// Becomes the host with the instance. From then on the container does not go back to the host before.
-    fn take(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
+    fn claim(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.writes();
         writes.if_unchanged(id, container);
@@ -464,7 +492,7 @@ impl Agent<'_> {
             } else if state.eviction(&old.host, id).is_none() {
                 writes.if_missing(keys::eviction(&old.host, id));
             } else if state.is_lost(&old.host) && !state.registrations.contains_key(&old.host) {
-                writes.if_gone(&old.host);
+                writes.if_lost_and_unregistered(&old.host);
             } else {
                 return None;
             }
@@ -478,19 +506,20 @@ impl Agent<'_> {
             writes
                 .set(keys::container(id, "report"), &report)
                 .end_handover(id, container)
-                .done(),
+                .build(),
         )
     }
 
     /// Whether an evicted instance still has the name or a port of a container: the cluster has given those away already.
-    fn is_in_the_way(&self, state: &State, local: &Local, container: &Container) -> bool {
+    fn conflicts_with_evicted(&self, state: &State, local: &LocalState, container: &Container) -> bool {
         let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
         let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());
         instances.any(|observed| {
             let has = |port: &str| {
                 observed.requirements.reserved.ports.contains(port) || observed.chosen_ports.contains(port)
             };
-            observed.name == container.name() || taken(container).is_some_and(|(_, mut ports)| ports.any(has))
+            observed.name == container.name()
+                || reserved_resources(container).is_some_and(|(_, mut ports)| ports.any(has))
         })
     }
 }

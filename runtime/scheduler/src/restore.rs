@@ -9,7 +9,7 @@ use berth_wire::transaction::Write;
 use crate::documents::Settings;
 use crate::keys;
 use crate::state::State;
-use crate::writes::Writes;
+use crate::writes::TransactionBuilder;
 
 /// The writes that prepare the cluster's keys in a backup for use. They end the lease of each host and mark it, so that the
 /// scheduler leaves its containers alone until it has corrected their records.
@@ -19,7 +19,7 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     for (key, value) in backup {
         state.apply(key, Some(value), 0);
     }
-    let mut writes = Writes::default();
+    let mut writes = TransactionBuilder::default();
     // The token may have been revoked since. `berth up` creates a new one.
     let token = keys::of("tokens", "join");
     if backup.contains_key(&token) {
@@ -41,16 +41,16 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     // A host that has created a container since claims it back.
     for (id, container) in &state.containers {
         if container.observed().is_none() {
-            writes.forget(id);
+            writes.delete_container(id);
             continue;
         }
         if container.order.is_some() {
             writes.delete(keys::container(id, "order"));
         }
-        if !container.is_taken() && container.intact_instance().is_some() {
+        if !container.is_claimed() && container.intact_instance().is_some() {
             let plan = container.aborted_plan("its move was aborted: the store was restored".to_owned());
-            writes.place_back(id, container, &plan);
+            writes.revert_placement(id, container, &plan);
         }
     }
-    writes.done().writes
+    writes.build().writes
 }

@@ -6,7 +6,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 /// Bytes that a compiled pattern may take; every host compiles it.
-const LARGEST_PATTERN: usize = 256 << 10;
+const MAX_REGEX_BYTES: usize = 256 << 10;
 
 /// A condition on a key. A missing key has the empty value.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -39,12 +39,12 @@ impl Rule {
     /// # Errors
     /// When a part is missing, or the regular expression is none.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
-        let wrong = |why: &str| RuleError {
+        let invalid = |why: &str| RuleError {
             text: text.to_owned(),
             why: why.to_owned(),
         };
-        let form = || wrong("write KEY==VALUE or KEY!=VALUE");
-        let (key, value) = text.split_once('=').ok_or_else(form)?;
+        let syntax_error = || invalid("write KEY==VALUE or KEY!=VALUE");
+        let (key, value) = text.split_once('=').ok_or_else(syntax_error)?;
         let (key, is_negated, value) = match key.strip_suffix('!') {
             Some(key) => (key, true, value),
             None => (key, false, value.strip_prefix('=').unwrap_or(value)),
@@ -53,18 +53,18 @@ impl Rule {
         let (is_soft, value) = value
             .strip_prefix('~')
             .map_or((false, value), |rest| (true, rest));
-        let is_of_key = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
-        if key.is_empty() || value.is_empty() || value.starts_with('=') || !key.chars().all(is_of_key) {
-            return Err(form());
+        let is_key_char = |character: char| character.is_alphanumeric() || "-_./".contains(character);
+        if key.is_empty() || value.is_empty() || value.starts_with('=') || !key.chars().all(is_key_char) {
+            return Err(syntax_error());
         }
         let compile = |source: &str| {
             let built = RegexBuilder::new(source)
                 .unicode(false)
-                .size_limit(LARGEST_PATTERN)
+                .size_limit(MAX_REGEX_BYTES)
                 .build();
             built.map(Pattern::Regex).map_err(|error| {
                 let description = error.to_string();
-                wrong(description.lines().next_back().unwrap_or_default())
+                invalid(description.lines().next_back().unwrap_or_default())
             })
         };
         let pattern = match value.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')) {
@@ -97,9 +97,9 @@ impl Rule {
     }
 
     /// Whether it holds where the key has these values.
-    pub fn holds<'a>(&self, mut values: impl Iterator<Item = &'a str>) -> bool {
+    pub fn is_satisfied_by<'a>(&self, mut values: impl Iterator<Item = &'a str>) -> bool {
         let is_found = values.any(|value| match &self.pattern {
-            Pattern::Exact(wanted) => wanted == value,
+            Pattern::Exact(expected) => expected == value,
             Pattern::Regex(regex) => regex.is_match(value.as_bytes()),
         });
         is_found != self.is_negated
@@ -110,13 +110,13 @@ impl Rule {
     #[must_use]
     pub fn required_host(&self) -> Option<&str> {
         match &self.pattern {
-            Pattern::Exact(host) if self.is_about_host() && !self.is_soft && !self.is_negated => Some(host),
+            Pattern::Exact(host) if self.is_node_key() && !self.is_soft && !self.is_negated => Some(host),
             Pattern::Exact(_) | Pattern::Regex(_) => None,
         }
     }
 
     /// Whether the key stands for the host itself. Swarm mode's spellings count, too.
-    pub(crate) fn is_about_host(&self) -> bool {
+    pub(crate) fn is_node_key(&self) -> bool {
         ["node", "node.id", "node.hostname"]
             .iter()
             .any(|name| self.key.eq_ignore_ascii_case(name))
@@ -158,8 +158,8 @@ mod tests {
     use super::Rule;
 
     #[test]
-    fn rules_are_read_as_classic_swarm_wrote_them() {
-        for (text, value, holds) in [
+    fn parses_classic_swarm_syntax() {
+        for (text, value, expected) in [
             ("storage==ssd", "ssd", true),
             ("storage=ssd", "ssd", true),
             ("storage == ssd", "ssd", true),
@@ -175,13 +175,17 @@ mod tests {
             ("zone==~eu", "eu", true),
         ] {
             let rule = Rule::parse(text).expect(text);
-            assert_eq!(rule.holds([value].into_iter()), holds, "{text} with {value}");
+            assert_eq!(
+                rule.is_satisfied_by([value].into_iter()),
+                expected,
+                "{text} with {value}"
+            );
             assert_eq!(rule.is_soft(), text.contains('~'));
         }
     }
 
     #[test]
-    fn what_is_no_rule_is_refused_with_its_text() {
+    fn invalid_rule_error_quotes_the_input() {
         for text in [
             "",
             "ssd",
@@ -193,10 +197,10 @@ mod tests {
             "a==/(/",
             "a==/(x{999}){999}/",
         ] {
-            let refused = Rule::parse(text).expect_err(text).to_string();
+            let error = Rule::parse(text).expect_err(text).to_string();
             assert!(
-                refused.starts_with(&format!("{text:?}: ")) && !refused.contains('\n'),
-                "{refused}"
+                error.starts_with(&format!("{text:?}: ")) && !error.contains('\n'),
+                "{error}"
             );
         }
     }

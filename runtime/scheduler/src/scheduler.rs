@@ -18,31 +18,31 @@ mod timers;
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
 
-use crate::documents::Role;
+use crate::documents::SchedulerRole;
 use crate::keys;
 use crate::state::State;
-use crate::writes::Writes;
-use round::Round;
+use crate::writes::TransactionBuilder;
+use round::SchedulingRound;
 use timers::{Timer, Timers};
 
 /// Milliseconds that each host waits longer than the one before it to become the scheduler, so that few try at once.
-const TURN: u64 = 500;
+const ELECTION_STAGGER_MS: u64 = 500;
 /// Hosts behind this one in that order wait no longer than it does.
-const LAST_TURN: u64 = 10;
+const MAX_STAGGER_STEPS: u64 = 10;
 /// Milliseconds after which an unscheduled request shows that the scheduler is gone, though its lease is not.
 const SCHEDULER_TIMEOUT: u64 = 2_500;
 
 /// The scheduler of one process.
 #[derive(Debug)]
 pub struct Scheduler {
-    role: Role,
+    role: SchedulerRole,
     /// The term of the last decisions.
     term: Option<u64>,
     /// A term in which the outcome of a write is unknown.
-    doubted: Option<u64>,
+    uncertain_term: Option<u64>,
     timers: Timers,
     /// The version of the state for which there was nothing to do.
-    idle: Option<u64>,
+    idle_version: Option<u64>,
 }
 
 impl Scheduler {
@@ -50,83 +50,91 @@ impl Scheduler {
     #[must_use]
     pub fn new(host: &str, lease: &str) -> Self {
         Self {
-            role: Role {
+            role: SchedulerRole {
                 host: host.to_owned(),
                 lease: lease.to_owned(),
             },
             term: None,
-            doubted: None,
+            uncertain_term: None,
             timers: Timers::default(),
-            idle: None,
+            idle_version: None,
         }
     }
 
     /// What to write now; `now` is in milliseconds of a clock that never goes back. The transactions may be sent in any order, or
-    /// at once. Before the next call each must be refused or be in the state; else [`Self::doubt`] has to be called.
+    /// at once. Before the next call each must be refused or be in the state; else [`Self::mark_outcome_unknown`] has to be called.
     pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
-        if self.idle == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
+        if self.idle_version == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
             return Vec::new();
         }
-        self.timers.begin(now);
+        self.timers.start_round(now);
         let losses = self.timers.losses(state);
         let own = state.scheduler.as_ref().filter(|role| *role.value == self.role);
         let term = own
             .map(|role| role.index)
-            .filter(|term| self.doubted != Some(*term));
+            .filter(|term| self.uncertain_term != Some(*term));
         self.term = term;
         let has_lease = state.leases.get(&self.role.host) == Some(&self.role.lease);
         let transactions = if !has_lease || !state.hosts.contains_key(&self.role.host) {
             Vec::new()
         } else if term.is_some() {
-            Round::new(state, &mut self.timers, losses).decide()
-        } else if own.is_some() || self.is_its_turn(state) {
-            let mut writes = Writes::default();
-            writes.if_still(keys::scheduler(), state.scheduler.as_ref());
-            vec![writes.set(keys::scheduler(), &self.role).done()]
+            SchedulingRound::new(state, &mut self.timers, losses).decide()
+        } else if own.is_some() || self.should_campaign(state) {
+            let mut writes = TransactionBuilder::default();
+            writes.if_key_unchanged(keys::scheduler(), state.scheduler.as_ref());
+            vec![writes.set(keys::scheduler(), &self.role).build()]
         } else {
             Vec::new()
         };
-        self.timers.end();
-        self.idle = transactions.is_empty().then_some(state.version);
+        self.timers.finish_round();
+        self.idle_version = transactions.is_empty().then_some(state.version);
         transactions
     }
 
     /// The outcome of one of the last transactions is unknown.
-    pub fn doubt(&mut self) {
-        self.doubted = self.term.or(self.doubted);
-        self.idle = None;
+    pub fn mark_outcome_unknown(&mut self) {
+        self.uncertain_term = self.term.or(self.uncertain_term);
+        self.idle_version = None;
     }
 
     /// When [`Self::decide`] is to be called though the state stays the same.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<u64> {
-        self.timers.due()
+        self.timers.next_deadline()
     }
 
-    fn is_its_turn(&mut self, state: &State) -> bool {
+    fn should_campaign(&mut self, state: &State) -> bool {
         let term = state.scheduler.as_ref().map_or(0, |role| role.index);
         let is_held = state
             .scheduler
             .as_ref()
             .is_some_and(|role| state.leases.get(&role.host) == Some(&role.lease));
         if is_held {
-            let unscheduled = state.containers.values().filter(|one| one.plan.is_none());
-            let asked = unscheduled.filter_map(|one| {
-                one.request
+            let unscheduled = state
+                .containers
+                .values()
+                .filter(|container| container.plan.is_none());
+            let local_requests = unscheduled.filter_map(|container| {
+                container
+                    .request
                     .as_ref()
                     .filter(|request| request.asked == self.role.host)
             });
-            let oldest = asked.map(|request| request.index).min();
+            let oldest = local_requests.map(|request| request.index).min();
             return oldest.is_some_and(|request| {
                 self.timers
-                    .has_lasted(Timer::Unscheduled(term, request), SCHEDULER_TIMEOUT)
+                    .has_elapsed(Timer::Unscheduled(term, request), SCHEDULER_TIMEOUT)
             });
         }
-        let own = state.hosts.get(&self.role.host).map(|host| rank(host));
+        let own_rank = state.hosts.get(&self.role.host).map(|host| rank(host));
         let hosts = state.hosts.iter();
-        let before = hosts.filter(|(id, host)| Some(rank(host)) < own && state.is_ready(id));
-        let turn = (1..=LAST_TURN).zip(before).last().map_or(0, |(turn, _)| turn);
-        self.timers.has_lasted(Timer::Vacant(term), turn * TURN)
+        let before = hosts.filter(|(id, host)| Some(rank(host)) < own_rank && state.is_ready(id));
+        let steps = (1..=MAX_STAGGER_STEPS)
+            .zip(before)
+            .last()
+            .map_or(0, |(steps, _)| steps);
+        self.timers
+            .has_elapsed(Timer::NoScheduler(term), steps * ELECTION_STAGGER_MS)
     }
 }
 

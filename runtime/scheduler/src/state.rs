@@ -12,9 +12,9 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Order, Placement,
-    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, StoredStatus,
-    Upload,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, MoveOrder,
+    Placement, Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState, SchedulerRole,
+    Settings, StoredStatus, Upload,
 };
 
 /// A document with the index of the write that made it.
@@ -57,7 +57,7 @@ pub struct Container {
     /// The last failure of a host.
     pub failure: Option<Stored<Failure>>,
     /// Where an operator wants it.
-    pub order: Option<Stored<Order>>,
+    pub order: Option<Stored<MoveOrder>>,
     /// The progress of a planned move.
     pub handover: Option<Stored<Handover>>,
     /// Files for each new instance.
@@ -114,7 +114,7 @@ impl Container {
 
     /// The id of the host that has its instance; during a move that is the old one.
     #[must_use]
-    pub fn holder(&self) -> Option<&str> {
+    pub fn instance_host(&self) -> Option<&str> {
         self.report.as_ref().map(|report| report.placement.host.as_str())
     }
 
@@ -124,7 +124,7 @@ impl Container {
         if self.is_handing_over() && self.is_old_stopped() && self.failed().is_none() {
             self.host()
         } else {
-            self.holder()
+            self.instance_host()
         }
     }
 
@@ -133,20 +133,21 @@ impl Container {
     pub fn restarts_elsewhere(&self) -> bool {
         let reschedule = self.request.as_ref().map(|request| request.reschedule);
         self.observed().is_some_and(|observed| {
-            let is_free = observed.requirements.bound.is_none() && reschedule != Some(Reschedule::Never);
-            is_free && (observed.restarts || reschedule == Some(Reschedule::Always))
+            let is_movable =
+                observed.requirements.bound.is_none() && reschedule != Some(ReschedulePolicy::Never);
+            is_movable && (observed.restarts || reschedule == Some(ReschedulePolicy::Always))
         })
     }
 
     /// Whether it is between two hosts or about to start on the new one, and nothing has failed.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        let is_underway = self.state() != ContainerState::Settled || self.is_arriving();
+        let is_underway = self.state() != ContainerState::Settled || self.is_starting_after_move();
         self.is_handing_over() || is_underway && self.observed().is_some() && self.failed().is_none()
     }
 
     /// It has moved, and is not ready for requests yet.
-    pub(crate) fn is_arriving(&self) -> bool {
+    pub(crate) fn is_starting_after_move(&self) -> bool {
         let is_starting = self
             .observed()
             .is_some_and(|observed| observed.health == Health::Starting);
@@ -154,7 +155,7 @@ impl Container {
     }
 
     /// What is wrong with a container that was started by a move.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn problem_after_move(&self) -> Option<String> {
         let is_moved = self.is_settled() && self.plan.as_ref().is_some_and(|plan| plan.starts);
         let observed = self.observed().filter(|_| is_moved)?;
         if observed.run_state == RunState::Ended && observed.exit_code != 0 {
@@ -172,15 +173,17 @@ impl Container {
     /// Its present name.
     #[must_use]
     pub fn name(&self) -> &str {
-        let asked = self.request.as_ref().map_or("", |request| &request.name);
-        self.observed().map_or(asked, |observed| &observed.name)
+        let requested = self.request.as_ref().map_or("", |request| &request.name);
+        self.observed().map_or(requested, |observed| &observed.name)
     }
 
     /// What it takes and shares now.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
-        let asked = self.request.as_ref().map(|request| &request.requirements);
-        self.observed().map(|observed| &observed.requirements).or(asked)
+        let requested = self.request.as_ref().map(|request| &request.requirements);
+        self.observed()
+            .map(|observed| &observed.requirements)
+            .or(requested)
     }
 
     /// The id of its host.
@@ -198,7 +201,7 @@ impl Container {
 
     /// Its host has taken it.
     #[must_use]
-    pub fn is_taken(&self) -> bool {
+    pub fn is_claimed(&self) -> bool {
         let placement = self.placement.as_deref();
         self.report
             .as_ref()
@@ -213,7 +216,7 @@ impl Container {
 
     /// The placement of its instance, if that was created and nothing has evicted it.
     pub(crate) fn intact_instance(&self) -> Option<&Placement> {
-        let is_evicted = !self.is_taken() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
+        let is_evicted = !self.is_claimed() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
         let report = self
             .report
             .as_ref()
@@ -231,7 +234,7 @@ impl Container {
     }
 
     /// A copy of its plan, to change.
-    pub(crate) fn planned(&self) -> Plan {
+    pub(crate) fn clone_plan(&self) -> Plan {
         self.plan.as_deref().cloned().unwrap_or_default()
     }
 
@@ -250,7 +253,7 @@ impl Container {
             from: String::new(),
             handover: Vec::new(),
             aborted_generation: Some(self.last_generation()),
-            ..self.planned()
+            ..self.clone_plan()
         }
     }
 }
@@ -275,7 +278,7 @@ pub struct State {
     /// Which of several hosts that fit gets a container.
     pub strategy: Strategy,
     /// The process that schedules.
-    pub scheduler: Option<Stored<Role>>,
+    pub scheduler: Option<Stored<SchedulerRole>>,
     /// The containers that clients of the cluster socket have asked for.
     pub containers: OrdMap<String, Container>,
     /// By host and container.
@@ -291,7 +294,7 @@ pub struct State {
 }
 
 /// What a newer berth writes in another way is as good as nothing.
-fn read<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
+fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
     let value = Arc::new(serde_json::from_str(value?).ok()?);
     Some(Stored { index, value })
 }
@@ -317,7 +320,7 @@ impl State {
         let id = rest.to_owned();
         match kind {
             "status" => {
-                let status = read::<StoredStatus>(value, index).map(|stored| stored.value);
+                let status = parse_document::<StoredStatus>(value, index).map(|stored| stored.value);
                 let is_same = status
                     .as_ref()
                     .zip(self.status.get(rest))
@@ -329,7 +332,11 @@ impl State {
                     return;
                 }
             }
-            "hosts" => put(&mut self.hosts, id, read(value, index).map(|stored| stored.value)),
+            "hosts" => put(
+                &mut self.hosts,
+                id,
+                parse_document(value, index).map(|stored| stored.value),
+            ),
             "leases" => put(&mut self.leases, id, value.map(str::to_owned)),
             "registrations" => {
                 let value = value.map(|value| Arc::new(value.to_owned()));
@@ -339,20 +346,24 @@ impl State {
                     value.map(|value| Stored { index, value }),
                 );
             }
-            "faults" => put(&mut self.faults, id, read(value, index)),
-            "settings" => put(&mut self.settings, id, read(value, index)),
-            "strategy" => self.strategy = read(value, index).map(|stored| *stored).unwrap_or_default(),
-            "scheduler" => self.scheduler = read(value, index),
+            "faults" => put(&mut self.faults, id, parse_document(value, index)),
+            "settings" => put(&mut self.settings, id, parse_document(value, index)),
+            "strategy" => {
+                self.strategy = parse_document(value, index)
+                    .map(|stored| *stored)
+                    .unwrap_or_default()
+            }
+            "scheduler" => self.scheduler = parse_document(value, index),
             "containers" => self.apply_to_container(rest, value, index),
             "evictions" => {
                 let (host, id) = rest.split_once('.').unwrap_or_default();
                 put(
                     &mut self.evictions,
                     (host.to_owned(), id.to_owned()),
-                    read(value, index),
+                    parse_document(value, index),
                 );
             }
-            "refusals" => put(&mut self.rejections, id, read(value, index)),
+            "refusals" => put(&mut self.rejections, id, parse_document(value, index)),
             "names" => put(&mut self.claimed_names, id, value.map(drop)),
             "restored" => put(&mut self.restored, id, value.map(drop)),
             _ => return,
@@ -366,14 +377,14 @@ impl State {
         };
         let container = self.containers.entry(id.to_owned()).or_default();
         match document {
-            "request" => container.request = read(value, index),
-            "place" => container.placement = read(value, index),
-            "plan" => container.plan = read(value, index),
-            "report" => container.report = read(value, index),
-            "failure" => container.failure = read(value, index),
-            "handover" => container.handover = read(value, index),
-            "uploads" => container.uploads = read(value, index),
-            "order" => container.order = read(value, index),
+            "request" => container.request = parse_document(value, index),
+            "place" => container.placement = parse_document(value, index),
+            "plan" => container.plan = parse_document(value, index),
+            "report" => container.report = parse_document(value, index),
+            "failure" => container.failure = parse_document(value, index),
+            "handover" => container.handover = parse_document(value, index),
+            "uploads" => container.uploads = parse_document(value, index),
+            "order" => container.order = parse_document(value, index),
             _ => {}
         }
     }
@@ -393,13 +404,13 @@ impl State {
     /// Whether the record of a container comes from a backup, and its host has not confirmed it.
     pub(crate) fn is_unconfirmed(&self, container: &Container) -> bool {
         container
-            .holder()
+            .instance_host()
             .is_some_and(|host| self.restored.contains_key(host))
     }
 
     /// The lost host of a container, if it has not corrected its records since a restore.
     pub(crate) fn awaited_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
-        let mut hosts = container.host().into_iter().chain(container.holder());
+        let mut hosts = container.host().into_iter().chain(container.instance_host());
         hosts.find(|host| {
             self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host)
         })
@@ -407,7 +418,7 @@ impl State {
 
     /// What a container waits for. After a restore the scheduler may be unable to write that into its plan.
     #[must_use]
-    pub fn waits(&self, container: &Container) -> Option<String> {
+    pub fn wait_reason(&self, container: &Container) -> Option<String> {
         if let Some(host) = self.awaited_host(container) {
             let name = self.host_name(host);
             return Some(format!(
@@ -442,17 +453,20 @@ impl State {
     /// The containers in the last status of a host, without the placed ones that were removed since.
     pub fn listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
         self.status.get(host).into_iter().flat_map(|status| {
-            status.containers.iter().filter(|one| {
-                !status.placed.contains(StoredStatus::short_id(&one.id))
-                    || self.containers.contains_key(&one.id)
+            status.containers.iter().filter(|container| {
+                !status.placed.contains(StoredStatus::short_id(&container.id))
+                    || self.containers.contains_key(&container.id)
             })
         })
     }
 
     /// The same without those that another host has taken over while this one is lost.
     pub fn remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
-        self.listed_on(host).filter(move |one| {
-            let active = self.containers.get(&one.id).and_then(Container::active_host);
+        self.listed_on(host).filter(move |container| {
+            let active = self
+                .containers
+                .get(&container.id)
+                .and_then(Container::active_host);
             !self.is_lost(host) || active.is_none_or(|active| active == host)
         })
     }
@@ -469,7 +483,7 @@ impl State {
     pub(crate) fn supports_handover(&self) -> bool {
         self.hosts
             .values()
-            .all(|host| host.facts.contains_key(HANDOVER_FACT))
+            .all(|host| host.facts.contains_key(HANDOVER_ATTRIBUTE))
     }
 
     /// The containers that are in one planned move with this one, itself included.

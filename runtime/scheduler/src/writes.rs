@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Health, Order, Placement, Plan, Report, Request, RunState, Upload};
+use crate::documents::{Eviction, Health, MoveOrder, Placement, Plan, Report, Request, RunState, Upload};
 use crate::keys;
 use crate::reconcile::start_order::chain_from_failure;
 use crate::state::{Container, State, Stored};
@@ -17,14 +17,14 @@ pub(crate) const MAX_EVICTIONS: usize = 85;
 
 /// A transaction that is being put together.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Writes(pub(crate) Transaction);
+pub(crate) struct TransactionBuilder(pub(crate) Transaction);
 
 /// Documents of strings and numbers can always be written.
-pub(crate) fn text(document: &impl Serialize) -> String {
+pub(crate) fn to_json(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }
 
-impl Writes {
+impl TransactionBuilder {
     fn require(&mut self, condition: Condition) -> &mut Self {
         if !self.0.conditions.contains(&condition) {
             self.0.conditions.push(condition);
@@ -33,17 +33,17 @@ impl Writes {
     }
 
     /// The key is as it was seen: of that index, or missing.
-    pub(crate) fn if_still<T>(&mut self, key: String, seen: Option<&Stored<T>>) -> &mut Self {
+    pub(crate) fn if_key_unchanged<T>(&mut self, key: String, observed: Option<&Stored<T>>) -> &mut Self {
         self.require(Condition {
             key,
-            prev_exist: seen.is_none().then_some(false),
-            prev_index: seen.map(|seen| seen.index),
+            prev_exist: observed.is_none().then_some(false),
+            prev_index: observed.map(|observed| observed.index),
             prev_value: None,
         })
     }
 
     pub(crate) fn if_missing(&mut self, key: String) -> &mut Self {
-        self.if_still::<()>(key, None)
+        self.if_key_unchanged::<()>(key, None)
     }
 
     /// The host has its lease with this value.
@@ -56,34 +56,34 @@ impl Writes {
     }
 
     /// The host is still lost, and none of its containers is registered.
-    pub(crate) fn if_gone(&mut self, host: &str) -> &mut Self {
+    pub(crate) fn if_lost_and_unregistered(&mut self, host: &str) -> &mut Self {
         self.if_missing(keys::of("leases", host))
             .if_missing(keys::of("registrations", host))
     }
 
     /// The container is still there, with the place that was seen.
-    pub(crate) fn if_placed(&mut self, id: &str, container: &Container) -> &mut Self {
+    pub(crate) fn if_placement_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         if container.placement.is_none() {
-            self.if_still(keys::container(id, "request"), container.request.as_ref());
+            self.if_key_unchanged(keys::container(id, "request"), container.request.as_ref());
         }
-        self.if_still(keys::container(id, "place"), container.placement.as_ref())
+        self.if_key_unchanged(keys::container(id, "place"), container.placement.as_ref())
     }
 
     /// The same, and its instance is as it was seen.
     pub(crate) fn if_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
-        self.if_placed(id, container)
-            .if_still(keys::container(id, "report"), container.report.as_ref())
+        self.if_placement_unchanged(id, container)
+            .if_key_unchanged(keys::container(id, "report"), container.report.as_ref())
     }
 
     pub(crate) fn set(&mut self, key: String, document: &impl Serialize) -> &mut Self {
-        self.0.writes.push(Write::set(key, text(document)));
+        self.0.writes.push(Write::set(key, to_json(document)));
         self
     }
 
-    pub(crate) fn set_for(&mut self, key: String, document: &impl Serialize, seconds: u64) -> &mut Self {
+    pub(crate) fn set_with_ttl(&mut self, key: String, document: &impl Serialize, seconds: u64) -> &mut Self {
         self.0.writes.push(Write::Set(SetWrite {
             key,
-            value: text(document),
+            value: to_json(document),
             ttl: Some(seconds),
             ..SetWrite::default()
         }));
@@ -132,12 +132,12 @@ impl Writes {
     }
 
     /// Aborts a planned move: the container is placed where its old instance is.
-    pub(crate) fn place_back(&mut self, id: &str, container: &Container, plan: &Plan) -> &mut Self {
+    pub(crate) fn revert_placement(&mut self, id: &str, container: &Container, plan: &Plan) -> &mut Self {
         let Some(report) = &container.report else {
             return self;
         };
         self.if_unchanged(id, container)
-            .if_still(keys::container(id, "handover"), container.handover.as_ref())
+            .if_key_unchanged(keys::container(id, "handover"), container.handover.as_ref())
             .set(keys::container(id, "plan"), plan)
             .set(keys::container(id, "place"), &report.placement)
     }
@@ -151,7 +151,7 @@ impl Writes {
     }
 
     /// Removes all documents of a container.
-    pub(crate) fn forget(&mut self, id: &str) -> &mut Self {
+    pub(crate) fn delete_container(&mut self, id: &str) -> &mut Self {
         self.0.writes.push(Write::Delete(DeleteWrite {
             key: keys::of("containers", id),
             recursive: true,
@@ -162,11 +162,16 @@ impl Writes {
 
     /// Removes a container from the cluster, and its instance from its host.
     pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
-        self.evict_instances(id, container, false).forget(id)
+        self.evict_instances(id, container, false).delete_container(id)
     }
 
     /// For a container that a client has removed. It may have moved since a backup, to any host that is still marked.
-    pub(crate) fn evict_on_marked_hosts(&mut self, state: &State, id: &str, with_volumes: bool) -> &mut Self {
+    pub(crate) fn evict_on_restored_hosts(
+        &mut self,
+        state: &State,
+        id: &str,
+        with_volumes: bool,
+    ) -> &mut Self {
         let eviction = Eviction {
             generation: u64::MAX,
             with_volumes,
@@ -202,7 +207,7 @@ impl Writes {
         self.evict_staged_as(id, container, eviction)
     }
 
-    pub(crate) fn done(&mut self) -> Transaction {
+    pub(crate) fn build(&mut self) -> Transaction {
         std::mem::take(&mut self.0)
     }
 }
@@ -211,37 +216,37 @@ impl Writes {
 #[must_use]
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
-    let mut writes = Writes::default();
+    let mut writes = TransactionBuilder::default();
     writes
         .if_missing(key.clone())
         .if_missing(keys::of("refusals", id));
-    writes.set(key, request).done()
+    writes.set(key, request).build()
 }
 
 /// Takes a request back unless a host has begun with it.
 #[must_use]
 pub fn withdraw(id: &str) -> Transaction {
-    Writes::default()
+    TransactionBuilder::default()
         .if_missing(keys::container(id, "report"))
-        .forget(id)
-        .done()
+        .delete_container(id)
+        .build()
 }
 
 /// Removes a container whose host does not respond; that host removes its instance when it is back. None if it is gone.
 #[must_use]
 pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
-    let (container, mut writes) = (state.containers.get(id)?, Writes::default());
+    let (container, mut writes) = (state.containers.get(id)?, TransactionBuilder::default());
     writes
         .evict_instances(id, container, with_volumes)
-        .evict_on_marked_hosts(state, id, with_volumes);
-    Some(writes.forget(id).done())
+        .evict_on_restored_hosts(state, id, with_volumes);
+    Some(writes.delete_container(id).build())
 }
 
 /// Ends the attempts to start a container that has moved; none unless it or one that it waits for has failed, so that no
 /// start is under way.
 #[must_use]
 pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
-    let container = state.containers.get(id).filter(|one| one.is_taken())?;
+    let container = state.containers.get(id).filter(|one| one.is_claimed())?;
     let chain = chain_from_failure(state, (id, container), &mut BTreeSet::new())?;
     let mut report = Report::clone(container.report.as_ref()?);
     let observed = report.observed.as_mut()?;
@@ -249,11 +254,11 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     let plan = Plan {
         starts: false,
         waits: String::new(),
-        ..container.planned()
+        ..container.clone_plan()
     };
-    let mut writes = Writes::default();
+    let mut writes = TransactionBuilder::default();
     for (id, other) in chain {
-        writes.if_placed(id, other);
+        writes.if_placement_unchanged(id, other);
     }
     // The placement's new index voids the failure, and what the scheduler has decided from the old plan.
     writes
@@ -261,23 +266,26 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
         .set(keys::container(id, "plan"), &plan)
         .set(keys::container(id, "report"), &report)
         .set(keys::container(id, "place"), &report.placement);
-    Some(writes.done())
+    Some(writes.build())
 }
 
 /// Leaves a container to its host, which is about to leave the cluster.
 #[must_use]
 pub fn release(id: &str, container: &Container) -> Transaction {
-    Writes::default().if_unchanged(id, container).forget(id).done()
+    TransactionBuilder::default()
+        .if_unchanged(id, container)
+        .delete_container(id)
+        .build()
 }
 
 /// Asks the scheduler to move a container, with those that belong to it.
 #[must_use]
-pub fn order(id: &str, container: &Container, to: &str) -> Transaction {
-    let order = Order { to: to.to_owned() };
-    Writes::default()
-        .if_placed(id, container)
-        .set_for(keys::container(id, "order"), &order, ORDER_TTL)
-        .done()
+pub fn move_order(id: &str, container: &Container, to: &str) -> Transaction {
+    let order = MoveOrder { to: to.to_owned() };
+    TransactionBuilder::default()
+        .if_placement_unchanged(id, container)
+        .set_with_ttl(keys::container(id, "order"), &order, ORDER_TTL)
+        .build()
 }
 
 /// Keeps files for the later instances of a container.
@@ -286,11 +294,11 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
     let key = keys::container(id, "uploads");
     let mut uploads = container.uploads.as_deref().cloned().unwrap_or_default();
     uploads.push(upload);
-    let mut writes = Writes::default();
+    let mut writes = TransactionBuilder::default();
     writes
-        .if_placed(id, container)
-        .if_still(key.clone(), container.uploads.as_ref());
-    writes.set(key, &uploads).done()
+        .if_placement_unchanged(id, container)
+        .if_key_unchanged(key.clone(), container.uploads.as_ref());
+    writes.set(key, &uploads).build()
 }
 
 /// What has to hold when a host registers its instance of a container.
@@ -298,7 +306,7 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
 pub fn fence(id: &str, placement: &Placement) -> Condition {
     Condition {
         key: keys::container(id, "place"),
-        prev_value: Some(text(placement)),
+        prev_value: Some(to_json(placement)),
         ..Condition::default()
     }
 }

@@ -5,20 +5,20 @@
 pub enum ReadError {
     /// The system cannot read the file.
     #[error(transparent)]
-    File(#[from] std::io::Error),
+    Io(#[from] std::io::Error),
     /// It is no file of bbolt, or one of another program.
     #[error("it is no snapshot of etcd")]
-    Foreign,
+    NotEtcdSnapshot,
     /// A later bbolt made it.
     #[error("it is a bbolt file of version {0}, this program knows 2")]
     Version(u32),
     /// It ends too early.
-    #[error("it is cut off: it has {bytes} of {wanted} bytes")]
-    Cut {
+    #[error("it is cut off: it has {bytes} of {expected} bytes")]
+    Truncated {
         /// The length of the database.
         bytes: u64,
         /// The least that it should have.
-        wanted: u64,
+        expected: u64,
     },
     /// No SHA-256 follows the database.
     #[error("it has no checksum at its end; a copy of etcd's member/snap/db needs --skip-hash-check")]
@@ -36,10 +36,10 @@ pub enum ReadError {
     },
     /// etcd creates all its buckets at its first start.
     #[error("it is damaged: the bucket {0} is missing")]
-    Bucket(&'static str),
+    MissingBucket(&'static str),
     /// Behind the compaction a database has every change.
     #[error("it is damaged: changes before revision {0} are missing")]
-    Gap(i64),
+    RevisionGap(i64),
     /// The pages are sound, but a record in them is not what etcd writes.
     #[error("the record \"{}\" of the bucket {bucket} is damaged", key.escape_ascii())]
     Record {

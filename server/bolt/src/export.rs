@@ -26,7 +26,7 @@ impl<'a, H: History> Export<'a, H> {
             history,
             layout: Layout::default(),
         };
-        export.layout = export.pages(io::sink())?;
+        export.layout = export.write_pages(io::sink())?;
         Ok(export)
     }
 
@@ -40,26 +40,26 @@ impl<'a, H: History> Export<'a, H> {
     /// # Errors
     /// The first one of `out`.
     pub fn write(&self, out: impl Write) -> io::Result<[u8; 32]> {
-        let mut hashing = Hashing(out, Sha256::new());
-        self.pages(&mut hashing)?;
+        let mut hashing = HashingWriter(out, Sha256::new());
+        self.write_pages(&mut hashing)?;
         hashing.flush()?;
         Ok(hashing.1.finalize().into())
     }
 
-    fn pages(&self, out: impl Write) -> io::Result<Layout> {
+    fn write_pages(&self, out: impl Write) -> io::Result<Layout> {
         let mut writer = Writer::new(out, self.layout)?;
-        writer.bucket(KEY, self.history.versions().map(Version::record))?;
+        writer.write_bucket(KEY, self.history.versions().map(Version::into_record))?;
         for (name, records) in self.tables.buckets() {
-            writer.bucket(name, records)?;
+            writer.write_bucket(name, records)?;
         }
         writer.finish()
     }
 }
 
 /// Takes the SHA-256 of what passes.
-pub(crate) struct Hashing<W>(pub(crate) W, pub(crate) Sha256);
+pub(crate) struct HashingWriter<W>(pub(crate) W, pub(crate) Sha256);
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.0.write(bytes)?;
         self.1.update(&bytes[..written]);

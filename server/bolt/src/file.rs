@@ -29,17 +29,17 @@ const FREE_LIST: u16 = 0x10;
 const IS_BUCKET: u32 = 0x01;
 
 /// The head of a page, an element of either kind, and the head of a bucket have the same length.
-const HEAD_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 
 /// A meta behind the head of its page, without its checksum.
 const META_BYTES: usize = 56;
 
 /// So many bytes tell whether a file is one of bbolt.
-pub const MARK_BYTES: usize = HEAD_BYTES + 4;
+pub const MAGIC_PREFIX_BYTES: usize = HEADER_BYTES + 4;
 
 /// Whether a file with this beginning is one of bbolt.
-pub fn is_database(beginning: &[u8]) -> bool {
-    beginning.get(HEAD_BYTES..MARK_BYTES) == Some(&MAGIC.to_le_bytes())
+pub fn is_database(prefix: &[u8]) -> bool {
+    prefix.get(HEADER_BYTES..MAGIC_PREFIX_BYTES) == Some(&MAGIC.to_le_bytes())
 }
 
 /// FNV-1a with 64 bits, the checksum of a meta.

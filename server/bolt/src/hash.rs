@@ -31,14 +31,14 @@ pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) ->
     let counted =
         versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
     counted
-        .map(Version::record)
+        .map(Version::into_record)
         .fold(crc32c::crc32c(KEY.as_bytes()), append)
 }
 
 /// A hash of all buckets, equal on members that have applied the same entries. etcd's also covers its members and versions, so
 /// the two cannot be compared.
 pub fn hash(tables: &Tables, history: &impl History) -> u32 {
-    let keys = history.versions().map(Version::record);
+    let keys = history.versions().map(Version::into_record);
     let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), append);
     tables.buckets().into_iter().fold(hash, |hash, (name, records)| {
         records

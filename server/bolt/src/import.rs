@@ -7,11 +7,11 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::ReadError;
-use crate::export::Hashing;
+use crate::export::HashingWriter;
 use crate::file::{Bucket, Reader};
 use crate::records::{
-    AUTH, AUTH_REVISION, ENABLED, FINISHED, KEY, LEASE, META, ROLES, SCHEDULED, Tables, USERS, Version,
-    read_revision,
+    AUTH, AUTH_ENABLED, AUTH_REVISION, FINISHED_COMPACT_REV, KEY, LEASE, META, ROLES, SCHEDULED_COMPACT_REV,
+    Tables, USERS, Version, read_revision,
 };
 
 /// A database is a multiple of this long, which tells whether a checksum follows it.
@@ -19,7 +19,7 @@ const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
 /// So much of a damaged record's key stands in the error.
-const SHOWN_BYTES: usize = 64;
+const MAX_ERROR_KEY_BYTES: usize = 64;
 
 /// A snapshot of which all but the keys is read.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl<R: Read + Seek> Import<R> {
         let has_checksum = length % SECTOR_BYTES == CHECKSUM_BYTES;
         let bytes = length - if has_checksum { CHECKSUM_BYTES } else { 0 };
         file.rewind()?;
-        let mut hashing = Hashing(io::sink(), Sha256::new());
+        let mut hashing = HashingWriter(io::sink(), Sha256::new());
         io::copy(&mut file.by_ref().take(bytes), &mut hashing)?;
         let digest: [u8; 32] = hashing.1.finalize().into();
         let mut checksum = Vec::new();
@@ -63,14 +63,14 @@ impl<R: Read + Seek> Import<R> {
             .iter()
             .any(|name| !buckets.contains_key(name.as_bytes()))
         {
-            return Err(ReadError::Foreign);
+            return Err(ReadError::NotEtcdSnapshot);
         }
         // A changed name would read as an empty bucket, and so switch the users off.
         if let Some(name) = [LEASE, AUTH, USERS, ROLES]
             .into_iter()
             .find(|name| !has_checksum && !buckets.contains_key(name.as_bytes()))
         {
-            return Err(ReadError::Bucket(name));
+            return Err(ReadError::MissingBucket(name));
         }
         let mut import = Self {
             reader,
@@ -83,7 +83,7 @@ impl<R: Read + Seek> Import<R> {
         // A compaction may have left no version of the last revisions.
         let mut revision = import.tables.compacted.unwrap_or(1).max(1);
         let mut gap = None;
-        import.each(KEY, |key, value| {
+        import.for_each_record(KEY, |key, value| {
             let (main, ..) = read_revision(key)?;
             // An empty record is a jump by `--bump-revision`.
             if main.saturating_sub(revision) > 1 && !value.is_empty() {
@@ -93,7 +93,7 @@ impl<R: Read + Seek> Import<R> {
             Some(())
         })?;
         if let Some(revision) = gap {
-            return Err(ReadError::Gap(revision));
+            return Err(ReadError::RevisionGap(revision));
         }
         import.revision = revision;
         Ok(import)
@@ -103,27 +103,27 @@ impl<R: Read + Seek> Import<R> {
     ///
     /// # Errors
     /// The first damage.
-    pub fn versions(mut self, mut take: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
-        self.each(KEY, |key, value| {
-            let version = Version::of_record(key, value)?;
+    pub fn versions(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
+        self.for_each_record(KEY, |key, value| {
+            let version = Version::from_record(key, value)?;
             // `etcdutl snapshot restore --bump-revision` leaves an empty record.
-            (value.is_empty() || take(version)).then_some(())
+            (value.is_empty() || visit(version)).then_some(())
         })
     }
 
     fn read_tables(&mut self) -> Result<Tables, ReadError> {
         let mut tables = Tables::default();
-        self.each(META, |key, value| {
-            if [SCHEDULED, FINISHED].contains(&key) {
+        self.for_each_record(META, |key, value| {
+            if [SCHEDULED_COMPACT_REV, FINISHED_COMPACT_REV].contains(&key) {
                 tables.compacted = tables.compacted.max(Some(read_revision(value)?.0));
             }
             Some(())
         })?;
-        self.each(AUTH, |key, value| {
-            if key == ENABLED {
-                tables.is_guarded = [[0], [1]].iter().position(|flag| flag == value)? == 1;
+        self.for_each_record(AUTH, |key, value| {
+            if key == AUTH_ENABLED {
+                tables.is_auth_enabled = [[0], [1]].iter().position(|flag| flag == value)? == 1;
             }
-            [ENABLED, AUTH_REVISION].contains(&key).then_some(())
+            [AUTH_ENABLED, AUTH_REVISION].contains(&key).then_some(())
         })?;
         tables.leases = self.messages(LEASE)?;
         tables.users = self.messages(USERS)?;
@@ -133,25 +133,25 @@ impl<R: Read + Seek> Import<R> {
 
     fn messages<M: Message + Default>(&mut self, bucket: &'static str) -> Result<Vec<M>, ReadError> {
         let mut messages = Vec::new();
-        self.each(bucket, |_, value| {
-            M::decode(value).map(|one| messages.push(one)).ok()
+        self.for_each_record(bucket, |_, value| {
+            M::decode(value).map(|message| messages.push(message)).ok()
         })?;
         Ok(messages)
     }
 
     /// Gives the records of a bucket, if there is one; `take` returns none for a damaged record.
-    fn each(
+    fn for_each_record(
         &mut self,
         bucket: &'static str,
-        mut take: impl FnMut(&[u8], &[u8]) -> Option<()>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Option<()>,
     ) -> Result<(), ReadError> {
-        let Some(found) = self.buckets.get(bucket.as_bytes()) else {
+        let Some(location) = self.buckets.get(bucket.as_bytes()) else {
             return Ok(());
         };
-        self.reader.each(found, |key, value| {
-            take(key, value).ok_or_else(|| ReadError::Record {
+        self.reader.for_each(location, |key, value| {
+            visit(key, value).ok_or_else(|| ReadError::Record {
                 bucket,
-                key: key[..key.len().min(SHOWN_BYTES)].to_vec(),
+                key: key[..key.len().min(MAX_ERROR_KEY_BYTES)].to_vec(),
             })
         })
     }

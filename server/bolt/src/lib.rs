@@ -15,7 +15,7 @@ mod tests;
 
 pub use error::ReadError;
 pub use export::Export;
-pub use file::{MARK_BYTES, is_database};
+pub use file::{MAGIC_PREFIX_BYTES, is_database};
 pub use hash::{hash, hash_kv};
 pub use import::Import;
 pub use records::{History, Lease, Role, Tables, User, UserOptions, Version};

@@ -23,11 +23,11 @@ pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
 
 /// etcd's tools expect these to be there.
-const EMPTY: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
+const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
-pub(crate) const SCHEDULED: &[u8] = b"scheduledCompactRev";
-pub(crate) const FINISHED: &[u8] = b"finishedCompactRev";
-pub(crate) const ENABLED: &[u8] = b"authEnabled";
+pub(crate) const SCHEDULED_COMPACT_REV: &[u8] = b"scheduledCompactRev";
+pub(crate) const FINISHED_COMPACT_REV: &[u8] = b"finishedCompactRev";
+pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
 
 const TOMBSTONE: u8 = b't';
@@ -63,7 +63,7 @@ pub struct Tables {
     /// The leases; their keys name them.
     pub leases: Vec<Lease>,
     /// Whether clients have to log in.
-    pub is_guarded: bool,
+    pub is_auth_enabled: bool,
     /// The users.
     pub users: Vec<User>,
     /// The roles.
@@ -119,7 +119,7 @@ pub struct Role {
 
 impl Version {
     /// What etcd stores for it.
-    pub(crate) fn record(self) -> Record {
+    pub(crate) fn into_record(self) -> Record {
         let mut key = revision_key(self.main, self.sub);
         if !self.is_tombstone {
             return (key, self.kv.encode_to_vec());
@@ -132,9 +132,9 @@ impl Version {
         (key, bare.encode_to_vec())
     }
 
-    pub(crate) fn of_record(key: &[u8], value: &[u8]) -> Option<Self> {
-        let (main, sub, mark) = read_revision(key)?;
-        let is_tombstone = match mark {
+    pub(crate) fn from_record(key: &[u8], value: &[u8]) -> Option<Self> {
+        let (main, sub, suffix) = read_revision(key)?;
+        let is_tombstone = match suffix {
             [] => false,
             [TOMBSTONE] => true,
             _ => return None,
@@ -165,29 +165,39 @@ impl Tables {
     /// All buckets but that of the keys, with their records in order.
     pub(crate) fn buckets(&self) -> Vec<(&'static str, Vec<Record>)> {
         let compacted = self.compacted.iter().flat_map(|compacted| {
-            [FINISHED, SCHEDULED].map(|name| (name.to_vec(), revision_key(*compacted, 0)))
+            [FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV]
+                .map(|name| (name.to_vec(), revision_key(*compacted, 0)))
         });
         let auth = vec![
-            (ENABLED.to_vec(), vec![u8::from(self.is_guarded)]),
+            (AUTH_ENABLED.to_vec(), vec![u8::from(self.is_auth_enabled)]),
             // etcd takes a token of revision 0 for none.
             (AUTH_REVISION.to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
         let mut buckets = vec![
             (META, compacted.collect()),
-            (LEASE, sorted(&self.leases, |lease| lease.id.to_be_bytes().into())),
+            (
+                LEASE,
+                sorted_records(&self.leases, |lease| lease.id.to_be_bytes().into()),
+            ),
             (AUTH, auth),
-            (USERS, sorted(&self.users, |user| user.name.clone().into())),
-            (ROLES, sorted(&self.roles, |role| role.name.clone().into())),
+            (
+                USERS,
+                sorted_records(&self.users, |user| user.name.clone().into()),
+            ),
+            (
+                ROLES,
+                sorted_records(&self.roles, |role| role.name.clone().into()),
+            ),
         ];
-        buckets.extend(EMPTY.map(|name| (name, Vec::new())));
+        buckets.extend(EMPTY_BUCKETS.map(|name| (name, Vec::new())));
         buckets
     }
 }
 
-fn sorted<M: Message>(messages: &[M], key: impl Fn(&M) -> Vec<u8>) -> Vec<Record> {
+fn sorted_records<M: Message>(messages: &[M], key: impl Fn(&M) -> Vec<u8>) -> Vec<Record> {
     let mut records: Vec<Record> = messages
         .iter()
-        .map(|one| (key(one), one.encode_to_vec()))
+        .map(|message| (key(message), message.encode_to_vec()))
         .collect();
     records.sort();
     records

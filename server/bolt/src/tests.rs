@@ -26,7 +26,7 @@ fn read(file: &[u8], skip_hash_check: bool) -> Result<(Tables, Vec<Version>, i64
     Ok((tables, versions, revision))
 }
 
-fn written(tables: &Tables, versions: &Vec<Version>) -> Vec<u8> {
+fn write_snapshot(tables: &Tables, versions: &Vec<Version>) -> Vec<u8> {
     let export = Export::new(tables, versions).unwrap();
     let mut file = Vec::new();
     let checksum = export.write(&mut file).unwrap();
@@ -53,12 +53,12 @@ fn puts(count: i64, bytes: impl Fn(i64) -> usize) -> Vec<Version> {
 }
 
 #[test]
-fn snapshots_of_etcd_are_read_and_have_its_hashes() {
+fn reads_etcd_snapshots_and_matches_etcd_hashes() {
     for (name, file) in corpus("bolt") {
         let (tables, versions, revision) = read(&file, false).unwrap();
         assert_eq!((revision, tables.compacted), (13, Some(6)), "{name}");
         assert_eq!(tables.leases, [Lease { id: 7, ttl: 600 }], "{name}");
-        assert!(tables.is_guarded, "{name}");
+        assert!(tables.is_auth_enabled, "{name}");
         let users = tables.users.iter().map(|user| (&*user.name, user.roles.concat()));
         assert_eq!(
             users.collect::<Vec<_>>(),
@@ -74,30 +74,30 @@ fn snapshots_of_etcd_are_read_and_have_its_hashes() {
         ] {
             assert_eq!(hash_kv(&versions, tables.compacted, at), hash, "{name} at {at}");
         }
-        let again = read(&written(&tables, &versions), false).unwrap();
+        let again = read(&write_snapshot(&tables, &versions), false).unwrap();
         assert_eq!(again, (tables, versions, revision), "{name}");
     }
 }
 
 #[test]
-fn trees_of_every_shape_are_read_back() {
+fn trees_of_every_shape_round_trip() {
     // With a leaf for each version, a branch is full at 99, and the one above it at about 99 times 98.
     for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
         let versions = puts(count, |_| 2100);
-        let file = written(&Tables::default(), &versions);
+        let file = write_snapshot(&Tables::default(), &versions);
         assert_eq!(read(&file, false).unwrap().1, versions, "{count}");
     }
     for versions in [
         puts(10_000, |_| 2100),
         puts(300, |main| (main * main % 9001).try_into().unwrap()),
     ] {
-        let file = written(&Tables::default(), &versions);
+        let file = write_snapshot(&Tables::default(), &versions);
         assert!(read(&file[..file.len() - 32], true).unwrap().1 == versions);
     }
 }
 
 #[test]
-fn the_hash_of_everything_covers_the_tables() {
+fn full_hash_covers_the_tables() {
     let versions = puts(2, |_| 1);
     let leased = Tables {
         leases: vec![Lease { id: 1, ttl: 5 }],
@@ -108,67 +108,73 @@ fn the_hash_of_everything_covers_the_tables() {
 }
 
 #[test]
-fn damage_is_named() {
+fn errors_describe_the_corruption() {
     // Its pages: two metas, the free list, three leaves of keys, their branch, and so on.
-    let file = written(&Tables::default(), &puts(3, |_| 2100));
-    let bare = &file[..file.len() - 32];
-    let said = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
-    let changed = |file: &[u8], at: usize, byte: u8| {
+    let file = write_snapshot(&Tables::default(), &puts(3, |_| 2100));
+    let without_checksum = &file[..file.len() - 32];
+    let error_of = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
+    let error_with_byte = |file: &[u8], at: usize, byte: u8| {
         let mut file = file.to_vec();
         file[at] = byte;
-        said(&file, true)
+        error_of(&file, true)
     };
     let page = |number: usize| number * 4096;
-    for (found, wanted) in [
-        (said(&[0; 4096], true), "it is no snapshot of etcd"),
-        (said(&[], true), "it is cut off: it has 0 of 80 bytes"),
-        (said(&file[..page(5)], false), "it is cut off: it has 20480 of"),
-        (said(bare, false), "it has no checksum at its end"),
+    for (actual, expected) in [
+        (error_of(&[0; 4096], true), "it is no snapshot of etcd"),
+        (error_of(&[], true), "it is cut off: it has 0 of 80 bytes"),
         (
-            changed(&file, page(4) + 100, 0),
+            error_of(&file[..page(5)], false),
+            "it is cut off: it has 20480 of",
+        ),
+        (error_of(without_checksum, false), "it has no checksum at its end"),
+        (
+            error_with_byte(&file, page(4) + 100, 0),
             "the checksum at its end does not match",
         ),
         (
-            changed(bare, page(1) + 40, 9),
+            error_with_byte(without_checksum, page(1) + 40, 9),
             "page 1 is damaged: its checksum does not match",
         ),
         (
-            changed(bare, page(4), 9),
+            error_with_byte(without_checksum, page(4), 9),
             "page 4 is damaged: it has the number of another page",
         ),
         (
-            changed(bare, page(4) + 8, 9),
+            error_with_byte(without_checksum, page(4) + 8, 9),
             "page 4 is damaged: it is neither a branch nor a leaf",
         ),
         (
-            changed(bare, page(4) + 11, 9),
+            error_with_byte(without_checksum, page(4) + 11, 9),
             "page 4 is damaged: it has more elements than room",
         ),
         (
-            changed(bare, page(4) + 31, 9),
+            error_with_byte(without_checksum, page(4) + 31, 9),
             "page 4 is damaged: an element lies outside",
         ),
         (
-            changed(bare, page(4) + 39, 1),
+            error_with_byte(without_checksum, page(4) + 39, 1),
             "page 4 is damaged: its keys are out of order",
         ),
-        (changed(bare, page(4) + 40, b'x'), "of the bucket key is damaged"),
         (
-            changed(bare, page(6) + 24, 6),
+            error_with_byte(without_checksum, page(4) + 40, b'x'),
+            "of the bucket key is damaged",
+        ),
+        (
+            error_with_byte(without_checksum, page(6) + 24, 6),
             "page 6 is damaged: it is used twice",
         ),
         (
-            changed(bare, page(6) + 24, 99),
+            error_with_byte(without_checksum, page(6) + 24, 99),
             "page 99 is damaged: it lies beyond the end",
         ),
     ] {
-        assert!(found.contains(wanted), "{found:?} instead of {wanted:?}");
+        assert!(actual.contains(expected), "{actual:?} instead of {expected:?}");
     }
 }
 
 #[test]
-fn no_flipped_bit_in_the_head_of_a_page_loses_records_in_silence() {
-    let own = written(
+fn page_header_bit_flip_never_silently_loses_records() {
+    let own = write_snapshot(
         &Tables {
             compacted: Some(20),
             ..Tables::default()
@@ -177,12 +183,12 @@ fn no_flipped_bit_in_the_head_of_a_page_loses_records_in_silence() {
     );
     for mut file in corpus("bolt").into_iter().map(|(_, file)| file).chain([own]) {
         file.truncate(file.len() - 32);
-        let whole = read(&file, true).unwrap();
+        let original = read(&file, true).unwrap();
         for at in (0..file.len()).step_by(4096).flat_map(|page| page + 8..page + 12) {
             for bit in 0..8 {
                 file[at] ^= 1 << bit;
                 assert!(
-                    read(&file, true).ok().is_none_or(|found| found == whole),
+                    read(&file, true).ok().is_none_or(|actual| actual == original),
                     "byte {at}, bit {bit}"
                 );
                 file[at] ^= 1 << bit;
@@ -192,18 +198,18 @@ fn no_flipped_bit_in_the_head_of_a_page_loses_records_in_silence() {
     let mut versions = puts(5, |_| 1);
     versions.remove(2);
     assert!(matches!(
-        read(&written(&Tables::default(), &versions), false),
-        Err(ReadError::Gap(5))
+        read(&write_snapshot(&Tables::default(), &versions), false),
+        Err(ReadError::RevisionGap(5))
     ));
 }
 
 #[test]
-fn fuzz_any_file_is_read_or_refused() {
+fn fuzz_any_file_is_read_or_rejected() {
     let mut seeds: Vec<Vec<u8>> = corpus("bolt").into_iter().map(|(_, file)| file).collect();
-    seeds.push(written(&Tables::default(), &puts(8, |_| 900)));
+    seeds.push(write_snapshot(&Tables::default(), &puts(8, |_| 900)));
     seeds.iter_mut().for_each(|file| file.truncate(file.len() - 32));
     let mut mutator = Mutator::new("bolt", seeds.clone(), &[], 1 << 17);
-    let (mut sound, mut refused) = (0, 0);
+    let (mut valid, mut rejected) = (0, 0);
     for round in 0..rounds(2000) {
         let mut input = mutator.next();
         if !mutator.noise.once_in(4) {
@@ -223,11 +229,11 @@ fn fuzz_any_file_is_read_or_refused() {
             Ok((_, versions, revision)) => {
                 assert!(versions.is_sorted_by_key(|version| (version.main, version.sub)));
                 assert!(versions.iter().all(|version| version.main <= revision));
-                sound += 1;
+                valid += 1;
             }
-            Err(ReadError::File(error)) => panic!("damage is blamed on the system: {error}"),
-            Err(_) => refused += 1,
+            Err(ReadError::Io(error)) => panic!("damage is blamed on the system: {error}"),
+            Err(_) => rejected += 1,
         }
     }
-    assert!(sound > 0 && refused > 0, "{sound} were read, {refused} refused");
+    assert!(valid > 0 && rejected > 0, "{valid} were read, {rejected} refused");
 }

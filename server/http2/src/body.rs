@@ -19,12 +19,12 @@ pub(crate) struct RunQueue {
 }
 
 impl RunQueue {
-    pub(crate) fn move_to(&self, turns: &mut VecDeque<u32>) {
-        turns.extend(lock(&self.streams).drain(..));
+    pub(crate) fn move_to(&self, ready_streams: &mut VecDeque<u32>) {
+        ready_streams.extend(lock(&self.streams).drain(..));
     }
 
     /// The task runs, so what it queues itself need not wake it.
-    pub(crate) fn wake_nobody(&self) {
+    pub(crate) fn clear_waker(&self) {
         self.task.take();
     }
 
@@ -45,11 +45,11 @@ pub(crate) struct Inbox {
     stream: u32,
     queue: Arc<RunQueue>,
     is_queued: AtomicBool,
-    unread: Mutex<Unread>,
+    unread: Mutex<RequestBuffer>,
 }
 
 #[derive(Debug, Default)]
-struct Unread {
+struct RequestBuffer {
     bytes: Vec<u8>,
     is_last: bool,
     reader: Option<Waker>,
@@ -66,7 +66,7 @@ impl Inbox {
     }
 
     /// The stream's turn begins: what happens from now on needs another one.
-    pub(crate) fn begin_turn(&self) {
+    pub(crate) fn clear_queued(&self) {
         self.is_queued.swap(false, Ordering::AcqRel);
     }
 

@@ -2,7 +2,7 @@
 
 use crate::Service;
 use crate::body::{Inbox, RequestBody, RunQueue};
-use crate::frame::{FIRST_WINDOW, MAX_31_BITS, Reason, Violation};
+use crate::frame::{DEFAULT_WINDOW, MAX_31_BITS, Reason, Violation};
 use crate::output::Output;
 use berth_grpc::{Code, Status};
 use bytes::{Buf as _, Bytes};
@@ -17,7 +17,7 @@ use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Sleep, sleep};
 
 /// Calls at once on one connection; further ones wait in the client, unseen.
-pub(crate) const MAX_CALLS: u16 = 10_000;
+pub(crate) const MAX_CONCURRENT_CALLS: u16 = 10_000;
 
 /// Bytes of requests in flight on a connection. They are given back when they arrive: calls that wait for memory must not
 /// keep the window from those that have it.
@@ -27,7 +27,7 @@ pub(crate) const CONNECTION_WINDOW: u32 = 1 << 20;
 const MAX_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
 
 /// A window is widened when it can grow by this much.
-const WIDENING: u32 = 32 << 10;
+const WINDOW_UPDATE_THRESHOLD: u32 = 32 << 10;
 
 /// While the short requests that are being worked on have more bytes, the connection's window is not widened.
 const MAX_PENDING_BYTES: usize = 4 << 20;
@@ -37,69 +37,69 @@ const PROGRESS_BYTES: usize = 16 << 10;
 
 /// One of the server's windows.
 #[derive(Debug)]
-struct Received {
+struct RecvWindow {
     size: u32,
     /// Bytes that wait for their call.
     unread: usize,
     /// Bytes that can be given back.
-    spent: usize,
+    consumed: usize,
 }
 
-impl Received {
-    fn new(size: u32) -> Received {
-        Received {
+impl RecvWindow {
+    fn new(size: u32) -> RecvWindow {
+        RecvWindow {
             size,
             unread: 0,
-            spent: 0,
+            consumed: 0,
         }
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.unread + self.spent + bytes <= self.size as usize
+    fn has_capacity(&self, bytes: usize) -> bool {
+        self.unread + self.consumed + bytes <= self.size as usize
     }
 
-    fn widen(&mut self, stream: u32, output: &mut Output) {
-        if let Ok(spent @ WIDENING..) = u32::try_from(self.spent) {
-            let growth = spent.min(MAX_STREAM_WINDOW.saturating_sub(self.size));
-            output.widen(stream, spent + growth);
+    fn send_window_update(&mut self, stream: u32, output: &mut Output) {
+        if let Ok(consumed @ WINDOW_UPDATE_THRESHOLD..) = u32::try_from(self.consumed) {
+            let growth = consumed.min(MAX_STREAM_WINDOW.saturating_sub(self.size));
+            output.window_update(stream, consumed + growth);
             self.size += growth;
-            self.spent = 0;
+            self.consumed = 0;
         }
     }
 }
 
-enum Work<S: Service> {
+enum CallState<S: Service> {
     Calling(S::Call),
     /// With what is not sent of its last piece.
-    Answering(S::Answer, Bytes),
+    Responding(S::ResponseStream, Bytes),
 }
 
 struct Stream<S: Service> {
-    work: Work<S>,
+    state: CallState<S>,
     inbox: Arc<Inbox>,
-    received: Received,
+    recv_window: RecvWindow,
     /// The client has sent all.
     is_complete: bool,
     /// What the client has granted beyond the initial window, less what was sent.
     credit: i64,
-    /// It stands in [`Calls::line`].
-    is_in_line: bool,
+    /// It stands in [`Calls::send_queue`].
+    is_in_send_queue: bool,
     /// The looks that have found a part of it unsent since it last moved.
-    stalled_looks: u32,
+    stalled_checks: u32,
     /// Bytes that were sent since then.
-    trickled: usize,
+    sent_since_progress: usize,
     /// The bytes of its request so far, if it [ends by itself](Service::ends_by_itself).
     request_bytes: Option<usize>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 /// What a stream waits for after its turn.
-enum Turn {
+enum PollOutcome {
     /// Its call, or its own window.
-    Waits,
+    Pending,
     /// Room in the output, or in the connection's window.
-    NeedsRoom,
-    Ended,
+    NeedsCapacity,
+    Finished,
 }
 
 pub(crate) struct Calls<S: Service> {
@@ -107,17 +107,17 @@ pub(crate) struct Calls<S: Service> {
     streams: BTreeMap<u32, Stream<S>>,
     pub(crate) queue: Arc<RunQueue>,
     /// The streams that were taken from the queue and have not had their turn yet.
-    turns: VecDeque<u32>,
+    ready_streams: VecDeque<u32>,
     /// The streams that need room, which they get one after the other.
-    line: VecDeque<u32>,
-    received: Received,
+    send_queue: VecDeque<u32>,
+    recv_window: RecvWindow,
     /// What the server may send: on the connection, and on a new stream.
     window: i64,
     initial_window: i64,
     /// The initial window has grown, so any stream may be able to go on.
-    has_grown: bool,
+    initial_window_grew: bool,
     /// Bytes of answers that wait for a window or for room.
-    held: usize,
+    unsent_bytes: usize,
     /// Bytes of requests that no call has read yet.
     pub(crate) unread: usize,
     /// The sum of [`Stream::pending_bytes`].
@@ -133,13 +133,13 @@ impl<S: Service> Calls<S> {
             service,
             streams: BTreeMap::new(),
             queue: Arc::default(),
-            turns: VecDeque::new(),
-            line: VecDeque::new(),
-            received: Received::new(CONNECTION_WINDOW),
-            window: FIRST_WINDOW.into(),
-            initial_window: FIRST_WINDOW.into(),
-            has_grown: false,
-            held: 0,
+            ready_streams: VecDeque::new(),
+            send_queue: VecDeque::new(),
+            recv_window: RecvWindow::new(CONNECTION_WINDOW),
+            window: DEFAULT_WINDOW.into(),
+            initial_window: DEFAULT_WINDOW.into(),
+            initial_window_grew: false,
+            unsent_bytes: 0,
             unread: 0,
             pending: 0,
             longest_stall: 0,
@@ -151,23 +151,23 @@ impl<S: Service> Calls<S> {
         self.streams.len()
     }
 
-    pub(crate) fn holds_answers(&self) -> bool {
-        self.held > 0
+    pub(crate) fn has_unsent_responses(&self) -> bool {
+        self.unsent_bytes > 0
     }
 
     /// The bytes of those answers of which nothing was sent since the last call.
     pub(crate) fn stalled_bytes(&mut self) -> usize {
         let has_sent = std::mem::take(&mut self.sent) >= PROGRESS_BYTES as u64;
         self.longest_stall = 0;
-        let look = |stream: &mut Stream<S>| {
+        let check = |stream: &mut Stream<S>| {
             let unsent = stream.unsent();
             // One that waits behind others on a connection that moves is not stalled.
-            let is_waiting = unsent > 0 && !(has_sent && stream.is_in_line);
-            stream.stalled_looks = if is_waiting { stream.stalled_looks + 1 } else { 0 };
-            self.longest_stall = self.longest_stall.max(stream.stalled_looks.saturating_sub(1));
-            (stream.stalled_looks > 1).then_some(unsent)
+            let is_waiting = unsent > 0 && !(has_sent && stream.is_in_send_queue);
+            stream.stalled_checks = if is_waiting { stream.stalled_checks + 1 } else { 0 };
+            self.longest_stall = self.longest_stall.max(stream.stalled_checks.saturating_sub(1));
+            (stream.stalled_checks > 1).then_some(unsent)
         };
-        self.streams.values_mut().filter_map(look).sum()
+        self.streams.values_mut().filter_map(check).sum()
     }
 
     /// Begins a call. It runs at the next turn, when all that came with its head is there.
@@ -184,15 +184,15 @@ impl<S: Service> Calls<S> {
         inbox.wake_by_ref();
         let call = self.service.call(path, metadata, RequestBody(Arc::clone(&inbox)));
         let stream = Stream {
-            work: Work::Calling(call),
+            state: CallState::Calling(call),
             inbox,
-            received: Received::new(FIRST_WINDOW),
+            recv_window: RecvWindow::new(DEFAULT_WINDOW),
             is_complete,
             credit: 0,
-            is_in_line: false,
-            stalled_looks: 0,
-            trickled: 0,
-            request_bytes: self.service.ends_by_itself(path).then_some(0),
+            is_in_send_queue: false,
+            stalled_checks: 0,
+            sent_since_progress: 0,
+            request_bytes: self.service.completes_independently(path).then_some(0),
             deadline: timeout.map(|timeout| Box::pin(sleep(timeout))),
         };
         self.streams.insert(id, stream);
@@ -206,26 +206,28 @@ impl<S: Service> Calls<S> {
         is_last: bool,
         output: &mut Output,
     ) -> Result<(), Violation> {
-        if !self.received.has_room(length) {
-            return Err(Reason::FlowControl.because("the client has sent more than the connection's window"));
+        if !self.recv_window.has_capacity(length) {
+            return Err(
+                Reason::FlowControl.violation("the client has sent more than the connection's window")
+            );
         }
-        self.received.spent += length;
+        self.recv_window.consumed += length;
         match self.streams.get_mut(&id) {
             // The client may not have heard of its end yet.
             None => {}
             Some(stream) if stream.is_complete => self.reset(id, Reason::StreamClosed, output),
-            Some(stream) if !stream.received.has_room(length) => {
+            Some(stream) if !stream.recv_window.has_capacity(length) => {
                 self.reset(id, Reason::FlowControl, output);
             }
             Some(stream) => {
-                stream.received.spent += length - bytes.len();
-                stream.received.unread += bytes.len();
+                stream.recv_window.consumed += length - bytes.len();
+                stream.recv_window.unread += bytes.len();
                 self.unread += bytes.len();
                 stream.request_bytes = stream.request_bytes.map(|before| before + bytes.len());
                 stream.is_complete = is_last;
                 self.pending += stream.pending_bytes();
                 stream.inbox.deliver(bytes, is_last);
-                stream.widen(id, output);
+                stream.send_window_update(id, output);
             }
         }
         Ok(())
@@ -235,9 +237,9 @@ impl<S: Service> Calls<S> {
     pub(crate) fn grant(&mut self, bytes: u32) -> Result<(), Violation> {
         self.window += i64::from(bytes);
         if bytes == 0 {
-            Err(Reason::Protocol.because("a window is widened by nothing"))
+            Err(Reason::Protocol.violation("a window is widened by nothing"))
         } else if self.window > MAX_31_BITS.into() {
-            Err(Reason::FlowControl.because("the connection's window has more than 2 GiB"))
+            Err(Reason::FlowControl.violation("the connection's window has more than 2 GiB"))
         } else {
             Ok(())
         }
@@ -259,7 +261,7 @@ impl<S: Service> Calls<S> {
     }
 
     pub(crate) fn set_initial_window(&mut self, bytes: u32) {
-        self.has_grown |= i64::from(bytes) > self.initial_window;
+        self.initial_window_grew |= i64::from(bytes) > self.initial_window;
         self.initial_window = bytes.into();
     }
 
@@ -275,79 +277,79 @@ impl<S: Service> Calls<S> {
         let Some(stream) = self.streams.remove(&id) else {
             return false;
         };
-        self.unread -= stream.received.unread;
+        self.unread -= stream.recv_window.unread;
         self.pending -= stream.pending_bytes();
-        self.held -= stream.unsent();
+        self.unsent_bytes -= stream.unsent();
         // A client that grants nothing and cancels its calls would make the line grow for ever.
-        if self.line.len() > 2 * self.streams.len() {
-            self.line.retain(|id| self.streams.contains_key(id));
+        if self.send_queue.len() > 2 * self.streams.len() {
+            self.send_queue.retain(|id| self.streams.contains_key(id));
         }
         true
     }
 
     /// Whether a stream could go on.
     pub(crate) fn can_run(&self, output: &Output) -> bool {
-        !self.turns.is_empty() || self.can_send(output) || !self.queue.is_empty()
+        !self.ready_streams.is_empty() || self.can_send(output) || !self.queue.is_empty()
     }
 
     /// Whether streams wait for room that there is.
     fn can_send(&self, output: &Output) -> bool {
-        !self.line.is_empty() && self.window > 0 && output.room() > 0
+        !self.send_queue.is_empty() && self.window > 0 && output.free_space() > 0
     }
 
     /// Gives one turn to each stream that wants one. Those that were woken go first, so a short answer does not wait for long ones.
     pub(crate) fn run(&mut self, output: &mut Output) {
-        if std::mem::take(&mut self.has_grown) {
+        if std::mem::take(&mut self.initial_window_grew) {
             self.streams.values().for_each(Stream::resume);
         }
-        self.queue.move_to(&mut self.turns);
+        self.queue.move_to(&mut self.ready_streams);
         // Once the task has had its share of the runtime, a call could only ask for another turn.
         while has_budget_remaining()
-            && let Some(id) = self.turns.pop_front()
+            && let Some(id) = self.ready_streams.pop_front()
         {
-            self.turn(id, false, output);
+            self.step(id, false, output);
         }
         while self.can_send(output)
-            && let Some(id) = self.line.pop_front()
+            && let Some(id) = self.send_queue.pop_front()
         {
-            self.turn(id, true, output);
+            self.step(id, true, output);
         }
         if self.pending <= MAX_PENDING_BYTES {
-            self.received.widen(0, output);
+            self.recv_window.send_window_update(0, output);
         }
     }
 
-    fn turn(&mut self, id: u32, is_from_line: bool, output: &mut Output) {
+    fn step(&mut self, id: u32, is_from_send_queue: bool, output: &mut Output) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        if is_from_line {
-            stream.is_in_line = false;
+        if is_from_send_queue {
+            stream.is_in_send_queue = false;
         } else {
-            stream.inbox.begin_turn();
+            stream.inbox.clear_queued();
         }
-        self.held -= stream.unsent();
+        self.unsent_bytes -= stream.unsent();
         self.pending -= stream.pending_bytes();
         let window = self.window;
-        let turn = stream.work(id, self.initial_window, &mut self.window, output);
+        let turn = stream.drive(id, self.initial_window, &mut self.window, output);
         self.sent += window.abs_diff(self.window);
         self.pending += stream.pending_bytes();
-        self.held += stream.unsent();
-        if stream.received.unread > 0 {
-            let read = stream.received.unread - stream.inbox.unread();
-            stream.received.unread -= read;
-            stream.received.spent += read;
+        self.unsent_bytes += stream.unsent();
+        if stream.recv_window.unread > 0 {
+            let read = stream.recv_window.unread - stream.inbox.unread();
+            stream.recv_window.unread -= read;
+            stream.recv_window.consumed += read;
             self.unread -= read;
         }
         match turn {
-            Turn::Ended if stream.is_complete => drop(self.close(id)),
+            PollOutcome::Finished if stream.is_complete => drop(self.close(id)),
             // The client need not send the rest.
-            Turn::Ended => self.reset(id, Reason::NoError, output),
-            Turn::Waits => stream.widen(id, output),
-            Turn::NeedsRoom => {
-                stream.widen(id, output);
-                if !std::mem::replace(&mut stream.is_in_line, true) {
-                    self.line.push_back(id);
+            PollOutcome::Finished => self.reset(id, Reason::NoError, output),
+            PollOutcome::Pending => stream.send_window_update(id, output),
+            PollOutcome::NeedsCapacity => {
+                stream.send_window_update(id, output);
+                if !std::mem::replace(&mut stream.is_in_send_queue, true) {
+                    self.send_queue.push_back(id);
                 }
             }
         }
@@ -355,24 +357,24 @@ impl<S: Service> Calls<S> {
 }
 
 impl<S: Service> Stream<S> {
-    fn widen(&mut self, id: u32, output: &mut Output) {
+    fn send_window_update(&mut self, id: u32, output: &mut Output) {
         if !self.is_complete {
-            self.received.widen(id, output);
+            self.recv_window.send_window_update(id, output);
         }
     }
 
     /// The bytes of a whole request without an answer. A longer one may wait for memory that an incomplete one holds.
     fn pending_bytes(&self) -> usize {
-        let is_pending = self.is_complete && matches!(self.work, Work::Calling(_));
+        let is_pending = self.is_complete && matches!(self.state, CallState::Calling(_));
         self.request_bytes
-            .filter(|bytes| is_pending && *bytes <= FIRST_WINDOW as usize)
+            .filter(|bytes| is_pending && *bytes <= DEFAULT_WINDOW as usize)
             .unwrap_or(0)
     }
 
     fn unsent(&self) -> usize {
-        match &self.work {
-            Work::Calling(_) => 0,
-            Work::Answering(_, unsent) => unsent.len(),
+        match &self.state {
+            CallState::Calling(_) => 0,
+            CallState::Responding(_, unsent) => unsent.len(),
         }
     }
 
@@ -385,7 +387,7 @@ impl<S: Service> Stream<S> {
 
     /// Lets the call go on, and sends of its answer what there is room for. An answer is asked for its next piece only when the
     /// last one is sent.
-    fn work(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> Turn {
+    fn drive(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> PollOutcome {
         let waker = Waker::from(Arc::clone(&self.inbox));
         let context = &mut Context::from_waker(&waker);
         if self
@@ -394,44 +396,49 @@ impl<S: Service> Stream<S> {
             .is_some_and(|deadline| deadline.poll_unpin(context).is_ready())
         {
             let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
-            match self.work {
-                Work::Calling(_) => output.fail(id, status),
-                Work::Answering(..) => output.end(id, Err(status)),
+            match self.state {
+                CallState::Calling(_) => output.fail(id, status),
+                CallState::Responding(..) => output.trailers(id, Err(status)),
             }
-            return Turn::Ended;
+            return PollOutcome::Finished;
         }
         loop {
-            match &mut self.work {
-                Work::Calling(call) => match call.poll_unpin(context) {
-                    Poll::Pending => return Turn::Waits,
-                    Poll::Ready(Ok(answer)) => {
-                        output.begin(id);
-                        self.work = Work::Answering(answer, Bytes::new());
+            match &mut self.state {
+                CallState::Calling(call) => match call.poll_unpin(context) {
+                    Poll::Pending => return PollOutcome::Pending,
+                    Poll::Ready(Ok(response)) => {
+                        output.send_headers(id);
+                        self.state = CallState::Responding(response, Bytes::new());
                     }
                     Poll::Ready(Err(status)) => {
                         output.fail(id, status);
-                        return Turn::Ended;
+                        return PollOutcome::Finished;
                     }
                 },
-                Work::Answering(answer, unsent) if unsent.is_empty() => match answer.poll_next_unpin(context)
-                {
-                    Poll::Pending => return Turn::Waits,
-                    Poll::Ready(Some(Ok(piece))) => *unsent = piece,
-                    Poll::Ready(end) => {
-                        output.end(id, end.transpose().map(drop));
-                        return Turn::Ended;
+                CallState::Responding(response, unsent) if unsent.is_empty() => {
+                    match response.poll_next_unpin(context) {
+                        Poll::Pending => return PollOutcome::Pending,
+                        Poll::Ready(Some(Ok(chunk))) => *unsent = chunk,
+                        Poll::Ready(end) => {
+                            output.trailers(id, end.transpose().map(drop));
+                            return PollOutcome::Finished;
+                        }
                     }
-                },
-                Work::Answering(..) if initial_window + self.credit <= 0 => return Turn::Waits,
-                Work::Answering(..) if *window <= 0 || output.room() == 0 => return Turn::NeedsRoom,
-                Work::Answering(_, unsent) => {
+                }
+                CallState::Responding(..) if initial_window + self.credit <= 0 => {
+                    return PollOutcome::Pending;
+                }
+                CallState::Responding(..) if *window <= 0 || output.free_space() == 0 => {
+                    return PollOutcome::NeedsCapacity;
+                }
+                CallState::Responding(_, unsent) => {
                     let allowed = usize::try_from((initial_window + self.credit).min(*window)).unwrap_or(0);
-                    let count = unsent.len().min(allowed).min(output.room());
+                    let count = unsent.len().min(allowed).min(output.free_space());
                     output.data(id, &unsent[..count]);
                     unsent.advance(count);
-                    self.trickled += count;
-                    if unsent.is_empty() || self.trickled >= PROGRESS_BYTES {
-                        (self.trickled, self.stalled_looks) = (0, 0);
+                    self.sent_since_progress += count;
+                    if unsent.is_empty() || self.sent_since_progress >= PROGRESS_BYTES {
+                        (self.sent_since_progress, self.stalled_checks) = (0, 0);
                     }
                     if unsent.is_empty() {
                         // An empty rest would keep its piece's memory.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const READ_BYTES: usize = 32 << 10;
 
 /// After so many rounds other connections get their turn.
-const ROUNDS: usize = 4;
+const MAX_ITERATIONS_PER_POLL: usize = 4;
 
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ impl<I, S: Service> Connection<I, S> {
 
     /// Tells the client to begin no more calls. The connection ends with the last of those that have begun.
     pub fn shut_down(&mut self) {
-        self.session.warn();
+        self.session.start_shutdown();
     }
 
     /// The memory that it holds beside that of its calls. A poll adds little to it, and the caller has to bound it.
@@ -70,8 +70,8 @@ impl<I, S: Service> Connection<I, S> {
     }
 
     /// Whether answers wait for the client.
-    pub fn holds_answers(&self) -> bool {
-        self.session.calls.holds_answers()
+    pub fn has_unsent_responses(&self) -> bool {
+        self.session.calls.has_unsent_responses()
     }
 
     /// The bytes of those answers of which the client has taken nothing since the last call.
@@ -117,11 +117,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let this = self.get_mut();
-        this.session.calls.queue.wake_nobody();
+        this.session.calls.queue.clear_waker();
         // What is left from the last time goes first: many calls would use up the task's share again.
         let _ = this.poll_write(context)?;
         let mut is_drained = false;
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ITERATIONS_PER_POLL {
             if !is_drained && !this.session.output.is_full() {
                 match this.poll_read(context)? {
                     Poll::Ready(true) => {}
@@ -130,7 +130,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
                 }
             }
             this.session.calls.run(&mut this.session.output);
-            if this.poll_write(context)?.is_ready() && this.session.is_over() {
+            if this.poll_write(context)?.is_ready() && this.session.is_finished() {
                 return Pin::new(&mut this.socket)
                     .poll_shutdown(context)
                     .map_err(Error::from);
@@ -138,7 +138,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
             let Session { calls, output, .. } = &mut *this.session;
             let has_work = !is_drained && !output.is_full() || calls.can_run(output);
             if !has_work && calls.queue.may_sleep(context.waker()) {
-                output.rest();
+                output.shrink_if_idle();
                 return Poll::Pending;
             }
         }

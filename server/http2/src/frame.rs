@@ -4,12 +4,12 @@
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Three bytes of length, the type, the flags, four bytes for the stream.
-pub(crate) const HEAD_BYTES: usize = 9;
+pub(crate) const FRAME_HEADER_BYTES: usize = 9;
 /// The longest payload in both directions, which every peer has to take.
 pub(crate) const MAX_PAYLOAD: usize = 16 << 10;
 
 /// The window of a connection and of a stream until a peer says otherwise.
-pub(crate) const FIRST_WINDOW: u32 = 65_535;
+pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
 /// The largest window, and the largest number of a stream.
 pub(crate) const MAX_31_BITS: u32 = u32::MAX >> 1;
 
@@ -66,12 +66,12 @@ pub struct Violation {
 }
 
 impl Reason {
-    pub(crate) const fn because(self, text: &'static str) -> Violation {
+    pub(crate) const fn violation(self, text: &'static str) -> Violation {
         Violation { reason: self, text }
     }
 }
 
-const WRONG_LENGTH: Violation = Reason::FrameSize.because("a frame has the wrong length for its type");
+const WRONG_LENGTH: Violation = Reason::FrameSize.violation("a frame has the wrong length for its type");
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'a> {
@@ -83,15 +83,15 @@ pub(crate) struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Takes the first frame out of some bytes, if all of it is there.
-    pub(crate) fn take(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
+    pub(crate) fn parse(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
         let Some((&[high, middle, low, kind, flags, stream @ ..], rest)) =
-            bytes.split_first_chunk::<HEAD_BYTES>()
+            bytes.split_first_chunk::<FRAME_HEADER_BYTES>()
         else {
             return Ok(None);
         };
         let length = usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]);
         if length > MAX_PAYLOAD {
-            return Err(Reason::FrameSize.because("a frame has more than 16 KiB"));
+            return Err(Reason::FrameSize.violation("a frame has more than 16 KiB"));
         }
         let Some((payload, rest)) = rest.split_at_checked(length) else {
             return Ok(None);
@@ -100,17 +100,17 @@ impl<'a> Frame<'a> {
         Ok(Some(Frame {
             kind,
             flags,
-            stream: number(stream),
+            stream: read_u31(stream),
             payload,
         }))
     }
 
-    pub(crate) fn has(&self, flag: u8) -> bool {
+    pub(crate) fn has_flag(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// The payload of a type that has a fixed length.
-    pub(crate) fn fixed<const N: usize>(&self) -> Result<[u8; N], Violation> {
+    pub(crate) fn fixed_payload<const N: usize>(&self) -> Result<[u8; N], Violation> {
         self.payload.try_into().map_err(|_| WRONG_LENGTH)
     }
 
@@ -128,18 +128,18 @@ impl<'a> Frame<'a> {
     pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
         let mut content = self.payload;
         let mut padding = 0;
-        if self.has(flag::PADDED) {
+        if self.has_flag(flag::PADDED) {
             padding = usize::from(*content.split_off_first().ok_or(WRONG_LENGTH)?);
         }
-        if self.kind == kind::HEADERS && self.has(flag::PRIORITY) {
+        if self.kind == kind::HEADERS && self.has_flag(flag::PRIORITY) {
             content.split_off(..5).ok_or(WRONG_LENGTH)?;
         }
         let length = content.len().checked_sub(padding);
-        Ok(&content[..length.ok_or(Reason::Protocol.because("a frame is shorter than its padding"))?])
+        Ok(&content[..length.ok_or(Reason::Protocol.violation("a frame is shorter than its padding"))?])
     }
 }
 
 /// A number of 31 bits; the first bit is reserved.
-pub(crate) fn number(bytes: [u8; 4]) -> u32 {
+pub(crate) fn read_u31(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & MAX_31_BITS
 }

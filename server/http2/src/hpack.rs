@@ -4,41 +4,41 @@ mod huffman;
 mod table;
 
 use table::Table;
-pub(crate) use table::{TABLE_BYTES, size};
+pub(crate) use table::{TABLE_BYTES, field_size};
 
 /// Reads the blocks of one connection, each of which may refer to earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     table: Table,
     /// Where a name and a value in Huffman's code are spelt out.
-    texts: [Vec<u8>; 2],
+    scratch: [Vec<u8>; 2],
 }
 
 impl Decoder {
     /// Hands over each name and value. None if the block is damaged; no later one can be read then.
-    pub(crate) fn decode(&mut self, mut block: &[u8], mut found: impl FnMut(&[u8], &[u8])) -> Option<()> {
+    pub(crate) fn decode(&mut self, mut block: &[u8], mut on_field: impl FnMut(&[u8], &[u8])) -> Option<()> {
         while block.first().is_some_and(|first| first.leading_zeros() == 2) {
-            self.table.resize(integer(&mut block, 5)?)?;
+            self.table.resize(decode_integer(&mut block, 5)?)?;
         }
         while let Some(first) = block.first() {
-            let (bits, is_kept) = match first.leading_zeros() {
+            let (bits, is_indexed) = match first.leading_zeros() {
                 0 => {
-                    let (name, value) = self.table.get(integer(&mut block, 7)?)?;
-                    found(name, value);
+                    let (name, value) = self.table.get(decode_integer(&mut block, 7)?)?;
+                    on_field(name, value);
                     continue;
                 }
                 1 => (6, true),
                 2 => return None,
                 _ => (4, false),
             };
-            let [name, value] = &mut self.texts;
-            let name = match integer(&mut block, bits)? {
-                0 => text(&mut block, name)?,
-                number => self.table.get(number)?.0,
+            let [name, value] = &mut self.scratch;
+            let name = match decode_integer(&mut block, bits)? {
+                0 => decode_string(&mut block, name)?,
+                index => self.table.get(index)?.0,
             };
-            let value = text(&mut block, value)?;
-            found(name, value);
-            if is_kept {
+            let value = decode_string(&mut block, value)?;
+            on_field(name, value);
+            if is_indexed {
                 self.table.add(name.to_vec(), value.to_vec());
             }
         }
@@ -47,10 +47,10 @@ impl Decoder {
 }
 
 /// Takes a number that begins in the low `bits` of a byte. None if it is cut off or takes more than five bytes.
-fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
-    let most = (1 << bits) - 1;
-    let mut number = usize::from(*block.split_off_first()?) & most;
-    if number < most {
+fn decode_integer(block: &mut &[u8], bits: u32) -> Option<usize> {
+    let prefix_max = (1 << bits) - 1;
+    let mut number = usize::from(*block.split_off_first()?) & prefix_max;
+    if number < prefix_max {
         return Some(number);
     }
     for shift in [0, 7, 14, 21] {
@@ -63,24 +63,24 @@ fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     None
 }
 
-fn text<'a, 'b: 'a>(block: &mut &'b [u8], spelt: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-    let is_coded = *block.first()? >= 0x80;
-    let length = integer(block, 7)?;
+fn decode_string<'a, 'b: 'a>(block: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    let is_huffman = *block.first()? >= 0x80;
+    let length = decode_integer(block, 7)?;
     let bytes = block.split_off(..length)?;
-    if !is_coded {
+    if !is_huffman {
         return Some(bytes);
     }
-    spelt.clear();
-    huffman::decode(bytes, spelt)?;
-    Some(spelt)
+    scratch.clear();
+    huffman::decode(bytes, scratch)?;
+    Some(scratch)
 }
 
 /// How a field that is spelt out begins.
 #[derive(Clone, Copy)]
 pub(crate) enum Literal {
     /// It enters the client's table.
-    Kept = 0x40,
-    Passing = 0,
+    Indexed = 0x40,
+    NotIndexed = 0,
 }
 
 /// Adds a field, with name and value as they are.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_blocks_are_refused() {
+    fn malformed_blocks_are_rejected() {
         let blocks: [&[u8]; 7] = [
             b"\x80",
             b"\xbe",
@@ -157,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_all_lengths_come_back() {
+    fn strings_of_all_lengths_round_trip() {
         for length in [0, 126, 127, 128, 254, 255, 16_510, 16_511] {
             let (value, mut block) = ("v".repeat(length), Vec::new());
-            encode(Literal::Kept, b"n", value.as_bytes(), &mut block);
+            encode(Literal::Indexed, b"n", value.as_bytes(), &mut block);
             assert_eq!(
                 decode(&mut Decoder::default(), &block),
                 Some(format!("n={value}"))

@@ -13,7 +13,7 @@ mod body;
 mod calls;
 mod connection;
 mod frame;
-mod head;
+mod headers;
 mod hpack;
 mod output;
 mod session;
@@ -21,7 +21,7 @@ mod session;
 pub use body::RequestBody;
 pub use connection::{Connection, Error};
 pub use frame::Violation;
-pub use head::parse_timeout;
+pub use headers::parse_timeout;
 
 use berth_grpc::Status;
 use bytes::Bytes;
@@ -31,15 +31,15 @@ use http::HeaderMap;
 /// What answers the calls of a connection.
 pub trait Service {
     /// Messages with their length in front, cut anywhere. The end of the stream is the status OK.
-    type Answer: Stream<Item = Result<Bytes, Status>> + Unpin;
+    type ResponseStream: Stream<Item = Result<Bytes, Status>> + Unpin;
     /// A call until its answer begins.
-    type Call: Future<Output = Result<Self::Answer, Status>> + Unpin;
+    type Call: Future<Output = Result<Self::ResponseStream, Status>> + Unpin;
 
     /// Begins a call. If the client cancels it or leaves, or its `grpc-timeout` passes, the call or its answer is dropped.
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call;
 
     /// Whether calls of this path end without waiting for other calls. While many of them are open, the client has to wait.
-    fn ends_by_itself(&self, _path: &str) -> bool {
+    fn completes_independently(&self, _path: &str) -> bool {
         false
     }
 }

@@ -1,28 +1,28 @@
 //! The frames that wait for the socket.
 
-use crate::frame::{HEAD_BYTES, MAX_PAYLOAD, Reason, flag, kind};
-use crate::head::CONTENT_TYPE;
+use crate::frame::{FRAME_HEADER_BYTES, MAX_PAYLOAD, Reason, flag, kind};
+use crate::headers::CONTENT_TYPE;
 use crate::hpack::{self, Literal};
 use berth_grpc::Status;
 use http::HeaderMap;
 
 /// Calls add their answers until this much waits.
-const ANSWER_BYTES: usize = 128 << 10;
+const MAX_RESPONSE_BUFFER_BYTES: usize = 128 << 10;
 /// With this much the client is not read any more: each of its pings would add an answer.
-const MAX_BYTES: usize = 2 * ANSWER_BYTES;
+const MAX_BUFFER_BYTES: usize = 2 * MAX_RESPONSE_BUFFER_BYTES;
 /// A larger buffer is given back when it is empty.
-const IDLE_BYTES: usize = 4 << 10;
+const MAX_IDLE_CAPACITY: usize = 4 << 10;
 
 /// In HPACK: `:status: 200`, a table without room, and the first entry of a dynamic table.
 const STATUS_200: u8 = 0x80 | 8;
-const NO_TABLE: u8 = 0x20;
-const NEWEST: u8 = 0x80 | 62;
+const TABLE_SIZE_ZERO: u8 = 0x20;
+const NEWEST_ENTRY: u8 = 0x80 | 62;
 
 /// What the client's table holds. Only two fields ever enter it, which all answers have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Known {
+enum PeerTableState {
     #[default]
-    Nothing,
+    Empty,
     ContentType,
     /// `grpc-status: 0` too, as the newer one.
     Both,
@@ -36,7 +36,7 @@ pub(crate) struct Output {
     bytes: Vec<u8>,
     /// How many of them the socket has taken.
     sent: usize,
-    known: Known,
+    peer_table: PeerTableState,
     /// Where a block of fields is put together.
     block: Vec<u8>,
 }
@@ -60,19 +60,19 @@ impl Output {
     }
 
     /// Nothing is about to be sent.
-    pub(crate) fn rest(&mut self) {
-        if self.bytes.is_empty() && self.bytes.capacity() > IDLE_BYTES {
+    pub(crate) fn shrink_if_idle(&mut self) {
+        if self.bytes.is_empty() && self.bytes.capacity() > MAX_IDLE_CAPACITY {
             self.bytes = Vec::new();
         }
     }
 
     /// How many more bytes of answers it takes.
-    pub(crate) fn room(&self) -> usize {
-        ANSWER_BYTES.saturating_sub(self.bytes.len())
+    pub(crate) fn free_space(&self) -> usize {
+        MAX_RESPONSE_BUFFER_BYTES.saturating_sub(self.bytes.len())
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.len() >= MAX_BYTES
+        self.bytes.len() >= MAX_BUFFER_BYTES
     }
 
     pub(crate) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -85,7 +85,7 @@ impl Output {
 
     pub(crate) fn data(&mut self, stream: u32, data: &[u8]) {
         self.bytes
-            .reserve(data.len() + HEAD_BYTES * (data.len() / MAX_PAYLOAD + 1));
+            .reserve(data.len() + FRAME_HEADER_BYTES * (data.len() / MAX_PAYLOAD + 1));
         for payload in data.chunks(MAX_PAYLOAD) {
             self.frame(kind::DATA, 0, stream, payload);
         }
@@ -96,7 +96,7 @@ impl Output {
     }
 
     /// Lets the client send more on a stream, or with 0 on the connection.
-    pub(crate) fn widen(&mut self, stream: u32, bytes: u32) {
+    pub(crate) fn window_update(&mut self, stream: u32, bytes: u32) {
         self.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
@@ -110,63 +110,70 @@ impl Output {
     }
 
     /// The client has less room for its table than HPACK begins with.
-    pub(crate) fn give_up_table(&mut self) {
-        self.known = Known::Shrunk;
+    pub(crate) fn disable_dynamic_table(&mut self) {
+        self.peer_table = PeerTableState::Shrunk;
     }
 
     /// The head of an answer with messages.
-    pub(crate) fn begin(&mut self, stream: u32) {
-        self.fields(stream, 0, Output::add_head);
+    pub(crate) fn send_headers(&mut self, stream: u32) {
+        self.send_header_block(stream, 0, Output::add_response_headers);
     }
 
     /// The trailers of an answer with messages.
-    pub(crate) fn end(&mut self, stream: u32, end: Result<(), Status>) {
-        self.fields(stream, flag::END_STREAM, |output| match (end, output.known) {
-            (Ok(()), Known::Both) => output.block.push(NEWEST),
-            (Ok(()), Known::ContentType) => {
-                hpack::encode(Literal::Kept, b"grpc-status", b"0", &mut output.block);
-                output.known = Known::Both;
+    pub(crate) fn trailers(&mut self, stream: u32, end: Result<(), Status>) {
+        self.send_header_block(stream, flag::END_STREAM, |output| {
+            match (end, output.peer_table) {
+                (Ok(()), PeerTableState::Both) => output.block.push(NEWEST_ENTRY),
+                (Ok(()), PeerTableState::ContentType) => {
+                    hpack::encode(Literal::Indexed, b"grpc-status", b"0", &mut output.block);
+                    output.peer_table = PeerTableState::Both;
+                }
+                (end, _) => output.add_status(end),
             }
-            (end, _) => output.add_status(end),
         });
     }
 
     /// An answer without messages has its status in its head.
     pub(crate) fn fail(&mut self, stream: u32, status: Status) {
-        self.fields(stream, flag::END_STREAM, |output| {
-            output.add_head();
+        self.send_header_block(stream, flag::END_STREAM, |output| {
+            output.add_response_headers();
             output.add_status(Err(status));
         });
     }
 
-    fn add_head(&mut self) {
+    fn add_response_headers(&mut self) {
         self.block.push(STATUS_200);
-        let literal = match self.known {
-            Known::ContentType => return self.block.push(NEWEST),
-            Known::Both => return self.block.push(NEWEST + 1),
-            Known::Shrunk | Known::Unused => Literal::Passing,
-            Known::Nothing => {
-                self.known = Known::ContentType;
-                Literal::Kept
+        let literal = match self.peer_table {
+            PeerTableState::ContentType => return self.block.push(NEWEST_ENTRY),
+            PeerTableState::Both => return self.block.push(NEWEST_ENTRY + 1),
+            PeerTableState::Shrunk | PeerTableState::Unused => Literal::NotIndexed,
+            PeerTableState::Empty => {
+                self.peer_table = PeerTableState::ContentType;
+                Literal::Indexed
             }
         };
         hpack::encode(literal, b"content-type", CONTENT_TYPE, &mut self.block);
     }
 
-    fn add_status(&mut self, end: Result<(), Status>) {
+    fn add_status(&mut self, result: Result<(), Status>) {
         let mut fields = HeaderMap::new();
-        berth_grpc::write_end(end, &mut fields);
+        berth_grpc::write_status(result, &mut fields);
         for (name, value) in &fields {
-            hpack::encode(Literal::Passing, name.as_ref(), value.as_bytes(), &mut self.block);
+            hpack::encode(
+                Literal::NotIndexed,
+                name.as_ref(),
+                value.as_bytes(),
+                &mut self.block,
+            );
         }
     }
 
     /// Sends a block of fields, in as many frames as it needs.
-    fn fields(&mut self, stream: u32, flags: u8, add: impl FnOnce(&mut Output)) {
+    fn send_header_block(&mut self, stream: u32, flags: u8, add: impl FnOnce(&mut Output)) {
         self.block.clear();
-        if self.known == Known::Shrunk {
-            self.known = Known::Unused;
-            self.block.push(NO_TABLE);
+        if self.peer_table == PeerTableState::Shrunk {
+            self.peer_table = PeerTableState::Unused;
+            self.block.push(TABLE_SIZE_ZERO);
         }
         add(self);
         let block = std::mem::take(&mut self.block);

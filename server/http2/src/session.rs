@@ -1,33 +1,33 @@
 //! What each frame of the client means.
 
 use crate::Service;
-use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CALLS};
+use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CONCURRENT_CALLS};
 use crate::frame::{
-    FIRST_WINDOW, Frame, HEAD_BYTES, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag, kind,
-    number, setting,
+    DEFAULT_WINDOW, FRAME_HEADER_BYTES, Frame, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag,
+    kind, read_u31, setting,
 };
-use crate::head::{Fault, Head, MAX_HEAD_BYTES};
+use crate::headers::{HeaderError, MAX_HEADER_LIST_BYTES, RequestHeaders};
 use crate::hpack::{Decoder, TABLE_BYTES};
 use crate::output::Output;
 use berth_grpc::{Code, Status};
 
-/// The frames of one head, in bytes. A head between [`MAX_HEAD_BYTES`] and this fails its call; a longer one ends the connection.
-const MAX_BLOCK_BYTES: usize = 128 << 10;
+/// The frames of one head, in bytes. A head between [`MAX_HEADER_LIST_BYTES`] and this fails its call; a longer one ends the connection.
+const MAX_HEADER_BLOCK_BYTES: usize = 128 << 10;
 
 /// The ping behind the first GOAWAY. When it is answered, no new call is on its way any more.
-const FAREWELL: [u8; 8] = *b"farewell";
+const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
     /// The client was told to begin no more calls.
-    Warned,
+    GoAwaySent,
     /// The client was told its last call.
     Closing(u32),
 }
 
 /// A block of fields of which more frames are to come.
-struct Block {
+struct PartialHeaderBlock {
     stream: u32,
     is_last: bool,
     bytes: Vec<u8>,
@@ -42,7 +42,7 @@ pub(crate) struct Session<S: Service> {
     preface: &'static [u8],
     /// The beginning of a frame.
     partial: Vec<u8>,
-    block: Option<Block>,
+    block: Option<PartialHeaderBlock>,
     /// The highest stream that the client has begun.
     last_stream: u32,
     phase: Phase,
@@ -51,13 +51,13 @@ pub(crate) struct Session<S: Service> {
 impl<S: Service> Session<S> {
     pub(crate) fn new(service: S) -> Session<S> {
         let settings = [
-            (setting::MAX_CONCURRENT_STREAMS, u32::from(MAX_CALLS)),
-            (setting::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES.into()),
+            (setting::MAX_CONCURRENT_STREAMS, u32::from(MAX_CONCURRENT_CALLS)),
+            (setting::MAX_HEADER_LIST_SIZE, MAX_HEADER_LIST_BYTES.into()),
         ];
         let settings = settings.map(|(name, value)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
         let mut output = Output::default();
         output.frame(kind::SETTINGS, 0, 0, &settings.concat());
-        output.widen(0, CONNECTION_WINDOW - FIRST_WINDOW);
+        output.window_update(0, CONNECTION_WINDOW - DEFAULT_WINDOW);
         Session {
             calls: Calls::new(service),
             output,
@@ -71,11 +71,11 @@ impl<S: Service> Session<S> {
     }
 
     /// Tells the client to begin no more calls (RFC 9113, 6.8).
-    pub(crate) fn warn(&mut self) {
+    pub(crate) fn start_shutdown(&mut self) {
         if self.phase == Phase::Open {
-            self.phase = Phase::Warned;
+            self.phase = Phase::GoAwaySent;
             self.output.go_away(MAX_31_BITS, Reason::NoError, "");
-            self.output.frame(kind::PING, 0, 0, &FAREWELL);
+            self.output.frame(kind::PING, 0, 0, &SHUTDOWN_PING);
         }
     }
 
@@ -86,37 +86,37 @@ impl<S: Service> Session<S> {
     }
 
     /// Whether the last call has ended.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         matches!(self.phase, Phase::Closing(_)) && self.calls.count() == 0
     }
 
     /// Takes the next bytes of the client, wherever they were cut. After a failure the output ends with its reason.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> Result<(), Violation> {
-        self.split(bytes).inspect_err(|violation| {
+        self.process_bytes(bytes).inspect_err(|violation| {
             let last = match self.phase {
                 Phase::Closing(last) => last,
-                Phase::Open | Phase::Warned => self.last_stream,
+                Phase::Open | Phase::GoAwaySent => self.last_stream,
             };
             self.output.go_away(last, violation.reason, violation.text);
         })
     }
 
-    fn split(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
+    fn process_bytes(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
         while let Some(expected) = self.preface.first()
             && let Some(byte) = bytes.split_off_first()
         {
             if byte != expected {
-                return Err(Reason::Protocol.because("the connection does not begin as one of HTTP/2"));
+                return Err(Reason::Protocol.violation("the connection does not begin as one of HTTP/2"));
             }
             self.preface = &self.preface[1..];
         }
         let mut joined = std::mem::take(&mut self.partial);
         if joined.is_empty() {
-            self.partial = self.take_whole(bytes)?.to_vec();
+            self.partial = self.handle_complete_frames(bytes)?.to_vec();
             return Ok(());
         }
         joined.extend_from_slice(bytes);
-        let rest = self.take_whole(&joined)?;
+        let rest = self.handle_complete_frames(&joined)?;
         // A frame that comes byte by byte is not copied anew for each.
         self.partial = if rest.len() == joined.len() {
             joined
@@ -127,52 +127,52 @@ impl<S: Service> Session<S> {
     }
 
     /// Takes the frames that are whole, and gives the rest.
-    fn take_whole<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
-        while let Some(frame) = Frame::take(&mut bytes)? {
-            self.take(frame)?;
+    fn handle_complete_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
+        while let Some(frame) = Frame::parse(&mut bytes)? {
+            self.handle_frame(frame)?;
         }
         Ok(bytes)
     }
 
-    fn take(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+    fn handle_frame(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
         if let Some(block) = self.block.take() {
             return self.continue_block(block, frame);
         }
-        let is_begun = frame.stream % 2 == 1 && frame.stream <= self.last_stream;
-        let is_last = frame.has(flag::END_STREAM);
+        let was_opened = frame.stream % 2 == 1 && frame.stream <= self.last_stream;
+        let is_last = frame.has_flag(flag::END_STREAM);
         match (frame.kind, frame.stream) {
             (kind::HEADERS, stream) if stream % 2 == 1 => {
-                if frame.has(flag::END_HEADERS) {
-                    return self.take_fields(stream, frame.content()?, is_last);
+                if frame.has_flag(flag::END_HEADERS) {
+                    return self.handle_headers(stream, frame.content()?, is_last);
                 }
-                self.block = Some(Block {
+                self.block = Some(PartialHeaderBlock {
                     stream,
                     is_last,
                     bytes: frame.content()?.to_vec(),
                     frames: 1,
                 });
             }
-            (kind::DATA, stream) if is_begun => {
+            (kind::DATA, stream) if was_opened => {
                 let data = (frame.content()?, frame.payload.len());
                 self.calls.deliver(stream, data, is_last, &mut self.output)?;
             }
-            (kind::RST_STREAM, stream) if is_begun => {
-                frame.fixed::<4>()?;
+            (kind::RST_STREAM, stream) if was_opened => {
+                frame.fixed_payload::<4>()?;
                 self.calls.close(stream);
             }
-            (kind::WINDOW_UPDATE, 0) => self.calls.grant(number(frame.fixed()?))?,
-            (kind::WINDOW_UPDATE, stream) if is_begun => {
+            (kind::WINDOW_UPDATE, 0) => self.calls.grant(read_u31(frame.fixed_payload()?))?,
+            (kind::WINDOW_UPDATE, stream) if was_opened => {
                 self.calls
-                    .grant_stream(stream, number(frame.fixed()?), &mut self.output);
+                    .grant_stream(stream, read_u31(frame.fixed_payload()?), &mut self.output);
             }
-            (kind::SETTINGS, 0) => self.take_settings(frame)?,
-            (kind::PING, 0) => self.take_ping(frame)?,
-            (kind::PRIORITY, 1..) => drop(frame.fixed::<5>()?),
+            (kind::SETTINGS, 0) => self.handle_settings(frame)?,
+            (kind::PING, 0) => self.handle_ping(frame)?,
+            (kind::PRIORITY, 1..) => drop(frame.fixed_payload::<5>()?),
             // The client closes the connection when its calls have ended.
             (kind::GOAWAY, 0) => {}
-            (kind::PUSH_PROMISE, _) => return Err(Reason::Protocol.because("a client cannot push")),
+            (kind::PUSH_PROMISE, _) => return Err(Reason::Protocol.violation("a client cannot push")),
             (..=kind::CONTINUATION, _) => {
-                return Err(Reason::Protocol.because("a frame names a stream on which it cannot come"));
+                return Err(Reason::Protocol.violation("a frame names a stream on which it cannot come"));
             }
             // Extensions are ignored.
             _ => {}
@@ -180,27 +180,27 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn continue_block(&mut self, mut block: Block, frame: Frame<'_>) -> Result<(), Violation> {
+    fn continue_block(&mut self, mut block: PartialHeaderBlock, frame: Frame<'_>) -> Result<(), Violation> {
         if (frame.kind, frame.stream) != (kind::CONTINUATION, block.stream) {
-            return Err(Reason::Protocol.because("another frame comes in the middle of a head"));
+            return Err(Reason::Protocol.violation("another frame comes in the middle of a head"));
         }
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
-        if block.bytes.len() + block.frames * HEAD_BYTES > MAX_BLOCK_BYTES {
-            return Err(Reason::EnhanceYourCalm.because("a head has more than 128 KiB"));
+        if block.bytes.len() + block.frames * FRAME_HEADER_BYTES > MAX_HEADER_BLOCK_BYTES {
+            return Err(Reason::EnhanceYourCalm.violation("a head has more than 128 KiB"));
         }
-        if frame.has(flag::END_HEADERS) {
-            return self.take_fields(block.stream, &block.bytes, block.is_last);
+        if frame.has_flag(flag::END_HEADERS) {
+            return self.handle_headers(block.stream, &block.bytes, block.is_last);
         }
         self.block = Some(block);
         Ok(())
     }
 
-    fn take_fields(&mut self, stream: u32, block: &[u8], is_last: bool) -> Result<(), Violation> {
+    fn handle_headers(&mut self, stream: u32, block: &[u8], is_last: bool) -> Result<(), Violation> {
         // Also the fields that nobody wants change the table.
-        let mut head = Head::default();
-        let decoded = self.decoder.decode(block, |name, value| head.add(name, value));
-        decoded.ok_or(Reason::Compression.because("the fields of a head cannot be read"))?;
+        let mut headers = RequestHeaders::default();
+        let decoded = self.decoder.decode(block, |name, value| headers.add(name, value));
+        decoded.ok_or(Reason::Compression.violation("the fields of a head cannot be read"))?;
         let output = &mut self.output;
         if stream <= self.last_stream {
             // Trailers, which gRPC's requests do not have.
@@ -211,14 +211,16 @@ impl<S: Service> Session<S> {
             return Ok(());
         }
         self.last_stream = stream;
-        let timeout = head.timeout;
-        match head.into_call() {
-            _ if matches!(self.phase, Phase::Closing(_)) || self.calls.count() >= MAX_CALLS.into() => {
+        let timeout = headers.timeout;
+        match headers.into_call() {
+            _ if matches!(self.phase, Phase::Closing(_))
+                || self.calls.count() >= MAX_CONCURRENT_CALLS.into() =>
+            {
                 output.reset(stream, Reason::RefusedStream);
             }
             Ok((path, metadata)) => self.calls.open(stream, &path, metadata, timeout, is_last),
-            Err(Fault::Reset(reason)) => output.reset(stream, reason),
-            Err(Fault::TooLong) => {
+            Err(HeaderError::Reset(reason)) => output.reset(stream, reason),
+            Err(HeaderError::TooLong) => {
                 output.fail(
                     stream,
                     Status::new(Code::ResourceExhausted, "the metadata has more than 16 KiB"),
@@ -231,22 +233,24 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn take_settings(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
-        if frame.has(flag::ACK) {
-            return frame.fixed::<0>().map(drop);
+    fn handle_settings(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+        if frame.has_flag(flag::ACK) {
+            return frame.fixed_payload::<0>().map(drop);
         }
         for (name, value) in frame.settings()? {
             match name {
-                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => self.output.give_up_table(),
+                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => {
+                    self.output.disable_dynamic_table()
+                }
                 setting::INITIAL_WINDOW_SIZE if value > MAX_31_BITS => {
-                    return Err(Reason::FlowControl.because("the initial window has more than 2 GiB"));
+                    return Err(Reason::FlowControl.violation("the initial window has more than 2 GiB"));
                 }
                 setting::INITIAL_WINDOW_SIZE => self.calls.set_initial_window(value),
                 setting::ENABLE_PUSH if value > 1 => {
-                    return Err(Reason::Protocol.because("ENABLE_PUSH is neither 0 nor 1"));
+                    return Err(Reason::Protocol.violation("ENABLE_PUSH is neither 0 nor 1"));
                 }
                 setting::MAX_FRAME_SIZE if !(MAX_PAYLOAD..1 << 24).contains(&(value as usize)) => {
-                    return Err(Reason::Protocol.because("MAX_FRAME_SIZE is not between 16 KiB and 16 MiB"));
+                    return Err(Reason::Protocol.violation("MAX_FRAME_SIZE is not between 16 KiB and 16 MiB"));
                 }
                 _ => {}
             }
@@ -255,11 +259,11 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn take_ping(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
-        let payload = frame.fixed()?;
-        if !frame.has(flag::ACK) {
+    fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+        let payload = frame.fixed_payload()?;
+        if !frame.has_flag(flag::ACK) {
             self.output.frame(kind::PING, flag::ACK, 0, &payload);
-        } else if payload == FAREWELL && self.phase == Phase::Warned {
+        } else if payload == SHUTDOWN_PING && self.phase == Phase::GoAwaySent {
             self.phase = Phase::Closing(self.last_stream);
             self.output.go_away(self.last_stream, Reason::NoError, "");
         }

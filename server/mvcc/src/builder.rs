@@ -3,7 +3,7 @@
 use crate::history::Change;
 use crate::keyspace::{FIRST_REVISION, Keyspace};
 use crate::lease::MAX_LEASE_SECONDS;
-use crate::version::{Fields, Version};
+use crate::version::{Version, VersionFields};
 use berth_etcd3::kv::KeyValue;
 
 /// No store gets so far; a larger revision is damage, and sums with it could overflow.
@@ -11,7 +11,7 @@ const MAX_REVISION: i64 = i64::MAX >> 1;
 
 /// A part that no state can contain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidKeyspace {
     /// The revision is below the first or below the compacted one, or it is absurd.
     #[error("the revisions of the v3 keys contradict each other")]
     Revisions,
@@ -33,11 +33,11 @@ pub struct Builder {
 
 impl Builder {
     /// For a state at `revision` whose history begins at `compacted` (0: at the beginning), after so many grants of leases.
-    pub fn new(revision: i64, compacted: i64, grants: u64) -> Result<Builder, Invalid> {
-        let is_sound =
+    pub fn new(revision: i64, compacted: i64, grants: u64) -> Result<Builder, InvalidKeyspace> {
+        let is_valid =
             (FIRST_REVISION..=MAX_REVISION).contains(&revision) && (0..=revision).contains(&compacted);
-        if !is_sound || grants > MAX_REVISION.cast_unsigned() {
-            return Err(Invalid::Revisions);
+        if !is_valid || grants > MAX_REVISION.cast_unsigned() {
+            return Err(InvalidKeyspace::Revisions);
         }
         let mut keyspace = Keyspace::default();
         (keyspace.revision, keyspace.compacted) = (revision, compacted);
@@ -46,49 +46,49 @@ impl Builder {
     }
 
     /// Adds a lease. Without a serial it gets the next one.
-    pub fn lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), Invalid> {
+    pub fn lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), InvalidKeyspace> {
         let leases = &mut self.keyspace.leases;
-        let is_sound = id != 0 && (1..=MAX_LEASE_SECONDS).contains(&ttl) && serial <= Some(leases.grants);
-        let is_added = is_sound && leases.add(id, ttl, serial.unwrap_or(leases.grants + 1));
-        is_added.then_some(()).ok_or(Invalid::Lease(id))
+        let is_valid = id != 0 && (1..=MAX_LEASE_SECONDS).contains(&ttl) && serial <= Some(leases.grants);
+        let is_added = is_valid && leases.add(id, ttl, serial.unwrap_or(leases.grants + 1));
+        is_added.then_some(()).ok_or(InvalidKeyspace::Lease(id))
     }
 
     /// Adds a version, which is a tombstone if its `version` is 0; `order` is its place within its revision. Those from before
     /// the compaction come first, the others follow in the order of their revisions.
-    pub fn version(&mut self, stored: &KeyValue, order: u32) -> Result<(), Invalid> {
+    pub fn version(&mut self, stored: &KeyValue, order: u32) -> Result<(), InvalidKeyspace> {
         let keyspace = &mut self.keyspace;
         let modified = stored.mod_revision;
         let is_old = modified < keyspace.compacted;
-        let follows = self.last.is_none_or(|last| !is_old && last < (modified, order));
-        let is_numbered = (1..=keyspace.revision).contains(&modified)
+        let is_in_order = self.last.is_none_or(|last| !is_old && last < (modified, order));
+        let is_in_range = (1..=keyspace.revision).contains(&modified)
             && (0..=modified).contains(&stored.create_revision)
             && (0..=MAX_REVISION).contains(&stored.version);
-        if !follows || !is_numbered {
-            return Err(Invalid::Version(modified));
+        if !is_in_order || !is_in_range {
+            return Err(InvalidKeyspace::Version(modified));
         }
-        let known = keyspace.get(&stored.key);
-        let key = known.map_or_else(|| stored.key[..].into(), Version::shared_key);
+        let existing = keyspace.get(&stored.key);
+        let key = existing.map_or_else(|| stored.key[..].into(), Version::shared_key);
         let version = match stored.version {
             0 => Version::tombstone(key, modified, order),
             number => {
-                let fields = Fields {
+                let fields = VersionFields {
                     key,
                     created: stored.create_revision,
                     modified,
                     number,
                     lease: stored.lease,
-                    order,
+                    sub_revision: order,
                 };
-                match known.filter(|known| known.value() == stored.value) {
-                    Some(known) => known.with_same_value(fields),
+                match existing.filter(|existing| existing.value() == stored.value) {
+                    Some(existing) => existing.with_same_value(fields),
                     None => Version::new(fields, &stored.value),
                 }
             }
         };
         if let Some((last, _)) = self.last.filter(|(last, _)| *last < modified) {
-            keyspace.history.seal(last, &keyspace.live);
+            keyspace.history.finish_revision(last, &keyspace.live);
         }
-        let previous = keyspace.place(&version);
+        let previous = keyspace.set_live(&version);
         if !is_old {
             self.last = Some((modified, order));
             keyspace.history.push(Change { version, previous });
@@ -103,7 +103,7 @@ impl Builder {
         for version in keyspace.live.values().filter(|version| version.lease() != 0) {
             let serial = keyspace.leases.grants + 1;
             keyspace.leases.add(version.lease(), MAX_LEASE_SECONDS, serial);
-            keyspace.leases.moved(version, 0);
+            keyspace.leases.reattach_key(version, 0);
         }
         keyspace
     }

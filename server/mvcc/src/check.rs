@@ -8,31 +8,31 @@ use std::collections::BTreeSet;
 /// Checks a range.
 pub fn check_range(range: &RangeRequest) -> Result<(), Error> {
     check_key(&range.key)?;
-    let known = SortOrder::of(range.sort_order).is_some() && SortTarget::of(range.sort_target).is_some();
-    known.then_some(()).ok_or(Error::InvalidSortOption)
+    let is_known = SortOrder::of(range.sort_order).is_some() && SortTarget::of(range.sort_target).is_some();
+    is_known.then_some(()).ok_or(Error::InvalidSortOption)
 }
 
 /// Checks a transaction. Its longest list and those of the transactions around it may have `most` operations together.
-pub fn check_txn(txn: &TxnRequest, most: usize) -> Result<(), Error> {
-    check_lists(txn, most)?;
+pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
+    check_lists(txn, max_ops)?;
     if txn.success.len() == 1 && txn.failure.is_empty() && txn.success[0].request_txn.is_none() {
         return Ok(());
     }
-    Writes::of_either(txn).map(drop)
+    WriteSet::of_branches(txn).map(drop)
 }
 
-fn check_lists(txn: &TxnRequest, most: usize) -> Result<(), Error> {
-    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = most.checked_sub(longest).ok_or(Error::TooManyOps)?;
+fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
+    let max_len = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let remaining = max_ops.checked_sub(max_len).ok_or(Error::TooManyOps)?;
     txn.compare
         .iter()
         .try_for_each(|compare| check_key(&compare.key))?;
     let mut operations = txn.success.iter().chain(&txn.failure);
-    operations.try_for_each(|each| match each.operation().ok_or(Error::KeyNotFound)? {
+    operations.try_for_each(|op| match op.operation().ok_or(Error::KeyNotFound)? {
         Operation::Range(range) => check_range(range),
         Operation::Put(put) => check_put(put),
         Operation::Delete(delete) => check_key(&delete.key),
-        Operation::Txn(nested) => check_lists(nested, left),
+        Operation::Txn(nested) => check_lists(nested, remaining),
     })
 }
 
@@ -57,32 +57,35 @@ fn check_put(put: &PutRequest) -> Result<(), Error> {
 
 /// What some operations may write.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Vec<Span<'a>>,
 }
 
-impl<'a> Writes<'a> {
+impl<'a> WriteSet<'a> {
     /// Only one list of a transaction runs, so the two cannot collide.
-    fn of_either(txn: &'a TxnRequest) -> Result<Writes<'a>, Error> {
-        let mut writes = Writes::of_all(&txn.success)?;
-        writes.add(Writes::of_all(&txn.failure)?);
+    fn of_branches(txn: &'a TxnRequest) -> Result<WriteSet<'a>, Error> {
+        let mut writes = WriteSet::of_operations(&txn.success)?;
+        writes.add(WriteSet::of_operations(&txn.failure)?);
         Ok(writes)
     }
 
-    fn of_all(list: &'a [RequestOp]) -> Result<Writes<'a>, Error> {
-        let mut writes = Writes::default();
+    fn of_operations(list: &'a [RequestOp]) -> Result<WriteSet<'a>, Error> {
+        let mut writes = WriteSet::default();
         for operation in list.iter().filter_map(RequestOp::operation) {
-            let mut more = Writes::default();
+            let mut more = WriteSet::default();
             match operation {
                 Operation::Range(_) => {}
                 Operation::Put(put) => more.puts.extend([&put.key[..]]),
                 // etcd lets a client delete all from a key on and write anew, in one revision.
                 Operation::Delete(delete) if delete.range_end[..] == [0] => {}
                 Operation::Delete(delete) => more.deletes.push(Span::new(&delete.key, &delete.range_end)),
-                Operation::Txn(nested) => more = Writes::of_either(nested)?,
+                Operation::Txn(nested) => more = WriteSet::of_branches(nested)?,
             }
-            if !writes.puts.is_disjoint(&more.puts) || writes.deletes_of(&more) || more.deletes_of(&writes) {
+            if !writes.puts.is_disjoint(&more.puts)
+                || writes.deletes_any_put_of(&more)
+                || more.deletes_any_put_of(&writes)
+            {
                 return Err(Error::DuplicateKey);
             }
             writes.add(more);
@@ -90,7 +93,7 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
-    fn deletes_of(&self, other: &Writes<'a>) -> bool {
+    fn deletes_any_put_of(&self, other: &WriteSet<'a>) -> bool {
         !other.puts.is_empty()
             && self.deletes.iter().any(|span| {
                 let first = other.puts.range(span.key..).next();
@@ -98,7 +101,7 @@ impl<'a> Writes<'a> {
             })
     }
 
-    fn add(&mut self, more: Writes<'a>) {
+    fn add(&mut self, more: WriteSet<'a>) {
         self.puts.extend(more.puts);
         self.deletes.extend(more.deletes);
     }

@@ -6,19 +6,19 @@ use crate::version::Version;
 use std::sync::Arc;
 
 /// The first byte of a field: its number, and whether it is a number or has a length.
-const fn number_field(field: u8) -> u8 {
+const fn varint_tag(field: u8) -> u8 {
     field << 3
 }
 
-const fn bytes_field(field: u8) -> u8 {
+const fn bytes_tag(field: u8) -> u8 {
     field << 3 | 2
 }
 
 /// `type` of a delete.
-const DELETE: [u8; 2] = [number_field(1), 1];
+const DELETE: [u8; 2] = [varint_tag(1), 1];
 
 /// Changes that count more are not remembered: that would keep them beyond their compaction.
-const MAX_REMEMBERED_BYTES: u64 = 1 << 20;
+const MAX_CACHED_BYTES: u64 = 1 << 20;
 
 /// Encodes events, and remembers the last run that watches share: they take it one after the other.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl EventEncoder {
             change.append_event(with_previous, out);
         }
         let is_shared = Arc::strong_count(&changes) > 1;
-        if is_shared && changes.iter().map(Change::bytes).sum::<u64>() <= MAX_REMEMBERED_BYTES {
+        if is_shared && changes.iter().map(Change::bytes).sum::<u64>() <= MAX_CACHED_BYTES {
             self.bytes.clear();
             self.bytes.extend_from_slice(&out[start..]);
             (self.changes, self.with_previous) = (changes, with_previous);
@@ -63,13 +63,13 @@ impl Change {
             + versions
                 .iter()
                 .flatten()
-                .map(|(_, _, length)| framed(*length))
+                .map(|(_, _, length)| delimited_len(*length))
                 .sum::<usize>();
-        out.reserve(framed(bytes));
-        put(out, bytes_field(11), bytes as u64);
+        out.reserve(delimited_len(bytes));
+        put_tagged_varint(out, bytes_tag(11), bytes as u64);
         out.extend_from_slice(kind);
         for (field, version, length) in versions.into_iter().flatten() {
-            put(out, bytes_field(field), length as u64);
+            put_tagged_varint(out, bytes_tag(field), length as u64);
             version.append_message(out);
         }
     }
@@ -79,8 +79,8 @@ impl Version {
     /// Adds the bytes of [`Version::message`].
     pub fn append_message(&self, out: &mut Vec<u8>) {
         put_bytes(out, 1, self.key());
-        put_number(out, 2, self.created());
-        put_number(out, 3, self.modified());
+        put_number(out, 2, self.create_revision());
+        put_number(out, 3, self.mod_revision());
         put_number(out, 4, self.number());
         put_bytes(out, 5, self.value());
         put_number(out, 6, self.lease());
@@ -89,30 +89,36 @@ impl Version {
     /// How many these are: zeros and empty fields are left out.
     pub fn message_len(&self) -> usize {
         let texts = [self.key().len(), self.value().len()].into_iter();
-        let numbers = [self.created(), self.modified(), self.number(), self.lease()].into_iter();
+        let numbers = [
+            self.create_revision(),
+            self.mod_revision(),
+            self.number(),
+            self.lease(),
+        ]
+        .into_iter();
         let numbers = numbers
             .filter(|number| *number != 0)
-            .map(|number| 1 + digits(number.cast_unsigned()));
+            .map(|number| 1 + varint_len(number.cast_unsigned()));
         texts
             .filter(|length| *length > 0)
-            .map(framed)
+            .map(delimited_len)
             .chain(numbers)
             .sum()
     }
 }
 
 /// Of a field with so many bytes.
-fn framed(length: usize) -> usize {
-    1 + digits(length as u64) + length
+fn delimited_len(length: usize) -> usize {
+    1 + varint_len(length as u64) + length
 }
 
 /// A number takes a byte for each seven bits.
-fn digits(number: u64) -> usize {
+fn varint_len(number: u64) -> usize {
     (number | 1).ilog2() as usize / 7 + 1
 }
 
-fn put(out: &mut Vec<u8>, first: u8, mut number: u64) {
-    out.push(first);
+fn put_tagged_varint(out: &mut Vec<u8>, tag: u8, mut number: u64) {
+    out.push(tag);
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
@@ -122,13 +128,13 @@ fn put(out: &mut Vec<u8>, first: u8, mut number: u64) {
 
 fn put_number(out: &mut Vec<u8>, field: u8, number: i64) {
     if number != 0 {
-        put(out, number_field(field), number.cast_unsigned());
+        put_tagged_varint(out, varint_tag(field), number.cast_unsigned());
     }
 }
 
 fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
-        put(out, bytes_field(field), bytes.len() as u64);
+        put_tagged_varint(out, bytes_tag(field), bytes.len() as u64);
         out.extend_from_slice(bytes);
     }
 }
@@ -137,21 +143,21 @@ fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
 mod tests {
     use super::EventEncoder;
     use crate::history::Change;
-    use crate::version::{Fields, Version};
+    use crate::version::{Version, VersionFields};
     use berth_etcd3::Message as _;
     use berth_etcd3::watch::WatchResponse;
     use std::sync::Arc;
 
     #[test]
-    fn the_bytes_are_those_of_the_message() {
+    fn encoding_matches_prost() {
         let put = |length: usize, number: i64| {
-            let fields = Fields {
+            let fields = VersionFields {
                 key: b"key"[..].into(),
                 created: 2,
                 modified: 128,
                 number: 127,
                 lease: number,
-                order: 0,
+                sub_revision: 0,
             };
             Version::new(fields, &vec![7; length])
         };
@@ -183,20 +189,20 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_run_stands_only_for_the_same_events() {
+    fn cached_batch_is_reused_only_for_the_same_events() {
         let [a, b, c] = [1, 2, 3].map(|revision| Change {
             version: Version::tombstone(b"key"[..].into(), revision, 0),
             previous: Some(Version::tombstone(b"key"[..].into(), 9, 0)),
         });
         let [first, second]: [Arc<[Change]>; 2] = [[a.clone(), b].into(), [a, c].into()];
         let mut encoder = EventEncoder::default();
-        for (run, with_previous) in [(&first, false), (&first, false), (&first, true), (&second, true)] {
+        for (batch, with_previous) in [(&first, false), (&first, false), (&first, true), (&second, true)] {
             let message = WatchResponse {
-                events: run.iter().map(|change| change.event(with_previous)).collect(),
+                events: batch.iter().map(|change| change.event(with_previous)).collect(),
                 ..WatchResponse::default()
             };
             let mut bytes = vec![0];
-            encoder.append(Arc::clone(run), with_previous, &mut bytes);
+            encoder.append(Arc::clone(batch), with_previous, &mut bytes);
             assert_eq!(bytes[1..], message.encode_to_vec());
         }
     }

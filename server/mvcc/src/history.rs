@@ -1,16 +1,16 @@
 //! Every change since the last compaction, and the keys as they were at any revision among them.
 
-use crate::span::{Live, Span};
+use crate::span::{LiveKeys, Span};
 use crate::version::Version;
 use berth_etcd3::watch::{Event, EventType};
 use imbl::Vector;
 
 /// A mark is kept after as many changes as there are keys, and no sooner than after this many. So an old read undoes no more
 /// changes than a list of everything has keys.
-const MIN_MARK_DISTANCE: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
+const MIN_CHECKPOINT_INTERVAL: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
 
 /// Changes that are freed at a time.
-const PIECE_CHANGES: usize = 1_024;
+const CHANGES_PER_CHUNK: usize = 1_024;
 
 /// What one revision did to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,26 +46,26 @@ impl Change {
     }
 
     /// Bytes that only the history holds because of it.
-    fn held_bytes(&self) -> u64 {
+    fn retained_bytes(&self) -> u64 {
         let tombstone = Some(&self.version).filter(|version| version.is_tombstone());
         self.previous.iter().chain(tombstone).map(Version::bytes).sum()
     }
 }
 
 #[derive(Clone, Debug)]
-struct Slot {
+struct HistoryEntry {
     change: Change,
-    /// `held_bytes` of all changes that ever were, up to this one: a compaction knows what it frees without a sweep.
-    held: u64,
+    /// `retained_bytes` of all changes that ever were, up to this one: a compaction knows what it frees without a sweep.
+    total_retained: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    slots: Vector<Slot>,
+    slots: Vector<HistoryEntry>,
     /// The keys at some revisions, oldest first.
-    marks: Vector<(i64, Live)>,
-    since_mark: usize,
-    held: u64,
+    checkpoints: Vector<(i64, LiveKeys)>,
+    since_checkpoint: usize,
+    total_retained: u64,
     /// What of `held` compactions have freed.
     freed: u64,
 }
@@ -77,44 +77,46 @@ impl History {
 
     /// Bytes that a compaction at the newest revision would free.
     pub(crate) fn bytes(&self) -> u64 {
-        self.held - self.freed
+        self.total_retained - self.freed
     }
 
-    fn held_through(&self, revision: i64) -> u64 {
-        let last = self.place(revision.saturating_add(1)).checked_sub(1);
-        last.map_or(self.freed, |last| self.slots[last].held.max(self.freed))
+    fn retained_through(&self, revision: i64) -> u64 {
+        let last = self.position(revision.saturating_add(1)).checked_sub(1);
+        last.map_or(self.freed, |last| self.slots[last].total_retained.max(self.freed))
     }
 
     pub(crate) fn push(&mut self, change: Change) {
-        self.held += change.held_bytes();
-        self.since_mark += 1;
-        self.slots.push_back(Slot {
+        self.total_retained += change.retained_bytes();
+        self.since_checkpoint += 1;
+        self.slots.push_back(HistoryEntry {
             change,
-            held: self.held,
+            total_retained: self.total_retained,
         });
     }
 
     /// A revision is complete, and left these keys.
-    pub(crate) fn seal(&mut self, revision: i64, live: &Live) {
-        if self.since_mark >= live.len().max(MIN_MARK_DISTANCE) {
-            self.since_mark = 0;
-            self.marks.push_back((revision, live.clone()));
+    pub(crate) fn finish_revision(&mut self, revision: i64, live: &LiveKeys) {
+        if self.since_checkpoint >= live.len().max(MIN_CHECKPOINT_INTERVAL) {
+            self.since_checkpoint = 0;
+            self.checkpoints.push_back((revision, live.clone()));
         }
     }
 
     /// The place of the first change at or after a revision.
-    pub(crate) fn place(&self, revision: i64) -> usize {
-        partition(&self.slots, |slot| slot.change.version.modified() < revision)
+    pub(crate) fn position(&self, revision: i64) -> usize {
+        partition_point(&self.slots, |slot| slot.change.version.mod_revision() < revision)
     }
 
     /// The revision of the change at a place.
-    pub(crate) fn revision_at(&self, place: usize) -> Option<i64> {
-        self.slots.get(place).map(|slot| slot.change.version.modified())
+    pub(crate) fn revision_at(&self, position: usize) -> Option<i64> {
+        self.slots
+            .get(position)
+            .map(|slot| slot.change.version.mod_revision())
     }
 
     /// The changes from a revision on.
     pub(crate) fn since(&self, revision: i64) -> impl Iterator<Item = &Change> {
-        (self.place(revision)..self.slots.len()).map(|place| &self.slots[place].change)
+        (self.position(revision)..self.slots.len()).map(|position| &self.slots[position].change)
     }
 
     /// All changes, for as long as the caller likes.
@@ -123,26 +125,33 @@ impl History {
     }
 
     /// The nearest state at or after a revision, and the places of the changes that lie between.
-    fn way_back<'a>(&'a self, revision: i64, live: &'a Live) -> (&'a Live, std::ops::Range<usize>) {
-        let first = self.place(revision.saturating_add(1));
-        match self.marks.get(partition(&self.marks, |(at, _)| *at < revision)) {
-            Some((at, marked)) => (marked, first..self.place(at + 1)),
+    fn rewind_start<'a>(
+        &'a self,
+        revision: i64,
+        live: &'a LiveKeys,
+    ) -> (&'a LiveKeys, std::ops::Range<usize>) {
+        let first = self.position(revision.saturating_add(1));
+        match self
+            .checkpoints
+            .get(partition_point(&self.checkpoints, |(at, _)| *at < revision))
+        {
+            Some((at, checkpoint)) => (checkpoint, first..self.position(at + 1)),
             None => (live, first..self.slots.len()),
         }
     }
 
     /// How many changes an old read looks at.
-    pub(crate) fn distance(&self, revision: i64, live: &Live) -> usize {
-        self.way_back(revision, live).1.len()
+    pub(crate) fn rewind_distance(&self, revision: i64, live: &LiveKeys) -> usize {
+        self.rewind_start(revision, live).1.len()
     }
 
     /// Keys that within the span are as they were at a revision which is not compacted.
-    pub(crate) fn rewind(&self, revision: i64, live: &Live, span: Span<'_>) -> Live {
-        let (later, between) = self.way_back(revision, live);
+    pub(crate) fn rewind(&self, revision: i64, live: &LiveKeys, span: Span<'_>) -> LiveKeys {
+        let (later, between) = self.rewind_start(revision, live);
         let mut keys = later.clone();
         let mut slots = self.slots.focus();
-        for place in between.rev() {
-            let Change { version, previous } = &slots.index(place).change;
+        for position in between.rev() {
+            let Change { version, previous } = &slots.index(position).change;
             if span.contains(version.key()) {
                 match previous {
                     Some(previous) => keys.insert(previous.shared_key(), previous.clone()),
@@ -154,26 +163,28 @@ impl History {
     }
 
     /// The changes, which hold all versions but the live ones. The marks go at once.
-    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+    pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         let mut slots = self.slots;
         std::iter::from_fn(move || {
-            (!slots.is_empty()).then(|| slots.split_off(slots.len().saturating_sub(PIECE_CHANGES)))
+            (!slots.is_empty()).then(|| slots.split_off(slots.len().saturating_sub(CHANGES_PER_CHUNK)))
         })
     }
 
     /// Forgets what lies before a revision. Its own changes stay for watches that begin there, but not what they replaced.
     pub(crate) fn compact(&mut self, revision: i64) {
-        self.freed = self.held_through(revision);
-        self.slots = self.slots.skip(self.place(revision));
-        for place in 0..self.place(revision + 1) {
-            self.slots[place].change.previous = None;
+        self.freed = self.retained_through(revision);
+        self.slots = self.slots.skip(self.position(revision));
+        for position in 0..self.position(revision + 1) {
+            self.slots[position].change.previous = None;
         }
-        self.marks = self.marks.skip(partition(&self.marks, |(at, _)| *at < revision));
+        self.checkpoints = self
+            .checkpoints
+            .skip(partition_point(&self.checkpoints, |(at, _)| *at < revision));
     }
 }
 
 /// The place of the first item for which `is_before` is false.
-fn partition<T: Clone>(items: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
+fn partition_point<T: Clone>(items: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
     let (mut low, mut high) = (0, items.len());
     while low < high {
         let middle = low.midpoint(high);

@@ -2,7 +2,7 @@
 
 use crate::history::{Change, History};
 use crate::lease::Leases;
-use crate::span::{Live, Span};
+use crate::span::{LiveKeys, Span};
 use crate::version::{Version, mix};
 use berth_etcd3::Error;
 use std::fmt;
@@ -11,17 +11,17 @@ use std::fmt;
 pub(crate) const FIRST_REVISION: i64 = 1;
 
 /// What a version takes more in memory than in a snapshot.
-const UNSTORED_BYTES: u64 = 175;
+const MEMORY_OVERHEAD_BYTES: u64 = 175;
 
 /// Keys, their history and their leases at one point of the log. A clone is cheap.
 #[derive(Clone)]
 pub struct Keyspace {
-    pub(crate) live: Live,
+    pub(crate) live: LiveKeys,
     pub(crate) history: History,
     pub(crate) leases: Leases,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: WriteCounts,
     live_bytes: u64,
     /// The sum of the digests of all live versions.
     live_digest: u64,
@@ -29,7 +29,7 @@ pub struct Keyspace {
 
 /// Writes since this member last loaded a snapshot. Only metrics show them; members may differ.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct WriteCounts {
     /// Keys written.
     pub puts: u64,
     /// Delete operations.
@@ -40,7 +40,7 @@ pub struct Counts {
     pub expired_leases: u64,
 }
 
-/// The versions that make up a state; see [`Keyspace::stored`].
+/// The versions that make up a state; see [`Keyspace::stored_versions`].
 pub struct Versions(Box<dyn Iterator<Item = Version> + Send + Sync>);
 
 impl Iterator for Versions {
@@ -60,12 +60,12 @@ impl fmt::Debug for Versions {
 impl Default for Keyspace {
     fn default() -> Keyspace {
         Keyspace {
-            live: Live::new(),
+            live: LiveKeys::new(),
             history: History::default(),
             leases: Leases::default(),
             revision: FIRST_REVISION,
             compacted: 0,
-            counts: Counts::default(),
+            counts: WriteCounts::default(),
             live_bytes: 0,
             live_digest: 0,
         }
@@ -74,8 +74,8 @@ impl Default for Keyspace {
 
 impl Keyspace {
     /// Its history in small pieces, so that the caller can free it bit by bit.
-    pub fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
-        self.history.into_pieces()
+    pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
+        self.history.into_chunks()
     }
 
     /// How many changes its history has.
@@ -126,7 +126,7 @@ impl Keyspace {
     /// About what a snapshot takes for it, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         let versions = self.live.len().max(self.history.len()) as u64;
-        self.bytes().saturating_sub(versions * UNSTORED_BYTES)
+        self.bytes().saturating_sub(versions * MEMORY_OVERHEAD_BYTES)
     }
 
     /// The part of [`Keyspace::bytes`] that a compaction at the newest revision would free.
@@ -135,7 +135,7 @@ impl Keyspace {
     }
 
     /// Counters of writes.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> WriteCounts {
         self.counts
     }
 
@@ -148,26 +148,26 @@ impl Keyspace {
 
     /// All that a [`crate::Builder`] needs of keys: those older than the compaction in the order of keys, then the history. Takes
     /// about as long as a list of everything.
-    pub fn stored(&self) -> Versions {
+    pub fn stored_versions(&self) -> Versions {
         let compacted = self.compacted;
         let base = match compacted {
-            0 => Live::new(),
+            0 => LiveKeys::new(),
             _ => self.history.rewind(compacted, &self.live, Span::new(b"", b"\0")),
         };
         let base = base.into_iter().map(|(_, version)| version);
         let history = self.history.all().map(|change| change.version);
         Versions(Box::new(
-            base.filter(move |version| version.modified() < compacted)
+            base.filter(move |version| version.mod_revision() < compacted)
                 .chain(history),
         ))
     }
 
     /// The same versions, all in the order of their revisions, as etcd stores them.
     pub fn versions(&self) -> impl Iterator<Item = Version> + use<> {
-        let mut stored = self.stored().peekable();
-        let is_old = |version: &Version| version.modified() < self.compacted;
+        let mut stored = self.stored_versions().peekable();
+        let is_old = |version: &Version| version.mod_revision() < self.compacted;
         let mut old: Vec<Version> = std::iter::from_fn(|| stored.next_if(is_old)).collect();
-        old.sort_unstable_by_key(|version| (version.modified(), version.order()));
+        old.sort_unstable_by_key(|version| (version.mod_revision(), version.sub_revision()));
         old.into_iter().chain(stored)
     }
 
@@ -185,7 +185,7 @@ impl Keyspace {
     }
 
     /// Makes a version the newest of its key, and gives the one that was. The history does not hear of it.
-    pub(crate) fn place(&mut self, version: &Version) -> Option<Version> {
+    pub(crate) fn set_live(&mut self, version: &Version) -> Option<Version> {
         let previous = if version.is_tombstone() {
             self.live.remove(version.key())
         } else {
@@ -202,10 +202,10 @@ impl Keyspace {
 
     /// Makes a version of the revision that is being written a part of the state.
     pub(crate) fn record(&mut self, version: Version) -> Option<Version> {
-        let previous = self.place(&version);
+        let previous = self.set_live(&version);
         self.leases
-            .moved(&version, previous.as_ref().map_or(0, Version::lease));
-        self.revision = version.modified();
+            .reattach_key(&version, previous.as_ref().map_or(0, Version::lease));
+        self.revision = version.mod_revision();
         self.history.push(Change {
             version,
             previous: previous.clone(),
@@ -214,26 +214,26 @@ impl Keyspace {
     }
 
     /// Runs writes that share one revision; there is no new revision if they change nothing.
-    pub(crate) fn step<T>(&mut self, write: impl FnOnce(&mut Keyspace, &mut Step) -> T) -> T {
-        let mut step = Step {
+    pub(crate) fn write_txn<T>(&mut self, write: impl FnOnce(&mut Keyspace, &mut PendingRevision) -> T) -> T {
+        let mut step = PendingRevision {
             revision: self.revision + 1,
             changes: 0,
         };
         let written = write(self, &mut step);
-        self.history.seal(self.revision, &self.live);
+        self.history.finish_revision(self.revision, &self.live);
         written
     }
 }
 
 /// The revision that is being written.
-pub(crate) struct Step {
+pub(crate) struct PendingRevision {
     pub(crate) revision: i64,
     changes: u32,
 }
 
-impl Step {
+impl PendingRevision {
     /// The place of the next change in it.
-    pub(crate) fn next_order(&mut self) -> u32 {
+    pub(crate) fn next_sub_revision(&mut self) -> u32 {
         self.changes += 1;
         self.changes - 1
     }

@@ -38,7 +38,7 @@ pub(crate) struct Leases {
     by_id: OrdMap<i64, Lease>,
     pub(crate) grants: u64,
     /// The sum of the digests of all leases.
-    sum: u64,
+    digest_sum: u64,
 }
 
 impl Leases {
@@ -47,7 +47,7 @@ impl Leases {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        mix(self.sum, self.grants)
+        mix(self.digest_sum, self.grants)
     }
 
     /// False if there is one with this id.
@@ -58,13 +58,13 @@ impl Leases {
         let keys = OrdSet::new();
         let lease = Lease { ttl, serial, keys };
         self.grants = self.grants.max(serial);
-        self.sum = self.sum.wrapping_add(lease.digest(id));
+        self.digest_sum = self.digest_sum.wrapping_add(lease.digest(id));
         self.by_id.insert(id, lease);
         true
     }
 
     /// A key that hung on the lease `from` has this version now.
-    pub(crate) fn moved(&mut self, version: &Version, from: i64) {
+    pub(crate) fn reattach_key(&mut self, version: &Version, from: i64) {
         if from == version.lease() {
             return;
         }
@@ -122,10 +122,14 @@ impl Keyspace {
     /// Ends a lease, and deletes its keys in one revision.
     pub fn revoke(&mut self, id: i64) -> Result<(), Error> {
         let lease = self.leases.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
-        self.leases.sum = self.leases.sum.wrapping_sub(lease.digest(id));
-        self.step(|keyspace, step| {
+        self.leases.digest_sum = self.leases.digest_sum.wrapping_sub(lease.digest(id));
+        self.write_txn(|keyspace, step| {
             for key in &lease.keys {
-                keyspace.record(Version::tombstone(key.clone(), step.revision, step.next_order()));
+                keyspace.record(Version::tombstone(
+                    key.clone(),
+                    step.revision,
+                    step.next_sub_revision(),
+                ));
             }
         });
         Ok(())

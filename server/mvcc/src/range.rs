@@ -1,7 +1,7 @@
 //! Reading a range of keys, as they are or as they were.
 
 use crate::keyspace::Keyspace;
-use crate::span::{Live, Span};
+use crate::span::{LiveKeys, Span};
 use crate::version::Version;
 use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use berth_etcd3::{Bytes, Error, ResponseHeader};
@@ -11,10 +11,10 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 
 /// Keys taken out of the map at a time. A list of any length holds no more.
-const KEYS_AT_A_TIME: usize = 256;
+const KEYS_PER_BATCH: usize = 256;
 
 /// A read of more keys, or one that undoes more changes, takes longer than other requests should wait.
-const SHORT: usize = 1_000;
+const MAX_CHEAP_READ_STEPS: usize = 1_000;
 
 /// About what the map takes for a node, which undoing a change copies, and for a key.
 const MAP_NODE_BYTES: usize = 512;
@@ -22,7 +22,7 @@ const MAP_ENTRY_BYTES: usize = 32;
 
 /// What a range found. It iterates over the keys of the answer, and a clone does so once more.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct RangeResult {
     /// How many keys lie in the range, whatever the limit and the filters are.
     pub count: i64,
     /// Whether the limit kept some back.
@@ -32,19 +32,19 @@ pub struct Found {
     /// About the bytes of the map that an old revision made it copy.
     copied_bytes: usize,
     keys_only: bool,
-    ready: VecDeque<Version>,
-    rest: Option<Rest>,
+    buffered: VecDeque<Version>,
+    rest: Option<RangeCursor>,
 }
 
 /// The keys that are still in the map.
 #[derive(Clone, Debug)]
-struct Rest {
-    live: Live,
+struct RangeCursor {
+    live: LiveKeys,
     after: Bytes,
-    left: usize,
+    remaining: usize,
 }
 
-impl Iterator for Found {
+impl Iterator for RangeResult {
     type Item = KeyValue;
 
     fn next(&mut self) -> Option<KeyValue> {
@@ -57,21 +57,21 @@ impl Iterator for Found {
     }
 }
 
-impl Found {
+impl RangeResult {
     fn next_version(&mut self) -> Option<Version> {
-        if self.ready.is_empty()
+        if self.buffered.is_empty()
             && let Some(rest) = &mut self.rest
         {
-            let behind = (Bound::Excluded(&rest.after[..]), Bound::Unbounded);
+            let bounds = (Bound::Excluded(&rest.after[..]), Bound::Unbounded);
             let next = rest
                 .live
-                .range::<_, [u8]>(behind)
-                .take(rest.left.min(KEYS_AT_A_TIME));
-            self.ready.extend(next.map(|(_, version)| version.clone()));
-            rest.left -= self.ready.len();
-            rest.after = Bytes::copy_from_slice(self.ready.back()?.key());
+                .range::<_, [u8]>(bounds)
+                .take(rest.remaining.min(KEYS_PER_BATCH));
+            self.buffered.extend(next.map(|(_, version)| version.clone()));
+            rest.remaining -= self.buffered.len();
+            rest.after = Bytes::copy_from_slice(self.buffered.back()?.key());
         }
-        self.ready.pop_front()
+        self.buffered.pop_front()
     }
 
     /// What its keys count in a response.
@@ -90,13 +90,13 @@ impl Found {
     }
 
     /// About the memory that it does not share with the state.
-    pub fn own_bytes(&self) -> usize {
-        self.ready.capacity() * size_of::<Version>() + self.rest.as_ref().map_or(0, |_| self.copied_bytes)
+    pub fn unshared_bytes(&self) -> usize {
+        self.buffered.capacity() * size_of::<Version>() + self.rest.as_ref().map_or(0, |_| self.copied_bytes)
     }
 
     /// Whether it has given all keys.
     pub fn is_drained(&self) -> bool {
-        self.ready.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.left == 0)
+        self.buffered.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.remaining == 0)
     }
 
     /// The whole answer.
@@ -123,73 +123,76 @@ impl Keyspace {
     }
 
     /// Whether a span has few keys.
-    pub fn has_few(&self, span: Span<'_>) -> bool {
-        span.end.is_empty() || span.within(&self.live).nth(SHORT).is_none()
+    pub fn has_few_keys(&self, span: Span<'_>) -> bool {
+        span.end.is_empty() || span.within(&self.live).nth(MAX_CHEAP_READ_STEPS).is_none()
     }
 
     /// Whether a range is read in some microseconds.
-    pub fn is_short(&self, range: &RangeRequest) -> bool {
-        let is_near = || self.history.distance(range.revision, &self.live) <= SHORT;
+    pub fn is_cheap_range(&self, range: &RangeRequest) -> bool {
+        let is_near = || self.history.rewind_distance(range.revision, &self.live) <= MAX_CHEAP_READ_STEPS;
         !sorts_values(range)
             && (range.revision <= 0 || is_near())
-            && self.has_few(Span::new(&range.key, &range.range_end))
+            && self.has_few_keys(Span::new(&range.key, &range.range_end))
     }
 
     /// Reads a range that [`crate::check_range`] has passed.
-    pub fn range(&self, range: &RangeRequest) -> Result<Found, Error> {
+    pub fn range(&self, range: &RangeRequest) -> Result<RangeResult, Error> {
         self.check_revision(range.revision)?;
         let span = Span::new(&range.key, &range.range_end);
         let mut undone = 0;
         let live = if range.revision <= 0 || range.revision == self.revision {
             Cow::Borrowed(&self.live)
         } else {
-            undone = self.history.distance(range.revision, &self.live);
+            undone = self.history.rewind_distance(range.revision, &self.live);
             Cow::Owned(self.history.rewind(range.revision, &self.live, span))
         };
         let count = span.within(&live).count();
-        let mut found = Found {
+        let mut result = RangeResult {
             count: i64::try_from(count).unwrap_or(i64::MAX),
             keys_only: range.keys_only,
             steps: (count + undone) as u64,
             copied_bytes: (undone * MAP_NODE_BYTES).min(count * MAP_ENTRY_BYTES),
-            ..Found::default()
+            ..RangeResult::default()
         };
         if range.count_only {
-            return Ok(found);
+            return Ok(result);
         }
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
-        if is_plain(range) {
-            let wanted = count.min(limit);
-            found.more = count > limit;
-            found.ready = span
+        if is_plain_scan(range) {
+            let result_len = count.min(limit);
+            result.more = count > limit;
+            result.buffered = span
                 .within(&live)
-                .take(wanted.min(KEYS_AT_A_TIME))
+                .take(result_len.min(KEYS_PER_BATCH))
                 .cloned()
                 .collect();
-            if let Some(last) = found.ready.back().filter(|_| wanted > KEYS_AT_A_TIME) {
-                found.rest = Some(Rest {
+            if let Some(last) = result.buffered.back().filter(|_| result_len > KEYS_PER_BATCH) {
+                result.rest = Some(RangeCursor {
                     after: Bytes::copy_from_slice(last.key()),
-                    left: wanted - KEYS_AT_A_TIME,
+                    remaining: result_len - KEYS_PER_BATCH,
                     live: live.into_owned(),
                 });
             }
         } else {
-            let mut versions: Vec<&Version> = span.within(&live).filter(|each| passes(range, each)).collect();
+            let mut versions: Vec<&Version> = span
+                .within(&live)
+                .filter(|each| passes_filters(range, each))
+                .collect();
             if sorts_values(range) {
                 let bytes: u64 = versions.iter().map(|version| version.bytes()).sum();
-                found.steps += bytes / crate::cost::BYTES_PER_STEP * u64::from((count + 1).ilog2());
+                result.steps += bytes / crate::cost::BYTES_PER_STEP * u64::from((count + 1).ilog2());
             }
-            versions.sort_by(|a, b| order(range, a, b));
-            found.more = versions.len() > limit;
-            found.ready = versions.into_iter().take(limit).cloned().collect();
+            versions.sort_by(|a, b| compare_versions(range, a, b));
+            result.more = versions.len() > limit;
+            result.buffered = versions.into_iter().take(limit).cloned().collect();
         }
-        Ok(found)
+        Ok(result)
     }
 }
 
 /// Whether it wants all keys, in their order.
-fn is_plain(range: &RangeRequest) -> bool {
+fn is_plain_scan(range: &RangeRequest) -> bool {
     let filters = [
         range.min_mod_revision,
         range.max_mod_revision,
@@ -205,27 +208,30 @@ fn sorts_values(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Value as i32
 }
 
-fn passes(range: &RangeRequest, version: &Version) -> bool {
+fn passes_filters(range: &RangeRequest, version: &Version) -> bool {
     let between = |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
-    between(version.modified(), range.min_mod_revision, range.max_mod_revision)
-        && between(
-            version.created(),
-            range.min_create_revision,
-            range.max_create_revision,
-        )
+    between(
+        version.mod_revision(),
+        range.min_mod_revision,
+        range.max_mod_revision,
+    ) && between(
+        version.create_revision(),
+        range.min_create_revision,
+        range.max_create_revision,
+    )
 }
 
-fn order(range: &RangeRequest, a: &Version, b: &Version) -> Ordering {
-    let upwards = match SortTarget::of(range.sort_target) {
+fn compare_versions(range: &RangeRequest, a: &Version, b: &Version) -> Ordering {
+    let ascending = match SortTarget::of(range.sort_target) {
         Some(SortTarget::Key) | None => a.key().cmp(b.key()),
         Some(SortTarget::Version) => a.number().cmp(&b.number()),
-        Some(SortTarget::Create) => a.created().cmp(&b.created()),
-        Some(SortTarget::Mod) => a.modified().cmp(&b.modified()),
+        Some(SortTarget::Create) => a.create_revision().cmp(&b.create_revision()),
+        Some(SortTarget::Mod) => a.mod_revision().cmp(&b.mod_revision()),
         Some(SortTarget::Value) => a.value().cmp(b.value()),
     };
     if range.sort_order == SortOrder::Descend as i32 {
-        upwards.reverse()
+        ascending.reverse()
     } else {
-        upwards
+        ascending
     }
 }

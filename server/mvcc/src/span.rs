@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use std::ops::Bound;
 
 /// The newest version of each key that is there.
-pub(crate) type Live = OrdMap<SharedKey, Version>;
+pub(crate) type LiveKeys = OrdMap<SharedKey, Version>;
 
 /// One key if `end` is empty, all from the key on if it is `\0`, else those from the key up to but without `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +47,13 @@ impl<'a> Span<'a> {
     }
 
     /// Its versions, in the order of keys.
-    pub(crate) fn within<'l>(self, live: &'l Live) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
-        let is_one = self.end.is_empty();
-        let one = is_one.then(|| live.get(self.key)).flatten();
-        let many = (!is_one && !self.is_empty())
+    pub(crate) fn within<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
+        let is_single = self.end.is_empty();
+        let single = is_single.then(|| live.get(self.key)).flatten();
+        let many = (!is_single && !self.is_empty())
             .then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper())));
-        one.into_iter()
+        single
+            .into_iter()
             .chain(many.into_iter().flatten().map(|(_, version)| version))
     }
 }

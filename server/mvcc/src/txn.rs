@@ -1,8 +1,8 @@
 //! Transactions: decide by the state before the first write, find every failure, then write. A lone put or delete is one too.
 
-use crate::keyspace::{Keyspace, Step};
+use crate::keyspace::{Keyspace, PendingRevision};
 use crate::span::Span;
-use crate::version::{Fields, Version};
+use crate::version::{Version, VersionFields};
 use berth_etcd3::kv::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Operation, PutRequest,
     PutResponse, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
@@ -15,16 +15,16 @@ const OPERATION_BYTES: u64 = 32;
 
 /// What a transaction did.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct TxnOutcome {
     /// Whether all conditions held.
     pub succeeded: bool,
     /// For each operation that ran: the revision after it, and its answer.
-    pub answers: Vec<(i64, Answer)>,
+    pub results: Vec<(i64, OpResult)>,
 }
 
 /// What an operation did.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum OpResult {
     /// The state that a range saw. Only the member that answers reads it, and not on the thread that applies the log.
     Range(Box<(Keyspace, RangeRequest)>),
     /// What a put replaced, if it asked for that.
@@ -32,26 +32,26 @@ pub enum Answer {
     /// How many keys a delete took, and which if it asked for that.
     Delete(usize, Vec<Version>),
     /// A transaction within.
-    Txn(Outcome),
+    Txn(TxnOutcome),
 }
 
 /// The operations that a transaction runs.
-struct Plan<'a> {
+struct TxnPlan<'a> {
     succeeded: bool,
     /// Each with the plan of the transaction that it is, if it is one.
-    operations: Vec<(Operation<'a>, Option<Plan<'a>>)>,
+    operations: Vec<(Operation<'a>, Option<TxnPlan<'a>>)>,
 }
 
 impl Keyspace {
     /// Runs a transaction that [`crate::check_txn`] has passed. One that fails changes nothing.
-    pub fn txn(&mut self, txn: &TxnRequest) -> Result<Outcome, Error> {
+    pub fn txn(&mut self, txn: &TxnRequest) -> Result<TxnOutcome, Error> {
         let plan = self.plan(txn)?;
         self.counts.txns += 1;
-        Ok(self.step(|keyspace, step| keyspace.run(plan, step)))
+        Ok(self.write_txn(|keyspace, step| keyspace.run(plan, step)))
     }
 
-    fn plan<'a>(&self, txn: &'a TxnRequest) -> Result<Plan<'a>, Error> {
-        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
+    fn plan<'a>(&self, txn: &'a TxnRequest) -> Result<TxnPlan<'a>, Error> {
+        let succeeded = txn.compare.iter().all(|compare| self.evaluate_compare(compare));
         let list = if succeeded { &txn.success } else { &txn.failure };
         let planned = |operation| {
             match operation {
@@ -63,7 +63,7 @@ impl Keyspace {
             Ok((operation, None))
         };
         let operations = list.iter().filter_map(RequestOp::operation).map(planned);
-        Ok(Plan {
+        Ok(TxnPlan {
             succeeded,
             operations: operations.collect::<Result<_, Error>>()?,
         })
@@ -80,74 +80,74 @@ impl Keyspace {
     }
 
     /// A missing key counts as zeros, but it has no value that could be compared.
-    fn holds(&self, compare: &Compare) -> bool {
+    fn evaluate_compare(&self, compare: &Compare) -> bool {
         let mut versions = self
             .within(Span::new(&compare.key, &compare.range_end))
             .peekable();
         if versions.peek().is_none() {
-            return compare.target != CompareTarget::Value as i32 && compares(compare, None);
+            return compare.target != CompareTarget::Value as i32 && compare_matches(compare, None);
         }
-        versions.all(|version| compares(compare, Some(version)))
+        versions.all(|version| compare_matches(compare, Some(version)))
     }
 
-    fn run(&mut self, plan: Plan<'_>, step: &mut Step) -> Outcome {
-        let mut answers = Vec::with_capacity(plan.operations.len());
+    fn run(&mut self, plan: TxnPlan<'_>, step: &mut PendingRevision) -> TxnOutcome {
+        let mut results = Vec::with_capacity(plan.operations.len());
         for (operation, nested) in plan.operations {
-            let answer = match (operation, nested) {
-                (Operation::Range(range), _) => Answer::Range(Box::new((self.clone(), range.clone()))),
+            let result = match (operation, nested) {
+                (Operation::Range(range), _) => OpResult::Range(Box::new((self.clone(), range.clone()))),
                 (Operation::Put(put), _) => self.put(put, step),
                 (Operation::Delete(delete), _) => self.delete(delete, step),
-                (Operation::Txn(_), Some(nested)) => Answer::Txn(self.run(nested, step)),
+                (Operation::Txn(_), Some(nested)) => OpResult::Txn(self.run(nested, step)),
                 (Operation::Txn(_), None) => continue,
             };
-            answers.push((self.revision, answer));
+            results.push((self.revision, result));
         }
-        Outcome {
+        TxnOutcome {
             succeeded: plan.succeeded,
-            answers,
+            results,
         }
     }
 
-    fn put(&mut self, put: &PutRequest, step: &mut Step) -> Answer {
+    fn put(&mut self, put: &PutRequest, step: &mut PendingRevision) -> OpResult {
         self.counts.puts += 1;
         let old = self.get(&put.key);
-        let fields = Fields {
+        let fields = VersionFields {
             key: old.map_or_else(|| put.key[..].into(), Version::shared_key),
-            created: old.map_or(step.revision, Version::created),
+            created: old.map_or(step.revision, Version::create_revision),
             modified: step.revision,
             number: old.map_or(0, Version::number) + 1,
             lease: old.filter(|_| put.ignore_lease).map_or(put.lease, Version::lease),
-            order: step.next_order(),
+            sub_revision: step.next_sub_revision(),
         };
         let version = match old.filter(|_| put.ignore_value) {
             Some(old) => old.with_same_value(fields),
             None => Version::new(fields, &put.value),
         };
-        Answer::Put(self.record(version).filter(|_| put.prev_kv))
+        OpResult::Put(self.record(version).filter(|_| put.prev_kv))
     }
 
-    fn delete(&mut self, delete: &DeleteRangeRequest, step: &mut Step) -> Answer {
+    fn delete(&mut self, delete: &DeleteRangeRequest, step: &mut PendingRevision) -> OpResult {
         self.counts.deletes += 1;
         let span = Span::new(&delete.key, &delete.range_end);
-        let gone: Vec<Version> = self.within(span).cloned().collect();
-        for version in &gone {
+        let deleted: Vec<Version> = self.within(span).cloned().collect();
+        for version in &deleted {
             self.record(Version::tombstone(
                 version.shared_key(),
                 step.revision,
-                step.next_order(),
+                step.next_sub_revision(),
             ));
         }
-        Answer::Delete(gone.len(), if delete.prev_kv { gone } else { Vec::new() })
+        OpResult::Delete(deleted.len(), if delete.prev_kv { deleted } else { Vec::new() })
     }
 }
 
-fn compares(compare: &Compare, version: Option<&Version>) -> bool {
+fn compare_matches(compare: &Compare, version: Option<&Version>) -> bool {
     let numbers =
-        |of: fn(&Version) -> i64, wanted: Option<i64>| version.map_or(0, of).cmp(&wanted.unwrap_or(0));
+        |of: fn(&Version) -> i64, expected: Option<i64>| version.map_or(0, of).cmp(&expected.unwrap_or(0));
     let order = match CompareTarget::of(compare.target) {
         Some(CompareTarget::Version) => numbers(Version::number, compare.version),
-        Some(CompareTarget::Create) => numbers(Version::created, compare.create_revision),
-        Some(CompareTarget::Mod) => numbers(Version::modified, compare.mod_revision),
+        Some(CompareTarget::Create) => numbers(Version::create_revision, compare.create_revision),
+        Some(CompareTarget::Mod) => numbers(Version::mod_revision, compare.mod_revision),
         Some(CompareTarget::Lease) => numbers(Version::lease, compare.lease),
         Some(CompareTarget::Value) => {
             let value = version.map(Version::value).unwrap_or_default();
@@ -164,40 +164,40 @@ fn compares(compare: &Compare, version: Option<&Version>) -> bool {
     }
 }
 
-impl Outcome {
-    /// Whether [`Outcome::response`] takes only some microseconds.
-    pub fn is_short(&self) -> bool {
-        self.answers.iter().all(|(_, answer)| match answer {
-            Answer::Range(read) => read.0.is_short(&read.1),
-            Answer::Put(_) => true,
-            Answer::Delete(_, gone) => gone.len() <= 1_000,
-            Answer::Txn(nested) => nested.answers.len() <= 1 && nested.is_short(),
+impl TxnOutcome {
+    /// Whether [`TxnOutcome::response`] takes only some microseconds.
+    pub fn is_cheap(&self) -> bool {
+        self.results.iter().all(|(_, result)| match result {
+            OpResult::Range(read) => read.0.is_cheap_range(&read.1),
+            OpResult::Put(_) => true,
+            OpResult::Delete(_, deleted) => deleted.len() <= 1_000,
+            OpResult::Txn(nested) => nested.results.len() <= 1 && nested.is_cheap(),
         })
     }
 
     /// About the bytes that its response takes in memory. Each key or change that its ranges visit uses up one of `steps`.
     pub fn response_bytes(&self, steps: &mut u64) -> Result<u64, Error> {
-        let bytes = self.answers.iter().map(|(_, answer)| match answer {
-            Answer::Range(read) => {
-                let found = read.0.range(&read.1)?;
-                *steps = steps.checked_sub(found.steps).ok_or(Error::TooMuchWork)?;
-                Ok(found.bytes())
+        let bytes = self.results.iter().map(|(_, result)| match result {
+            OpResult::Range(read) => {
+                let range = read.0.range(&read.1)?;
+                *steps = steps.checked_sub(range.steps).ok_or(Error::TooMuchWork)?;
+                Ok(range.bytes())
             }
-            Answer::Put(previous) => Ok(previous.as_ref().map_or(0, Version::bytes)),
-            Answer::Delete(_, gone) => Ok(gone.iter().map(Version::bytes).sum()),
-            Answer::Txn(nested) => nested.response_bytes(steps),
+            OpResult::Put(previous) => Ok(previous.as_ref().map_or(0, Version::bytes)),
+            OpResult::Delete(_, deleted) => Ok(deleted.iter().map(Version::bytes).sum()),
+            OpResult::Txn(nested) => nested.response_bytes(steps),
         });
-        Ok(bytes.sum::<Result<u64, Error>>()? + self.answers.len() as u64 * OPERATION_BYTES)
+        Ok(bytes.sum::<Result<u64, Error>>()? + self.results.len() as u64 * OPERATION_BYTES)
     }
 
     /// As the client sees it. Headers within have nothing but the revision, and that of a nested transaction not even this.
     pub fn response(self, header: ResponseHeader) -> Result<TxnResponse, Error> {
-        let responses = self.answers.into_iter().map(|(revision, answer)| {
+        let responses = self.results.into_iter().map(|(revision, result)| {
             let header = ResponseHeader {
                 revision,
                 ..ResponseHeader::default()
             };
-            answer.response(header)
+            result.response(header)
         });
         Ok(TxnResponse {
             header: Some(header),
@@ -207,27 +207,27 @@ impl Outcome {
     }
 }
 
-impl Answer {
+impl OpResult {
     fn response(self, header: ResponseHeader) -> Result<ResponseOp, Error> {
         let mut response = ResponseOp::default();
         match self {
-            Answer::Range(read) => {
+            OpResult::Range(read) => {
                 response.response_range = Some(Box::new(read.0.range(&read.1)?.response(header)));
             }
-            Answer::Put(previous) => {
+            OpResult::Put(previous) => {
                 response.response_put = Some(Box::new(PutResponse {
                     header: Some(header),
                     prev_kv: previous.as_ref().map(Version::message),
                 }));
             }
-            Answer::Delete(count, gone) => {
+            OpResult::Delete(count, deleted) => {
                 response.response_delete_range = Some(Box::new(DeleteRangeResponse {
                     header: Some(header),
                     deleted: i64::try_from(count).unwrap_or(i64::MAX),
-                    prev_kvs: gone.iter().map(Version::message).collect(),
+                    prev_kvs: deleted.iter().map(Version::message).collect(),
                 }));
             }
-            Answer::Txn(nested) => {
+            OpResult::Txn(nested) => {
                 response.response_txn = Some(Box::new(nested.response(ResponseHeader::default())?));
             }
         }

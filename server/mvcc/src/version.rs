@@ -17,9 +17,9 @@ pub struct Version(ThinArc<Header, u8>);
 
 #[derive(Debug)]
 struct Header {
-    fields: Fields,
+    fields: VersionFields,
     /// The earlier version that holds the value, if this one does not.
-    value_of: Option<Version>,
+    value_owner: Option<Version>,
 }
 
 impl PartialEq for Version {
@@ -32,60 +32,63 @@ impl Eq for Version {}
 
 /// All of a version but its value, which follows in the same allocation.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Fields {
+pub(crate) struct VersionFields {
     pub(crate) key: SharedKey,
     pub(crate) created: i64,
     pub(crate) modified: i64,
     pub(crate) number: i64,
     pub(crate) lease: i64,
-    pub(crate) order: u32,
+    pub(crate) sub_revision: u32,
 }
 
 /// Lends a value to [`Bytes`].
-struct ValueOf(Version);
+struct ValueRef(Version);
 
-impl AsRef<[u8]> for ValueOf {
+impl AsRef<[u8]> for ValueRef {
     fn as_ref(&self) -> &[u8] {
         self.0.value()
     }
 }
 
 impl Version {
-    pub(crate) fn new(fields: Fields, value: &[u8]) -> Version {
+    pub(crate) fn new(fields: VersionFields, value: &[u8]) -> Version {
         Version(ThinArc::from_header_and_slice(
             Header {
                 fields,
-                value_of: None,
+                value_owner: None,
             },
             value,
         ))
     }
 
     /// A later version with the same value, which it shares: `ignore_value` makes one from a request of ten bytes.
-    pub(crate) fn with_same_value(&self, fields: Fields) -> Version {
+    pub(crate) fn with_same_value(&self, fields: VersionFields) -> Version {
         if self.value().len() < MIN_SHARED_BYTES {
             return Version::new(fields, self.value());
         }
-        let value_of = Some(self.value_holder().clone());
-        Version(ThinArc::from_header_and_slice(Header { fields, value_of }, &[]))
+        let value_owner = Some(self.value_holder().clone());
+        Version(ThinArc::from_header_and_slice(
+            Header { fields, value_owner },
+            &[],
+        ))
     }
 
     fn value_holder(&self) -> &Version {
-        self.0.header.header.value_of.as_ref().unwrap_or(self)
+        self.0.header.header.value_owner.as_ref().unwrap_or(self)
     }
 
-    fn fields(&self) -> &Fields {
+    fn fields(&self) -> &VersionFields {
         &self.0.header.header.fields
     }
 
     pub(crate) fn tombstone(key: SharedKey, modified: i64, order: u32) -> Version {
-        let fields = Fields {
+        let fields = VersionFields {
             key,
             created: 0,
             modified,
             number: 0,
             lease: 0,
-            order,
+            sub_revision: order,
         };
         Version::new(fields, &[])
     }
@@ -105,18 +108,18 @@ impl Version {
     }
 
     /// `create_revision`.
-    pub fn created(&self) -> i64 {
+    pub fn create_revision(&self) -> i64 {
         self.fields().created
     }
 
     /// `mod_revision`.
-    pub fn modified(&self) -> i64 {
+    pub fn mod_revision(&self) -> i64 {
         self.fields().modified
     }
 
     /// Its place among the changes of its revision, from 0: etcd's sub revision.
-    pub fn order(&self) -> u32 {
-        self.fields().order
+    pub fn sub_revision(&self) -> u32 {
+        self.fields().sub_revision
     }
 
     /// `version`: how often the key was written since it was created.
@@ -142,7 +145,7 @@ impl Version {
     /// As clients see it. Key and value are not copied.
     pub fn message(&self) -> KeyValue {
         KeyValue {
-            value: Bytes::from_owner(ValueOf(self.clone())),
+            value: Bytes::from_owner(ValueRef(self.clone())),
             ..self.message_without_value()
         }
     }
@@ -160,11 +163,16 @@ impl Version {
 
     /// Different, all but certainly, for different versions.
     pub(crate) fn digest(&self) -> u64 {
-        let numbers = [self.created(), self.modified(), self.number(), self.lease()];
+        let numbers = [
+            self.create_revision(),
+            self.mod_revision(),
+            self.number(),
+            self.lease(),
+        ];
         let hash = numbers
             .into_iter()
             .map(i64::cast_unsigned)
-            .fold(self.order().into(), mix);
+            .fold(self.sub_revision().into(), mix);
         [self.key(), self.value()].into_iter().fold(hash, |hash, bytes| {
             let (words, rest) = bytes.as_chunks::<8>();
             let words = words.iter().map(|word| u64::from_le_bytes(*word));

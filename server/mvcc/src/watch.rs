@@ -11,25 +11,25 @@ use crate::keyspace::Keyspace;
 use crate::span::Span;
 use crate::version::Version;
 use berth_etcd3::Bytes;
-use feed::{Feed, Order, Run};
-use index::Index;
+use feed::{BatchRequest, ChangeBatch, Feed};
+use index::FeedIndex;
 use slab::Slab;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use summary::Summary;
+use summary::HistorySummary;
 
 /// Changes that one call looks through for a watch that is behind, before it stops at the end of a revision.
 const MAX_SCANNED: usize = 1_024;
 
 /// Bytes of compacted changes that all queues may keep for their readers. Beyond that, the compaction overtakes those.
-const MAX_KEPT_BYTES: u64 = 16 << 20;
+const MAX_RETAINED_BYTES: u64 = 16 << 20;
 
 /// The work of handing changes to their feeds at a time. Beyond it the watches find them, outside of the event loop.
-const MAX_STEPS: usize = 16 << 20;
+const MAX_DISPATCH_STEPS: usize = 16 << 20;
 
 /// What a watch wants to hear of.
 #[derive(Clone, Debug, Default)]
-pub struct Interest {
+pub struct WatchSpec {
     /// The first key.
     pub key: Bytes,
     /// `range_end`.
@@ -42,7 +42,7 @@ pub struct Interest {
     pub no_deletes: bool,
 }
 
-impl Interest {
+impl WatchSpec {
     /// Its keys.
     pub fn span(&self) -> Span<'_> {
         Span::new(&self.key, &self.end)
@@ -53,13 +53,13 @@ impl Interest {
         !self.end.is_empty() && berth_etcd3::kv::prefix_end(&self.key) != self.end
     }
 
-    fn wants(&self, version: &Version) -> bool {
+    fn accepts(&self, version: &Version) -> bool {
         let is_filtered = if version.is_tombstone() {
             self.no_deletes
         } else {
             self.no_puts
         };
-        !is_filtered && version.modified() >= self.start
+        !is_filtered && version.mod_revision() >= self.start
     }
 }
 
@@ -79,16 +79,16 @@ pub struct Batch {
     /// There is more, and nobody will say so.
     pub more: bool,
     /// How many watches got the last change of this one's span; 0 if it is behind.
-    pub audience: usize,
+    pub fanout: usize,
 }
 
 /// A compaction at this revision took changes that a watch has not had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Overtaken(pub i64);
+pub struct WatchCompacted(pub i64);
 
 /// Where a watch finds its next changes.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum WatchCursor {
     /// It has had all.
     Idle,
     /// It joined its feed at this revision. If the feed does not serve that any more, it is behind.
@@ -99,10 +99,10 @@ enum Place {
 
 #[derive(Debug)]
 struct Watch<T> {
-    interest: Interest,
+    spec: WatchSpec,
     owner: T,
     feed: usize,
-    place: Place,
+    cursor: WatchCursor,
 }
 
 /// All watches of a member. `T` tells who owns one.
@@ -111,8 +111,8 @@ pub struct Watches<T> {
     keyspace: Arc<Keyspace>,
     slots: Slab<Watch<T>>,
     feeds: Slab<Feed>,
-    index: Index,
-    summary: Summary,
+    index: FeedIndex,
+    summary: HistorySummary,
 }
 
 impl<T> Watches<T> {
@@ -122,8 +122,8 @@ impl<T> Watches<T> {
             keyspace,
             slots: Slab::new(),
             feeds: Slab::new(),
-            index: Index::default(),
-            summary: Summary::default(),
+            index: FeedIndex::default(),
+            summary: HistorySummary::default(),
         }
     }
 
@@ -147,31 +147,31 @@ impl<T> Watches<T> {
         let (mut behind, mut waiting) = (0, 0);
         for (_, watch) in &self.slots {
             let feed = &self.feeds[watch.feed];
-            match watch.place {
-                Place::Idle => {}
-                Place::Queued(from) if feed.serves(from) => waiting += feed.since(from).len(),
-                Place::Queued(_) | Place::Behind(_) => behind += 1,
+            match watch.cursor {
+                WatchCursor::Idle => {}
+                WatchCursor::Queued(from) if feed.serves(from) => waiting += feed.since(from).len(),
+                WatchCursor::Queued(_) | WatchCursor::Behind(_) => behind += 1,
             }
         }
         (behind, waiting)
     }
 
     /// Opens a watch. Its owner calls [`Watches::take`] once without being told to.
-    pub fn open(&mut self, interest: Interest, owner: T) -> WatchSlot {
-        let number = self.index.add(&interest, || self.feeds.insert(Feed::default()));
-        let feed = &mut self.feeds[number];
+    pub fn open(&mut self, spec: WatchSpec, owner: T) -> WatchSlot {
+        let feed_id = self.index.add(&spec, || self.feeds.insert(Feed::default()));
+        let feed = &mut self.feeds[feed_id];
         feed.watches += 1;
-        let place = if interest.start <= self.keyspace.revision() {
-            Place::Behind(interest.start)
+        let cursor = if spec.start <= self.keyspace.revision() {
+            WatchCursor::Behind(spec.start)
         } else {
-            feed.idle.insert(&interest, self.slots.vacant_key());
-            Place::Idle
+            feed.idle.insert(&spec, self.slots.vacant_key());
+            WatchCursor::Idle
         };
         WatchSlot(self.slots.insert(Watch {
-            interest,
+            spec,
             owner,
-            feed: number,
-            place,
+            feed: feed_id,
+            cursor,
         }))
     }
 
@@ -182,13 +182,13 @@ impl<T> Watches<T> {
         };
         let feed = &mut self.feeds[watch.feed];
         feed.watches -= 1;
-        feed.idle.remove(&watch.interest, slot);
-        if let Place::Queued(from) = watch.place {
+        feed.idle.remove(&watch.spec, slot);
+        if let WatchCursor::Queued(from) = watch.cursor {
             feed.leave(from);
         }
         if feed.watches == 0 {
             self.feeds.remove(watch.feed);
-            self.index.remove(&watch.interest);
+            self.index.remove(&watch.spec);
         }
     }
 
@@ -202,23 +202,23 @@ impl<T> Watches<T> {
         if self.count() == 0 || next > keyspace.revision() {
             return;
         }
-        let changes = keyspace.history.len() - keyspace.history.place(next);
-        if next < keyspace.compacted() || changes.saturating_mul(self.index.steps()) > MAX_STEPS {
-            return self.jump(next, wake);
+        let changes = keyspace.history.len() - keyspace.history.position(next);
+        if next < keyspace.compacted() || changes.saturating_mul(self.index.steps()) > MAX_DISPATCH_STEPS {
+            return self.mark_all_behind(next, wake);
         }
-        let mut concerned = Vec::new();
+        let mut matching = Vec::new();
         for change in keyspace.changes_since(next) {
-            concerned.clear();
-            concerned.extend(self.index.find(change.version.key()));
-            let audience = concerned.iter().map(|feed| self.feeds[*feed].watches).sum();
-            for feed in &concerned {
-                let (feed, revision) = (&mut self.feeds[*feed], change.version.modified());
-                for slot in feed.idle.take(&change.version) {
+            matching.clear();
+            matching.extend(self.index.find(change.version.key()));
+            let fanout = matching.iter().map(|feed| self.feeds[*feed].watches).sum();
+            for feed in &matching {
+                let (feed, revision) = (&mut self.feeds[*feed], change.version.mod_revision());
+                for slot in feed.idle.take_matching(&change.version) {
                     let watch = &mut self.slots[slot];
-                    watch.place = feed.join(revision);
+                    watch.cursor = feed.join(revision);
                     wake(&watch.owner);
                 }
-                feed.audience = audience;
+                feed.fanout = fanout;
                 feed.push(change);
             }
         }
@@ -230,106 +230,110 @@ impl<T> Watches<T> {
         let kept = self
             .feeds
             .iter()
-            .map(|(number, feed)| (feed.bytes_through(revision), number));
+            .map(|(feed_id, feed)| (feed.bytes_through(revision), feed_id));
         let mut kept: Vec<(u64, usize)> = kept.filter(|(bytes, _)| *bytes > 0).collect();
         kept.sort_unstable();
         let mut total = 0;
-        for (bytes, number) in kept {
+        for (bytes, feed_id) in kept {
             total += bytes;
-            if total > MAX_KEPT_BYTES {
-                self.feeds[number].drop_through(revision);
+            if total > MAX_RETAINED_BYTES {
+                self.feeds[feed_id].drop_through(revision);
             }
         }
     }
 
     /// No watch is told of the revisions from `next` on: they came in a snapshot, or are too many. Each reads the history.
-    fn jump(&mut self, next: i64, mut wake: impl FnMut(&T)) {
+    fn mark_all_behind(&mut self, next: i64, mut wake: impl FnMut(&T)) {
         for (_, feed) in &mut self.feeds {
-            feed.interrupt();
+            feed.drop_all_readers();
             for slot in feed.idle.take_all() {
                 let watch = &mut self.slots[slot];
-                watch.place = Place::Behind(next.max(watch.interest.start));
+                watch.cursor = WatchCursor::Behind(next.max(watch.spec.start));
                 wake(&watch.owner);
             }
         }
     }
 
-    /// The next changes of a watch: as many whole revisions as have `most_bytes`, and at least one.
-    pub fn take(&mut self, WatchSlot(slot): WatchSlot, most_bytes: u64) -> Result<Batch, Overtaken> {
+    /// The next changes of a watch: as many whole revisions as have `max_bytes`, and at least one.
+    pub fn next_batch(
+        &mut self,
+        WatchSlot(slot): WatchSlot,
+        max_bytes: u64,
+    ) -> Result<Batch, WatchCompacted> {
         let keyspace = &self.keyspace;
         let mut batch = Batch {
             changes: Arc::default(),
             bytes: 0,
             through: keyspace.revision(),
             more: false,
-            audience: 0,
+            fanout: 0,
         };
         let Some(watch) = self.slots.get_mut(slot) else {
             return Ok(batch);
         };
-        let (feed, interest) = (&mut self.feeds[watch.feed], &watch.interest);
+        let (feed, spec) = (&mut self.feeds[watch.feed], &watch.spec);
         let next;
-        match watch.place {
-            Place::Idle => return Ok(batch),
-            Place::Queued(from) if feed.serves(from) => {
-                let order = Order {
+        match watch.cursor {
+            WatchCursor::Idle => return Ok(batch),
+            WatchCursor::Queued(from) if feed.serves(from) => {
+                let request = BatchRequest {
                     from,
-                    no_puts: interest.no_puts,
-                    no_deletes: interest.no_deletes,
-                    most_bytes,
+                    no_puts: spec.no_puts,
+                    no_deletes: spec.no_deletes,
+                    max_bytes,
                 };
-                let wants = |version: &Version| interest.wants(version);
-                (batch.changes, batch.bytes, next) =
-                    feed.run(order, |feed| fill(feed.since(from), wants, most_bytes));
-                batch.audience = feed.audience;
-                watch.place = next.map_or(Place::Idle, |next| feed.join(next));
+                let accepts = |version: &Version| spec.accepts(version);
+                (batch.changes, batch.bytes, next) = feed.batch(request, |feed| {
+                    collect_batch(feed.since(from), accepts, max_bytes)
+                });
+                batch.fanout = feed.fanout;
+                watch.cursor = next.map_or(WatchCursor::Idle, |next| feed.join(next));
                 feed.leave(from);
             }
-            Place::Queued(from) | Place::Behind(from) if from < keyspace.compacted() => {
-                return Err(Overtaken(keyspace.compacted()));
+            WatchCursor::Queued(from) | WatchCursor::Behind(from) if from < keyspace.compacted() => {
+                return Err(WatchCompacted(keyspace.compacted()));
             }
-            Place::Queued(from) | Place::Behind(from) => {
-                let wants =
-                    |version: &Version| interest.span().contains(version.key()) && interest.wants(version);
-                (batch.changes, batch.bytes, next) = match self.summary.skip(keyspace, interest.span(), from)
-                {
+            WatchCursor::Queued(from) | WatchCursor::Behind(from) => {
+                let accepts =
+                    |version: &Version| spec.span().contains(version.key()) && spec.accepts(version);
+                (batch.changes, batch.bytes, next) = match self.summary.skip(keyspace, spec.span(), from) {
                     ControlFlow::Break(from) if from <= keyspace.revision() => {
                         (Arc::default(), 0, Some(from))
                     }
                     ControlFlow::Break(from) | ControlFlow::Continue(from) => {
-                        fill(keyspace.changes_since(from), wants, most_bytes)
+                        collect_batch(keyspace.changes_since(from), accepts, max_bytes)
                     }
                 };
-                watch.place = next.map_or(Place::Idle, Place::Behind);
+                watch.cursor = next.map_or(WatchCursor::Idle, WatchCursor::Behind);
             }
         }
         match next {
             Some(next) => (batch.through, batch.more) = (next - 1, true),
-            None => feed.idle.insert(interest, slot),
+            None => feed.idle.insert(spec, slot),
         }
         Ok(batch)
     }
 }
 
 /// Takes the wanted changes of whole revisions.
-fn fill<'a>(
+fn collect_batch<'a>(
     changes: impl Iterator<Item = &'a Change>,
-    wants: impl Fn(&Version) -> bool,
-    most_bytes: u64,
-) -> Run {
-    let (mut taken, mut revision, mut begins_at, mut bytes) = (Vec::new(), 0, 0, 0);
+    accepts: impl Fn(&Version) -> bool,
+    max_bytes: u64,
+) -> ChangeBatch {
+    let (mut taken, mut revision, mut revision_start, mut bytes) = (Vec::new(), 0, 0, 0);
     let mut earlier_bytes = 0;
     for (scanned, change) in changes.enumerate() {
-        if change.version.modified() != revision {
-            (revision, begins_at, earlier_bytes) = (change.version.modified(), taken.len(), bytes);
+        if change.version.mod_revision() != revision {
+            (revision, revision_start, earlier_bytes) = (change.version.mod_revision(), taken.len(), bytes);
             if scanned >= MAX_SCANNED {
                 return (taken.into(), earlier_bytes, Some(revision));
             }
         }
-        if wants(&change.version) {
+        if accepts(&change.version) {
             bytes += change.bytes();
-            if bytes > most_bytes && begins_at > 0 {
-                taken.truncate(begins_at);
+            if bytes > max_bytes && revision_start > 0 {
+                taken.truncate(revision_start);
                 return (taken.into(), earlier_bytes, Some(revision));
             }
             taken.push(change.clone());

@@ -5,7 +5,7 @@ use berth_etcd3::kv::{
     RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use berth_etcd3::{Bytes, Error};
-use berth_mvcc::{Builder, Interest, Keyspace, Overtaken, WatchSlot, Watches, check_txn};
+use berth_mvcc::{Builder, Keyspace, WatchCompacted, WatchSlot, WatchSpec, Watches, check_txn};
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,10 +43,10 @@ impl Model {
         self.events.push((after, before));
     }
 
-    fn delete(&mut self, keys: &mut Keys, is_meant: impl Fn(&KeyValue) -> bool) {
-        for gone in keys.clone().into_values().filter(is_meant) {
+    fn delete(&mut self, keys: &mut Keys, matches: impl Fn(&KeyValue) -> bool) {
+        for deleted in keys.clone().into_values().filter(matches) {
             let tombstone = KeyValue {
-                key: gone.key,
+                key: deleted.key,
                 mod_revision: self.revision() + 1,
                 ..KeyValue::default()
             };
@@ -165,17 +165,17 @@ fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
         1..8 => assert_eq!(keyspace.grant(lease, 5).is_ok(), model.leases.insert(lease)),
         8..11 => {
             assert_eq!(keyspace.revoke(lease).is_ok(), model.leases.remove(&lease));
-            let ended = model.step(|model, keys| {
+            let revoked = model.step(|model, keys| {
                 model.delete(keys, |kv| kv.lease == lease);
                 Ok(())
             });
-            assert_eq!(ended, Ok(()));
+            assert_eq!(revoked, Ok(()));
         }
         _ => {
             let txn = random_txn(rng);
             if check_txn(&txn, 128).is_ok() {
-                let wanted = model.step(|model, keys| model.txn(&txn, keys));
-                assert_eq!(keyspace.txn(&txn).map(drop), wanted);
+                let expected = model.step(|model, keys| model.txn(&txn, keys));
+                assert_eq!(keyspace.txn(&txn).map(drop), expected);
             }
         }
     }
@@ -198,13 +198,13 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
         range_end,
         ..RangeRequest::default()
     };
-    let found = keyspace
+    let actual = keyspace
         .range(&range)
-        .map(|found| (found.count, found.more, found.collect::<Vec<_>>()));
+        .map(|actual| (actual.count, actual.more, actual.collect::<Vec<_>>()));
     if range.revision > model.revision() {
-        return assert_eq!(found, Err(Error::FutureRevision));
+        return assert_eq!(actual, Err(Error::FutureRevision));
     } else if range.revision < model.compacted {
-        return assert_eq!(found, Err(Error::Compacted));
+        return assert_eq!(actual, Err(Error::Compacted));
     }
     let keys = model.at(range.revision).values().cloned();
     let mut kvs: Vec<KeyValue> = keys
@@ -214,7 +214,7 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
     let count = i64::try_from(kvs.len()).expect("few");
     let more = (1..count).contains(&range.limit);
     kvs.truncate(usize::try_from(if more { range.limit } else { count }).expect("few"));
-    assert_eq!(found, Ok((count, more, kvs)), "{range:?}");
+    assert_eq!(actual, Ok((count, more, kvs)), "{range:?}");
 }
 
 fn rebuilt(keyspace: &Keyspace) -> Keyspace {
@@ -225,31 +225,31 @@ fn rebuilt(keyspace: &Keyspace) -> Keyspace {
     }
     for version in keyspace.versions() {
         builder
-            .version(&version.message(), version.order())
+            .version(&version.message(), version.sub_revision())
             .expect("a version");
     }
     builder.finish()
 }
 
 /// Takes the next changes of a watch that has had all before `next`; false if it has ended.
-fn take(
+fn check_next_batch(
     watches: &mut Watches<()>,
-    (slot, interest, next): &mut (WatchSlot, Interest, i64),
+    (slot, spec, next): &mut (WatchSlot, WatchSpec, i64),
     model: &Model,
 ) -> bool {
-    let batch = match watches.take(*slot, 2_000) {
+    let batch = match watches.next_batch(*slot, 2_000) {
         Ok(batch) => batch,
-        Err(Overtaken(at)) => {
+        Err(WatchCompacted(at)) => {
             assert!(at == model.compacted && *next < at);
             watches.close(*slot);
             return false;
         }
     };
-    let wanted = model.events.iter().filter(|(kv, _)| {
-        (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &interest.key, &interest.end)
+    let expected = model.events.iter().filter(|(kv, _)| {
+        (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &spec.key, &spec.end)
     });
-    assert_eq!(batch.changes.len(), wanted.clone().count());
-    for (change, (after, before)) in batch.changes.iter().zip(wanted) {
+    assert_eq!(batch.changes.len(), expected.clone().count());
+    for (change, (after, before)) in batch.changes.iter().zip(expected) {
         let event = change.event(true);
         assert_eq!(event.kv.as_ref(), Some(after));
         assert!(event.prev_kv == *before || event.prev_kv.is_none() && after.mod_revision <= model.compacted);
@@ -260,7 +260,7 @@ fn take(
 }
 
 #[test]
-fn writes_old_reads_watches_and_snapshots_agree_with_the_model() {
+fn writes_historical_reads_watches_and_snapshots_match_the_model() {
     for seed in 0..12 {
         let rng = &mut Rng::with_seed(seed);
         let mut keyspace = Keyspace::default();
@@ -286,16 +286,16 @@ fn writes_old_reads_watches_and_snapshots_agree_with_the_model() {
                 continue;
             }
             watches.advance(&Arc::new(keyspace.clone()), |()| {});
-            open.retain_mut(|watch| rng.u8(..8) > 0 || take(&mut watches, watch, &model));
+            open.retain_mut(|watch| rng.u8(..8) > 0 || check_next_batch(&mut watches, watch, &model));
             if open.len() < 8 {
                 let ((key, end), start) = (span(rng), rng.i64(model.compacted.max(1)..model.revision() + 5));
-                let interest = Interest {
+                let spec = WatchSpec {
                     key,
                     end,
                     start,
-                    ..Interest::default()
+                    ..WatchSpec::default()
                 };
-                open.push((watches.open(interest.clone(), ()), interest, start));
+                open.push((watches.open(spec.clone(), ()), spec, start));
             }
         }
         assert!(
@@ -323,11 +323,11 @@ fn delete_all(keyspace: &mut Keyspace) {
 }
 
 #[test]
-fn a_long_list_comes_whole_and_ends_at_its_limit() {
+fn large_range_is_complete_and_respects_its_limit() {
     let mut keyspace = Keyspace::default();
     (0..1_000).for_each(|number| put(&mut keyspace, format!("k{number:04}")));
     put(&mut keyspace, "z".to_owned());
-    for (limit, wanted) in [(0, 1_000), (256, 256), (257, 257), (512, 512), (2_000, 1_000)] {
+    for (limit, expected) in [(0, 1_000), (256, 256), (257, 257), (512, 512), (2_000, 1_000)] {
         let range = RangeRequest {
             key: "k".into(),
             range_end: "l".into(),
@@ -336,22 +336,22 @@ fn a_long_list_comes_whole_and_ends_at_its_limit() {
         };
         let keys = keyspace.range(&range).unwrap().map(|kv| kv.key);
         assert!(
-            keys.eq((0..wanted).map(|number| format!("k{number:04}"))),
+            keys.eq((0..expected).map(|number| format!("k{number:04}"))),
             "limit {limit}"
         );
     }
 }
 
 #[test]
-fn a_watch_that_nobody_reads_falls_behind_and_misses_nothing() {
+fn unread_watch_lags_but_misses_no_events() {
     let mut keyspace = Keyspace::default();
     let mut watches = Watches::new(Arc::new(keyspace.clone()));
     let slot = watches.open(
-        Interest {
+        WatchSpec {
             key: "k".into(),
             end: "l".into(),
             start: 2,
-            ..Interest::default()
+            ..WatchSpec::default()
         },
         (),
     );
@@ -360,7 +360,7 @@ fn a_watch_that_nobody_reads_falls_behind_and_misses_nothing() {
     let mut woken = 0;
     watches.advance(&Arc::new(keyspace), |()| woken += 1);
     assert_eq!((woken, watches.backlog()), (1, (1, 0)));
-    let batches = std::iter::repeat_with(|| watches.take(slot, 1 << 20).unwrap().changes.len());
+    let batches = std::iter::repeat_with(|| watches.next_batch(slot, 1 << 20).unwrap().changes.len());
     let sizes: Vec<usize> = batches.take_while(|size| *size > 0).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 5_000);
     assert!(
@@ -372,23 +372,23 @@ fn a_watch_that_nobody_reads_falls_behind_and_misses_nothing() {
 /// A watch of the keys `k…`, which takes only when it was woken or was told of more.
 struct Reader {
     slot: WatchSlot,
-    interest: Interest,
+    spec: WatchSpec,
     /// The revisions that it has had.
-    had: Vec<i64>,
+    received: Vec<i64>,
     is_due: bool,
 }
 
 impl Reader {
-    fn take(&mut self, watches: &mut Watches<usize>, most_bytes: u64) {
-        let batch = watches.take(self.slot, most_bytes).expect("no compaction");
-        self.had
-            .extend(batch.changes.iter().map(|change| change.version.modified()));
+    fn take(&mut self, watches: &mut Watches<usize>, max_bytes: u64) {
+        let batch = watches.next_batch(self.slot, max_bytes).expect("no compaction");
+        self.received
+            .extend(batch.changes.iter().map(|change| change.version.mod_revision()));
         self.is_due = batch.more;
     }
 }
 
 #[test]
-fn watches_of_one_span_miss_nothing_at_any_pace() {
+fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
     for seed in 0..8 {
         let (mut rng, mut keyspace) = (Rng::with_seed(seed), Keyspace::default());
         let (mut watches, mut readers) = (Watches::new(Arc::new(keyspace.clone())), Vec::<Reader>::new());
@@ -396,18 +396,18 @@ fn watches_of_one_span_miss_nothing_at_any_pace() {
         let (mut changes, mut fell_behind) = (Vec::new(), false);
         for round in 0..400 {
             if round % 20 == 0 {
-                let interest = Interest {
+                let spec = WatchSpec {
                     key: "k".into(),
                     end: "l".into(),
                     start: (keyspace.revision() + rng.i64(-2..5)).max(1),
                     no_puts: rng.u8(..4) == 0,
                     no_deletes: rng.u8(..4) == 0,
                 };
-                let (slot, had) = (watches.open(interest.clone(), readers.len()), Vec::new());
+                let (slot, received) = (watches.open(spec.clone(), readers.len()), Vec::new());
                 readers.push(Reader {
                     slot,
-                    interest,
-                    had,
+                    spec,
+                    received,
                     is_due: true,
                 });
             }
@@ -438,19 +438,19 @@ fn watches_of_one_span_miss_nothing_at_any_pace() {
             while reader.is_due {
                 reader.take(&mut watches, 1 << 20);
             }
-            let Interest {
+            let WatchSpec {
                 start,
                 no_puts,
                 no_deletes,
                 ..
-            } = reader.interest;
-            let wanted = changes
+            } = reader.spec;
+            let expected = changes
                 .iter()
                 .filter(|(at, deletes)| *at >= start && !if *deletes { no_deletes } else { no_puts });
             assert!(
-                wanted.map(|(at, _)| at).eq(&reader.had),
+                expected.map(|(at, _)| at).eq(&reader.received),
                 "seed {seed}: {:?}",
-                reader.interest
+                reader.spec
             );
         }
         assert!(fell_behind && watches.backlog() == (0, 0), "seed {seed}");
@@ -467,12 +467,16 @@ fn a_compaction_at_a_delete_frees_its_keys_and_keeps_its_events() {
     assert_eq!(keyspace.bytes(), 0);
     let mut watches = Watches::new(Arc::new(keyspace));
     let slot = watches.open(
-        Interest {
+        WatchSpec {
             key: "k".into(),
             start: 3,
-            ..Interest::default()
+            ..WatchSpec::default()
         },
         (),
     );
-    assert!(watches.take(slot, 1).unwrap().changes[0].version.is_tombstone());
+    assert!(
+        watches.next_batch(slot, 1).unwrap().changes[0]
+            .version
+            .is_tombstone()
+    );
 }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// One client's addresses of IPv6 have at least so many first bits in common: it has all of such a network to choose from.
-const NETWORK_BITS: u32 = 64;
+const IPV6_PREFIX_BITS: u32 = 64;
 
 /// The connections of a port, by the address that they come from.
 #[derive(Debug)]
 pub(crate) struct AddressLimit {
-    most: usize,
+    max_per_address: usize,
     counts: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct AddressPermit {
 
 impl AddressLimit {
     /// So many connections of one address at most.
-    pub(crate) fn new(most: usize) -> AddressLimit {
+    pub(crate) fn new(max_per_address: usize) -> AddressLimit {
         AddressLimit {
-            most,
+            max_per_address,
             counts: Mutex::default(),
         }
     }
@@ -35,7 +35,7 @@ impl AddressLimit {
         let address = network(address);
         let mut counts = self.counts();
         let count = counts.get(&address).copied().unwrap_or(0);
-        if count >= self.most {
+        if count >= self.max_per_address {
             return None;
         }
         counts.insert(address, count + 1);
@@ -54,11 +54,11 @@ impl AddressLimit {
 impl Drop for AddressPermit {
     fn drop(&mut self) {
         let mut counts = self.address_limit.counts();
-        let left = counts.get(&self.address).map_or(0, |count| count - 1);
-        if left == 0 {
+        let remaining = counts.get(&self.address).map_or(0, |count| count - 1);
+        if remaining == 0 {
             counts.remove(&self.address);
         } else {
-            counts.insert(self.address, left);
+            counts.insert(self.address, remaining);
         }
     }
 }
@@ -68,7 +68,7 @@ fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => {
-            Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - NETWORK_BITS))).into()
+            Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - IPV6_PREFIX_BITS))).into()
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
-pub use restore::{Restore, RestoreError, Restored, restore};
+pub use restore::{RestoreError, RestoreOptions, RestoredMember, restore};
 
 use berth_store::{CHUNK_BYTES, Chunks, Store};
 use serde::{Deserialize, Serialize};
@@ -23,32 +23,32 @@ use sha2::{Digest as _, Sha256};
 
 /// Backups that are read at the same time; one more is refused with 503. Each keeps alive what the state was at its
 /// beginning, so that many of them, read slowly, could take much memory.
-pub(crate) const MAX_BACKUPS: usize = 2;
+pub(crate) const MAX_CONCURRENT_BACKUPS: usize = 2;
 
 const MAGIC: &[u8] = b"berth-backup 1\n";
 const MAGIC_ENCRYPTED: &[u8] = b"berth-backup 2\n";
 /// What the first line begins with in every version.
-const NAME: &[u8] = b"berth-backup ";
+const MAGIC_PREFIX: &[u8] = b"berth-backup ";
 
-const HEAD: u8 = b'H';
-const CHUNK: u8 = b'C';
-const END: u8 = b'E';
+const HEADER_FRAME: u8 = b'H';
+const CHUNK_FRAME: u8 = b'C';
+const END_FRAME: u8 = b'E';
 
 /// Kind and length in front of a frame's bytes, and the checksum behind them.
-const BEFORE: usize = 5;
-const BEHIND: usize = 4;
-const NUMBER: usize = 8;
+const FRAME_PREFIX_BYTES: usize = 5;
+const FRAME_CRC_BYTES: usize = 4;
+const CHUNK_NUMBER_BYTES: usize = 8;
 
 /// The longest head that is read; what is written stays far below.
-const MAX_HEAD_BYTES: usize = 64 << 10;
+const MAX_HEADER_BYTES: usize = 64 << 10;
 const END_BYTES: usize = 48;
 
 /// What is made at a time for a reader: a backup holds no more than this in memory beside the state itself.
-const PIECE_BYTES: usize = 64 << 10;
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// What a backup says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupHead {
+pub struct BackupHeader {
     /// Drawn for each backup: no two are the same.
     pub id: String,
     /// The cluster it was taken from, in hexadecimal digits.
@@ -85,7 +85,7 @@ pub struct BackupHead {
 pub enum BackupError {
     /// It does not begin as one.
     #[error("it is no backup of berth")]
-    Foreign,
+    NotABackup,
     /// A later version made it.
     #[error("it is a backup of format {found:?}, this program knows 1 and 2")]
     Version {
@@ -94,7 +94,7 @@ pub enum BackupError {
     },
     /// It ends too early.
     #[error("it is cut off at byte {at}")]
-    Cut {
+    Truncated {
         /// Where.
         at: u64,
     },
@@ -115,48 +115,52 @@ pub enum BackupError {
 #[derive(Debug)]
 pub(crate) struct BackupBody {
     chunks: Chunks,
-    head: Option<BackupHead>,
+    header: Option<BackupHeader>,
     hash: Sha256,
     count: u64,
     bytes: u64,
-    ended: bool,
+    is_finished: bool,
 }
 
 impl BackupBody {
-    pub(crate) fn new(head: BackupHead, store: &Store) -> BackupBody {
+    pub(crate) fn new(header: BackupHeader, store: &Store) -> BackupBody {
         BackupBody {
             chunks: store.chunks(),
-            head: Some(head),
+            header: Some(header),
             hash: Sha256::new(),
             count: 0,
             bytes: 0,
-            ended: false,
+            is_finished: false,
         }
     }
 
     /// The next piece; none behind the end.
-    pub(crate) fn piece(&mut self) -> Option<Vec<u8>> {
-        if self.ended {
+    pub(crate) fn next_block(&mut self) -> Option<Vec<u8>> {
+        if self.is_finished {
             return None;
         }
-        let mut out = Vec::with_capacity(PIECE_BYTES + 2 * CHUNK_BYTES);
-        if let Some(head) = self.head.take() {
-            out.extend_from_slice(if head.encrypted { MAGIC_ENCRYPTED } else { MAGIC });
+        let mut out = Vec::with_capacity(BLOCK_BYTES + 2 * CHUNK_BYTES);
+        if let Some(header) = self.header.take() {
+            out.extend_from_slice(if header.encrypted { MAGIC_ENCRYPTED } else { MAGIC });
             // Numbers and strings can always be written.
-            put(&mut out, HEAD, &[&serde_json::to_vec(&head).unwrap_or_default()]);
+            append_frame(
+                &mut out,
+                HEADER_FRAME,
+                &[&serde_json::to_vec(&header).unwrap_or_default()],
+            );
         }
-        while out.len() < PIECE_BYTES {
+        while out.len() < BLOCK_BYTES {
             let Some((number, chunk)) = self.chunks.next() else {
                 self.hash.update(&out);
                 let hash = std::mem::take(&mut self.hash).finalize();
                 let sums = [self.count.to_be_bytes(), self.bytes.to_be_bytes()].concat();
-                put(&mut out, END, &[&sums, &hash]);
-                self.ended = true;
+                append_frame(&mut out, END_FRAME, &[&sums, &hash]);
+                self.is_finished = true;
                 return Some(out);
             };
             self.count += 1;
             self.bytes += chunk.len() as u64;
-            put(&mut out, CHUNK, &[&number, &chunk]);
+            append_frame(&mut out, CHUNK_FRAME, &[&number, &chunk]);
         }
         self.hash.update(&out);
         Some(out)
@@ -164,7 +168,7 @@ impl BackupBody {
 }
 
 /// Appends a frame.
-fn put(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
+fn append_frame(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     let start = out.len();
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.push(kind);
@@ -177,44 +181,44 @@ fn put(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
 
 /// What comes next in a backup that is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum ParseState {
     Magic,
-    Head,
+    Header,
     Chunks,
-    Nothing,
+    Done,
 }
 
 /// Checks a backup while it comes in, in pieces of any size. It holds no more than a frame of it.
 #[derive(Debug)]
-pub struct BackupCheck {
-    next: Next,
+pub struct BackupVerifier {
+    state: ParseState,
     /// What came and is not a whole frame yet.
-    ahead: Vec<u8>,
+    buffer: Vec<u8>,
     /// Where `ahead` begins.
-    at: u64,
+    offset: u64,
     hash: Sha256,
     digest: [u8; 32],
     count: u64,
     bytes: u64,
-    head: Option<BackupHead>,
+    header: Option<BackupHeader>,
 }
 
-impl Default for BackupCheck {
+impl Default for BackupVerifier {
     fn default() -> Self {
         Self {
-            next: Next::Magic,
-            ahead: Vec::new(),
-            at: 0,
+            state: ParseState::Magic,
+            buffer: Vec::new(),
+            offset: 0,
             hash: Sha256::new(),
             digest: [0; 32],
             count: 0,
             bytes: 0,
-            head: None,
+            header: None,
         }
     }
 }
 
-impl BackupCheck {
+impl BackupVerifier {
     /// Takes the next bytes.
     ///
     /// # Errors
@@ -227,11 +231,11 @@ impl BackupCheck {
     ///
     /// # Errors
     /// When it is cut off.
-    pub fn finish(self) -> Result<BackupHead, BackupError> {
-        let at = self.at + self.ahead.len() as u64;
-        match self.head {
-            Some(head) if self.next == Next::Nothing => Ok(head),
-            Some(_) | None => Err(BackupError::Cut { at }),
+    pub fn finish(self) -> Result<BackupHeader, BackupError> {
+        let at = self.offset + self.buffer.len() as u64;
+        match self.header {
+            Some(header) if self.state == ParseState::Done => Ok(header),
+            Some(_) | None => Err(BackupError::Truncated { at }),
         }
     }
 
@@ -239,58 +243,58 @@ impl BackupCheck {
     fn read(
         &mut self,
         bytes: &[u8],
-        mut take: impl FnMut(&[u8], &[u8]) -> Result<(), BackupError>,
+        mut on_chunk: impl FnMut(&[u8], &[u8]) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
-        self.ahead.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         let mut from = 0;
         loop {
-            let used = self.frame(from, &mut take)?;
+            let used = self.parse_frame(from, &mut on_chunk)?;
             if used == 0 {
                 break;
             }
             from += used;
-            self.at += used as u64;
+            self.offset += used as u64;
         }
-        self.ahead.drain(..from);
+        self.buffer.drain(..from);
         Ok(())
     }
 
     /// Takes the frame that begins at `from`, and gives its length; 0 if it is not whole yet.
-    fn frame(
+    fn parse_frame(
         &mut self,
         from: usize,
-        take: &mut impl FnMut(&[u8], &[u8]) -> Result<(), BackupError>,
+        on_chunk: &mut impl FnMut(&[u8], &[u8]) -> Result<(), BackupError>,
     ) -> Result<usize, BackupError> {
-        let ahead = &self.ahead[from..];
-        if self.next == Next::Magic {
-            let used = magic(ahead)?;
+        let buffer = &self.buffer[from..];
+        if self.state == ParseState::Magic {
+            let used = parse_magic(buffer)?;
             if used > 0 {
-                self.hash.update(&ahead[..used]);
-                self.next = Next::Head;
+                self.hash.update(&buffer[..used]);
+                self.state = ParseState::Header;
             }
             return Ok(used);
         }
-        let at = self.at;
+        let at = self.offset;
         let damaged = |reason| BackupError::Damaged { at, reason };
-        let Some(&kind) = ahead.first() else {
+        let Some(&kind) = buffer.first() else {
             return Ok(0);
         };
-        let most = longest(self.next, kind).map_err(damaged)?;
-        let Some(body) = whole(ahead, most).map_err(damaged)? else {
+        let max_len = max_frame_len(self.state, kind).map_err(damaged)?;
+        let Some(body) = frame_payload(buffer, max_len).map_err(damaged)? else {
             return Ok(0);
         };
         match kind {
-            HEAD => {
-                let head = serde_json::from_slice(body);
-                self.head = Some(head.map_err(|_| damaged("the head cannot be read"))?);
-                self.next = Next::Chunks;
+            HEADER_FRAME => {
+                let header = serde_json::from_slice(body);
+                self.header = Some(header.map_err(|_| damaged("the head cannot be read"))?);
+                self.state = ParseState::Chunks;
             }
-            CHUNK => {
-                let split = body.split_at_checked(NUMBER);
+            CHUNK_FRAME => {
+                let split = body.split_at_checked(CHUNK_NUMBER_BYTES);
                 let (number, chunk) = split.ok_or_else(|| damaged("a chunk is too short"))?;
                 self.count += 1;
                 self.bytes += chunk.len() as u64;
-                take(number, chunk)?;
+                on_chunk(number, chunk)?;
             }
             _ => {
                 self.digest = std::mem::take(&mut self.hash).finalize().into();
@@ -298,61 +302,63 @@ impl BackupCheck {
                 if body != [&sums[..], &self.digest].concat() {
                     return Err(damaged("chunks are missing, or not those that were written"));
                 }
-                self.next = Next::Nothing;
+                self.state = ParseState::Done;
             }
         }
-        let used = BEFORE + body.len() + BEHIND;
-        self.hash.update(&ahead[..used]);
+        let used = FRAME_PREFIX_BYTES + body.len() + FRAME_CRC_BYTES;
+        self.hash.update(&buffer[..used]);
         Ok(used)
     }
 }
 
 /// The longest frame of this kind, if it may come next.
-fn longest(next: Next, kind: u8) -> Result<usize, &'static str> {
-    match (next, kind) {
-        (Next::Nothing, _) => Err("bytes follow the end"),
-        (Next::Head, HEAD) => Ok(MAX_HEAD_BYTES),
-        (Next::Chunks, CHUNK) => Ok(NUMBER + CHUNK_BYTES),
-        (Next::Chunks, END) => Ok(END_BYTES),
-        (Next::Magic | Next::Head | Next::Chunks, _) => Err("a frame of another kind belongs there"),
+fn max_frame_len(state: ParseState, kind: u8) -> Result<usize, &'static str> {
+    match (state, kind) {
+        (ParseState::Done, _) => Err("bytes follow the end"),
+        (ParseState::Header, HEADER_FRAME) => Ok(MAX_HEADER_BYTES),
+        (ParseState::Chunks, CHUNK_FRAME) => Ok(CHUNK_NUMBER_BYTES + CHUNK_BYTES),
+        (ParseState::Chunks, END_FRAME) => Ok(END_BYTES),
+        (ParseState::Magic | ParseState::Header | ParseState::Chunks, _) => {
+            Err("a frame of another kind belongs there")
+        }
     }
 }
 
 /// The bytes of the frame in front, if the whole of it is there.
-fn whole(ahead: &[u8], most: usize) -> Result<Option<&[u8]>, &'static str> {
-    let Some((&[_, a, b, c, d], rest)) = ahead.split_first_chunk::<BEFORE>() else {
+fn frame_payload(buffer: &[u8], max_len: usize) -> Result<Option<&[u8]>, &'static str> {
+    let Some((&[_, a, b, c, d], rest)) = buffer.split_first_chunk::<FRAME_PREFIX_BYTES>() else {
         return Ok(None);
     };
     let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-    if length > most {
+    if length > max_len {
         return Err("a frame is too long");
     }
     let Some((body, sum)) = rest.split_at_checked(length) else {
         return Ok(None);
     };
-    let Some((sum, _)) = sum.split_first_chunk::<BEHIND>() else {
+    let Some((sum, _)) = sum.split_first_chunk::<FRAME_CRC_BYTES>() else {
         return Ok(None);
     };
-    if crc32c::crc32c(&ahead[..BEFORE + length]).to_be_bytes() != *sum {
+    if crc32c::crc32c(&buffer[..FRAME_PREFIX_BYTES + length]).to_be_bytes() != *sum {
         return Err("a checksum does not match");
     }
     Ok(Some(body))
 }
 
 /// The length of the first line, 0 if it is not whole yet.
-fn magic(ahead: &[u8]) -> Result<usize, BackupError> {
-    if ahead.starts_with(MAGIC) || ahead.starts_with(MAGIC_ENCRYPTED) {
+fn parse_magic(buffer: &[u8]) -> Result<usize, BackupError> {
+    if buffer.starts_with(MAGIC) || buffer.starts_with(MAGIC_ENCRYPTED) {
         return Ok(MAGIC.len());
     }
-    if MAGIC.starts_with(ahead) || MAGIC_ENCRYPTED.starts_with(ahead) {
+    if MAGIC.starts_with(buffer) || MAGIC_ENCRYPTED.starts_with(buffer) {
         return Ok(0);
     }
-    let version = ahead.strip_prefix(NAME).ok_or(BackupError::Foreign)?;
+    let version = buffer.strip_prefix(MAGIC_PREFIX).ok_or(BackupError::NotABackup)?;
     let digits = version.iter().take_while(|byte| byte.is_ascii_digit()).count();
     match version.get(digits) {
         Some(b'\n') if (1..=9).contains(&digits) => Err(BackupError::Version {
             found: String::from_utf8_lossy(&version[..digits]).into_owned(),
         }),
-        Some(_) | None => Err(BackupError::Foreign),
+        Some(_) | None => Err(BackupError::NotABackup),
     }
 }

@@ -8,7 +8,7 @@ mod srv;
 mod tunnel;
 
 pub(crate) use discovery::watch;
-pub(crate) use force::force;
+pub(crate) use force::force_new_cluster;
 
 use crate::config::{InitialCluster, InitialMember, NodeConfig};
 use crate::disk::{Disk, Identity, MemberOrigin, NewMember};
@@ -30,10 +30,10 @@ pub(crate) const FIRST_INDEX: u64 = 3;
 const MAX_TICK_MS: Millis = 100;
 
 /// What a request is waited for beside two election time-outs, as etcd has it.
-const REQUEST_MS: Millis = 5_000;
+const BASE_REQUEST_TIMEOUT_MS: Millis = 5_000;
 
 /// Founders of a cluster: each costs every write a message, and more than a handful of voters help nobody.
-const MAX_FOUNDERS: usize = 15;
+const MAX_INITIAL_MEMBERS: usize = 15;
 
 /// The times of the settings in ticks, of which each heartbeat has as few as may be.
 pub(crate) fn limits(config: &NodeConfig) -> Limits {
@@ -50,7 +50,7 @@ pub(crate) fn limits(config: &NodeConfig) -> Limits {
         election_ticks: count(election.div_ceil(tick_ms).max(heartbeat_ticks + 1)),
         snapshot_count: config.snapshot_count,
         log_bytes: config.clients.shares().log.min(Limits::default().log_bytes),
-        request_timeout_ms: election.saturating_mul(2).saturating_add(REQUEST_MS),
+        request_timeout_ms: election.saturating_mul(2).saturating_add(BASE_REQUEST_TIMEOUT_MS),
         ..Limits::default()
     }
 }
@@ -58,60 +58,63 @@ pub(crate) fn limits(config: &NodeConfig) -> Limits {
 /// Asks the records of a domain, or waits for the members that form the cluster, if it is for these to say who they are.
 pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapError> {
     if let Some((srv, token, existing)) = config.discovery_srv.take() {
-        if Disk::holds_member(&config.data_dir) {
+        if Disk::has_member(&config.data_dir) {
             return Ok(());
         }
         if config.initial_cluster.is_some() || config.discovery.is_some() {
-            return Err(BootstrapError::SrvBoth);
+            return Err(BootstrapError::SrvConflict);
         }
-        let own = advertised(config)?;
-        let found = srv.members(&config.name, &own, &token, existing).await?;
-        let named = found.members.iter().find(|member| member.name == config.name);
+        let own_urls = advertised_peer_urls(config)?;
+        let cluster = srv.members(&config.name, &own_urls, &token, existing).await?;
+        let local_member = cluster.members.iter().find(|member| member.name == config.name);
         // What the records say is what the others know.
-        config.advertise_peer_urls = named.map_or(own, |member| member.peer_urls.clone());
-        config.initial_cluster = Some(found);
+        config.advertise_peer_urls = local_member.map_or(own_urls, |member| member.peer_urls.clone());
+        config.initial_cluster = Some(cluster);
         return Ok(());
     }
     let Some(url) = &config.discovery else {
         return Ok(());
     };
-    if Disk::holds_member(&config.data_dir) {
+    if Disk::has_member(&config.data_dir) {
         return Ok(());
     }
     if config.initial_cluster.is_some() {
-        return Err(BootstrapError::Both);
+        return Err(BootstrapError::DiscoveryConflict);
     }
-    let peer_urls = advertised(config)?;
+    let peer_urls = advertised_peer_urls(config)?;
     config.initial_cluster =
         Some(discovery::join(url, config.discovery_proxy.as_deref(), &config.name, &peer_urls).await?);
     Ok(())
 }
 
 /// What others are told to use.
-fn advertised(config: &NodeConfig) -> Result<Vec<String>, BootstrapError> {
+fn advertised_peer_urls(config: &NodeConfig) -> Result<Vec<String>, BootstrapError> {
     if !config.advertise_peer_urls.is_empty() {
         return Ok(config.advertise_peer_urls.clone());
     }
-    let single = |address: &SocketAddr| address.port() != 0 && !address.ip().is_unspecified();
-    let address = config.peer_listen.iter().copied().find(single);
+    let is_specific = |address: &SocketAddr| address.port() != 0 && !address.ip().is_unspecified();
+    let address = config.peer_listen.iter().copied().find(is_specific);
     let address = address.ok_or(BootstrapError::DiscoveryAddress)?;
     Ok(vec![peer_url(config, address)])
 }
 
 /// What a first start makes of the settings; a cluster that is there is asked. A directory that holds a member already goes on as
 /// that one, whatever is said about the forming of a cluster now.
-pub(crate) async fn begin(config: &NodeConfig, tls: Option<&Arc<Tls>>) -> Result<NewMember, NodeError> {
-    if Disk::holds_removed(&config.data_dir) {
+pub(crate) async fn prepare_member(
+    config: &NodeConfig,
+    tls: Option<&Arc<Tls>>,
+) -> Result<NewMember, NodeError> {
+    if Disk::is_marked_removed(&config.data_dir) {
         let path = config.data_dir.clone();
         return Err(NodeError::Removed { path });
     }
     let Some(initial) = &config.initial_cluster else {
         return Ok(NewMember::default());
     };
-    if Disk::holds_member(&config.data_dir) {
+    if Disk::has_member(&config.data_dir) {
         return Ok(NewMember::default());
     }
-    let own = check(config, initial)?;
+    let own = validate_initial_cluster(config, initial)?;
     if initial.existing {
         Ok(join::join(initial, own, tls).await?)
     } else {
@@ -120,23 +123,26 @@ pub(crate) async fn begin(config: &NodeConfig, tls: Option<&Arc<Tls>>) -> Result
 }
 
 /// This member in the list, if that is one that a cluster can be formed by, or joined.
-fn check<'a>(config: &NodeConfig, initial: &'a InitialCluster) -> Result<&'a InitialMember, BootstrapError> {
+fn validate_initial_cluster<'a>(
+    config: &NodeConfig,
+    initial: &'a InitialCluster,
+) -> Result<&'a InitialMember, BootstrapError> {
     check_urls(initial)?;
     let named = initial.members.iter().find(|member| member.name == config.name);
-    let own = named.ok_or_else(|| BootstrapError::Unnamed {
+    let own = named.ok_or_else(|| BootstrapError::SelfNotListed {
         name: config.name.clone(),
     })?;
     let advertised = &config.advertise_peer_urls;
     if !advertised.is_empty() && sorted(advertised) != sorted(&own.peer_urls) {
-        return Err(BootstrapError::OtherUrls {
+        return Err(BootstrapError::UrlMismatch {
             name: config.name.clone(),
-            named: own.peer_urls.join(","),
+            listed: own.peer_urls.join(","),
             advertised: advertised.join(","),
         });
     }
     let alone = initial.members.len() == 1;
     if initial.existing && alone {
-        return Err(BootstrapError::NobodyToAsk);
+        return Err(BootstrapError::NoOtherMembers);
     }
     if config.peer_listen.is_empty() && !alone {
         return Err(BootstrapError::NoPeerAddress);
@@ -153,7 +159,7 @@ fn new_member(initial: &InitialCluster, own: &InitialMember, has_token: bool) ->
             ..NewMember::default()
         };
     }
-    let founders: Vec<Member> = initial
+    let initial_members: Vec<Member> = initial
         .members
         .iter()
         .map(|member| Member {
@@ -163,13 +169,13 @@ fn new_member(initial: &InitialCluster, own: &InitialMember, has_token: bool) ->
             client_urls: Vec::new(),
         })
         .collect();
-    let ids: BTreeSet<u64> = founders.iter().map(|member| member.id).collect();
+    let ids: BTreeSet<u64> = initial_members.iter().map(|member| member.id).collect();
     NewMember {
         identity: Some(Identity {
             member: member_id(&own.peer_urls, &initial.token),
             cluster: cluster_id(&ids),
         }),
-        founders,
+        initial_members,
         joins: false,
         token,
     }
@@ -177,15 +183,17 @@ fn new_member(initial: &InitialCluster, own: &InitialMember, has_token: bool) ->
 
 pub(crate) fn check_urls(initial: &InitialCluster) -> Result<(), BootstrapError> {
     let mut seen = BTreeSet::new();
-    if initial.members.len() > MAX_FOUNDERS {
-        return Err(BootstrapError::TooMany { limit: MAX_FOUNDERS });
+    if initial.members.len() > MAX_INITIAL_MEMBERS {
+        return Err(BootstrapError::TooManyMembers {
+            limit: MAX_INITIAL_MEMBERS,
+        });
     }
     for url in initial.members.iter().flat_map(|member| &member.peer_urls) {
         if !is_peer_url(url) {
-            return Err(BootstrapError::Url { url: url.clone() });
+            return Err(BootstrapError::InvalidUrl { url: url.clone() });
         }
         if !seen.insert(url.trim_end_matches('/')) {
-            return Err(BootstrapError::Twice { url: url.clone() });
+            return Err(BootstrapError::DuplicateUrl { url: url.clone() });
         }
     }
     Ok(())
@@ -196,8 +204,8 @@ fn is_peer_url(url: &str) -> bool {
     let rest = url
         .strip_prefix("http://")
         .or_else(|| url.strip_prefix("https://"));
-    let place = rest.map(|rest| rest.trim_end_matches('/'));
-    let parts = place.and_then(|place| place.rsplit_once(':'));
+    let address = rest.map(|rest| rest.trim_end_matches('/'));
+    let parts = address.and_then(|address| address.rsplit_once(':'));
     parts.is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
     })
@@ -213,16 +221,16 @@ fn sorted(urls: &[String]) -> Vec<&str> {
 pub(crate) fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut text = sorted(peer_urls).concat();
     text.push_str(token);
-    id_of(text.as_bytes())
+    hash_id(text.as_bytes())
 }
 
 pub(crate) fn cluster_id(members: &BTreeSet<u64>) -> u64 {
     let bytes: Vec<u8> = members.iter().flat_map(|id| id.to_be_bytes()).collect();
-    id_of(&bytes)
+    hash_id(&bytes)
 }
 
 /// The beginning of a digest; never 0.
-fn id_of(bytes: &[u8]) -> u64 {
+fn hash_id(bytes: &[u8]) -> u64 {
     let digest = Sha256::digest(bytes);
     let mut first = [0; 8];
     first.copy_from_slice(&digest[..8]);
@@ -235,7 +243,7 @@ fn peer_url(config: &NodeConfig, address: SocketAddr) -> String {
 }
 
 /// What this member tells others about itself; its id is known when the data directory is open.
-pub(crate) fn own_member(
+pub(crate) fn local_member_attributes(
     config: &NodeConfig,
     client_urls: &[String],
     peer_addr: Option<SocketAddr>,
@@ -268,10 +276,10 @@ pub(crate) fn replica_config(origin: &MemberOrigin, limits: Limits) -> Result<Re
     let id = origin.identity.member;
     let voters = if origin.joined {
         Vec::new()
-    } else if origin.founders.is_empty() {
+    } else if origin.initial_members.is_empty() {
         vec![id]
     } else {
-        origin.founders.iter().map(|member| member.id).collect()
+        origin.initial_members.iter().map(|member| member.id).collect()
     };
     Ok(ReplicaConfig {
         id,

@@ -19,12 +19,12 @@ mod response;
 mod tests;
 mod upload;
 
-pub(crate) use account::{Account, Charge, Class};
+pub(crate) use account::{Account, Charge, ConnectionClass};
 pub(crate) use limit::memory_limit;
 pub(crate) use pin::StatePin;
 pub(crate) use pool::{Permit, Pool};
 pub(crate) use response::Reservation;
-pub(crate) use upload::{SHORT_REQUEST_BYTES, Stalled, Upload};
+pub(crate) use upload::{SMALL_REQUEST_BYTES, Stalled, Upload};
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -84,12 +84,12 @@ pub(crate) struct Budget {
     arrived: Pool,
     /// The whole rest of a request that has found that pool empty.
     uploads: Pool,
-    pub(crate) short_writes: Pool,
-    pub(crate) long_writes: Pool,
+    pub(crate) small_writes: Pool,
+    pub(crate) large_writes: Pool,
     /// See [`Budget::detach`].
     detached: Pool,
     responses: Pool,
-    unsent: Mutex<response::Unsent>,
+    unsent: Mutex<response::UnsentResponses>,
     pins: Mutex<pin::Pins>,
     /// What all unauthenticated connections share.
     unauthenticated: account::Allowance,
@@ -108,8 +108,8 @@ impl Budget {
             accounts: account::Accounts::default(),
             arrived: Pool::new(shares.requests),
             uploads: Pool::new(shares.requests),
-            short_writes: Pool::new(shares.writes),
-            long_writes: Pool::new(shares.writes),
+            small_writes: Pool::new(shares.writes),
+            large_writes: Pool::new(shares.writes),
             responses: Pool::new(shares.responses),
             detached: Pool::new(DETACHED_BYTES),
             unsent: Mutex::default(),
@@ -127,8 +127,8 @@ impl Budget {
         let pools = [
             &self.arrived,
             &self.uploads,
-            &self.short_writes,
-            &self.long_writes,
+            &self.small_writes,
+            &self.large_writes,
             &self.responses,
         ];
         self.accounts.bytes() + pools.into_iter().map(Pool::used).sum::<usize>()

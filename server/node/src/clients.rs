@@ -8,15 +8,15 @@
 //! ```
 
 mod connection;
-mod direct;
+mod fast_path;
 #[cfg(test)]
 mod fuzz;
 mod http2;
 mod listener;
-mod live;
 mod stall;
+mod streaming;
 
-pub(crate) use listener::Serving;
+pub(crate) use listener::ServerHandle;
 
 use crate::listen::BoundListener;
 use crate::pages::{backup, debug, health, hosts, log_level, metrics, ui, version};
@@ -43,7 +43,7 @@ fn routes(app: Arc<App>) -> Router {
         .route("/v2/auth/roles/", any(auth::api::roles))
         .route("/v2/auth/roles/{*rest}", any(auth::api::roles))
         .route("/v2/auth/enable", any(auth::api::enable))
-        .route("/v2/stats/self", any(stats::own))
+        .route("/v2/stats/self", any(stats::self_stats))
         .route("/v2/stats/leader", any(stats::leader))
         .route("/v2/stats/store", any(stats::store))
         .route("/version", any(version::version))
@@ -51,12 +51,12 @@ fn routes(app: Arc<App>) -> Router {
         .route("/metrics", any(metrics::metrics))
         .route("/debug/vars", any(debug::vars))
         .route("/berth/backup", any(backup::backup))
-        .route("/berth/members", any(members::standings))
+        .route("/berth/members", any(members::member_roles))
         .route("/berth/hosts", any(hosts::hosts))
         .route("/berth/hosts/{*path}", any(hosts::page))
         .route("/config/local/log", any(log_level::log_level))
         .route("/ui", any(ui::page))
-        .route("/ui/", any(ui::with_slash))
+        .route("/ui/", any(ui::redirect_trailing_slash))
         .route("/ui/{name}", any(ui::file))
         .route("/mod/v2/lock/{*name}", any(lock::lock))
         .route("/mod/v2/leader/{*name}", any(leader::leader))
@@ -66,10 +66,10 @@ fn routes(app: Arc<App>) -> Router {
 
 /// Connections to the addresses for figures. They come beside those of clients, out of the descriptors that these leave to the
 /// member; monitoring needs a few, and more wait.
-const MAX_FIGURES: usize = 64;
+const MAX_METRICS_CONNECTIONS: usize = 64;
 
 /// What is served where only figures are asked for.
-fn figures(app: Arc<App>) -> Router {
+fn metrics_routes(app: Arc<App>) -> Router {
     Router::new()
         .route("/health", any(health::health))
         .route("/metrics", any(metrics::metrics))
@@ -78,35 +78,39 @@ fn figures(app: Arc<App>) -> Router {
 }
 
 /// Serves `/metrics` and `/health` until it is told to end.
-pub(crate) fn serve_figures(
+pub(crate) fn serve_metrics(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,
     app: &Arc<App>,
-) -> Serving {
+) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
-    let port_service = PortService::figures(figures(Arc::clone(app)));
+    let port_service = PortService::metrics(metrics_routes(Arc::clone(app)));
     listener::serve(
         listeners,
         tls,
         port_service,
         shared,
         app.handle.clock,
-        MAX_FIGURES,
+        MAX_METRICS_CONNECTIONS,
     )
 }
 
 /// Serves clients until it is told to end.
-pub(crate) fn serve_clients(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: Arc<App>) -> Serving {
+pub(crate) fn serve_clients(
+    listeners: Vec<BoundListener>,
+    tls: Option<&Arc<Tls>>,
+    app: Arc<App>,
+) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
     let clock = app.handle.clock;
     let routes = routes(Arc::clone(&app));
-    let most = shared.limits.connections;
+    let max_connections = shared.limits.connections;
     listener::serve(
         listeners,
         tls,
         PortService::clients(app, routes),
         shared,
         clock,
-        most,
+        max_connections,
     )
 }

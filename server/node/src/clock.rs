@@ -44,10 +44,10 @@ pub(crate) fn wall_ms() -> i64 {
 }
 
 /// A state whose cluster time is further behind what is expected than this was stamped long ago, or time stood still.
-const BEHIND_MS: i64 = 2_000;
+const LAG_THRESHOLD_MS: i64 = 2_000;
 
 /// Where all states in this time are behind, time stood still.
-const BEHIND_FOR_MS: Millis = 5_000;
+const LAG_WINDOW_MS: Millis = 5_000;
 
 /// How cluster time, which leases run on, relates to the clocks here. It serves rendering only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,20 +68,20 @@ impl ClockOffsets {
 
     /// Cluster time that counts from 1970.
     #[cfg(test)]
-    pub(crate) fn fixed() -> ClockOffsets {
+    pub(crate) fn common_headers() -> ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
     /// Learns that cluster time is that and stands still.
-    pub(crate) fn hold(&mut self, cluster_ms: u64, now: Millis) {
-        let seen = signed(cluster_ms) - signed(now);
-        if (seen - self.cluster).abs() > WALL_SLACK_MS {
-            self.cluster = seen;
+    pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
+        let observed = signed(cluster_ms) - signed(now);
+        if (observed - self.cluster).abs() > WALL_SLACK_MS {
+            self.cluster = observed;
         }
     }
 
     /// Follows a jump of the wall clock.
-    pub(crate) fn follow_wall(&mut self, now: Millis) {
+    pub(crate) fn sync_wall_clock(&mut self, now: Millis) {
         let wall = wall_ms() - signed(now);
         if (wall - self.wall).abs() > WALL_SLACK_MS {
             self.wall = wall;
@@ -95,7 +95,7 @@ impl ClockOffsets {
     }
 
     /// The wall time, in milliseconds since 1970, of a moment of cluster time.
-    pub(crate) fn wall_of(&self, cluster_ms: u64) -> i64 {
+    pub(crate) fn to_wall_ms(&self, cluster_ms: u64) -> i64 {
         signed(cluster_ms)
             .saturating_sub(self.cluster)
             .saturating_add(self.wall)
@@ -127,20 +127,20 @@ impl TimeObserver {
             return;
         }
         self.newest_ms = cluster_ms;
-        let seen = signed(cluster_ms) - signed(now);
-        let known = &mut self.offsets.cluster;
-        if seen > *known + OFFSET_SLACK_MS {
-            *known = seen;
+        let observed = signed(cluster_ms) - signed(now);
+        let estimate = &mut self.offsets.cluster;
+        if observed > *estimate + OFFSET_SLACK_MS {
+            *estimate = observed;
         }
-        if seen + BEHIND_MS >= *known {
+        if observed + LAG_THRESHOLD_MS >= *estimate {
             self.behind = None;
             return;
         }
-        let (since, largest) = self.behind.unwrap_or((now, seen));
-        let largest = largest.max(seen);
+        let (since, largest) = self.behind.unwrap_or((now, observed));
+        let largest = largest.max(observed);
         self.behind = Some((since, largest));
-        if now.saturating_sub(since) >= BEHIND_FOR_MS {
-            *known = largest;
+        if now.saturating_sub(since) >= LAG_WINDOW_MS {
+            *estimate = largest;
             self.behind = None;
         }
     }
@@ -159,33 +159,33 @@ mod tests {
     use super::{ClockOffsets, TimeObserver};
 
     #[test]
-    fn an_expiration_does_not_move_with_small_delays() {
+    fn expiration_is_stable_under_small_delays() {
         let mut times = TimeObserver::new(ClockOffsets::new(1_000, 0));
-        let shown = times.offsets.wall_of(5_000);
+        let shown = times.offsets.to_wall_ms(5_000);
         times.observe(2_000, 1_003);
         times.observe(3_010, 2_000);
-        assert_eq!(times.offsets.wall_of(5_000), shown);
+        assert_eq!(times.offsets.to_wall_ms(5_000), shown);
         times.observe(9_000, 2_000);
-        assert_eq!(times.offsets.wall_of(5_000), shown - 6_000);
+        assert_eq!(times.offsets.to_wall_ms(5_000), shown - 6_000);
     }
 
     #[test]
-    fn an_expiration_moves_when_time_stood_still_and_not_for_old_states() {
+    fn expiration_shifts_after_time_pause_but_not_during_catch_up() {
         let mut times = TimeObserver::new(ClockOffsets::new(100_000, 0));
-        let shown = times.offsets.wall_of(200_000);
+        let shown = times.offsets.to_wall_ms(200_000);
         // This member was away, and catches up.
         for old in 1..50 {
             times.observe(101_000 + old, 60_000 + old);
         }
         times.observe(161_000, 61_000);
-        assert_eq!(times.offsets.wall_of(200_000), shown);
+        assert_eq!(times.offsets.to_wall_ms(200_000), shown);
         // No time passed for an hour.
         for (cluster_ms, now) in [(162_000, 3_662_000), (165_000, 3_665_000), (168_000, 3_668_000)] {
             times.observe(cluster_ms, now);
         }
-        assert_eq!(times.offsets.wall_of(200_000), shown + 3_600_000);
+        assert_eq!(times.offsets.to_wall_ms(200_000), shown + 3_600_000);
         // The leader knows it at once.
-        times.offsets.hold(168_000, 4_668_000);
-        assert_eq!(times.offsets.wall_of(200_000), shown + 4_600_000);
+        times.offsets.observe_paused(168_000, 4_668_000);
+        assert_eq!(times.offsets.to_wall_ms(200_000), shown + 4_600_000);
     }
 }

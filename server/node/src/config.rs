@@ -61,7 +61,7 @@ pub struct NodeConfig {
     /// What `PUT /config/local/log` does; `None` refuses it.
     pub set_log_level: Option<SetLogLevel>,
     /// Tells more of this process on the page of metrics.
-    pub more_figures: Option<fn(&mut Page)>,
+    pub extra_metrics: Option<fn(&mut Page)>,
     /// What the hosts of a cluster share with this member.
     pub hosts: Option<HostsSettings>,
 }
@@ -73,7 +73,7 @@ pub struct HostsSettings {
     /// `/_berth/cluster`, and they may change the members whatever the users of the store are.
     pub keys: watch::Receiver<HostsKeys>,
     /// The file with the authority's private keys. The first one encrypts the cluster's records in backups.
-    pub authority_keys: PathBuf,
+    pub ca_keys: PathBuf,
     /// Members that are added get votes only as long as that makes the number of voters odd: two voters are weaker than one. It
     /// can be switched off while the member runs.
     pub odd_voters: Arc<AtomicBool>,
@@ -102,7 +102,7 @@ pub type HostPage<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8
 /// What the page for people shows of hosts.
 pub trait HostPages: std::fmt::Debug + Send + Sync {
     /// Answers for what follows `/berth/hosts/`. Who may not see secrets may not read the logs of containers.
-    fn answer<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a>;
+    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a>;
 }
 
 impl NodeConfig {
@@ -128,10 +128,10 @@ impl NodeConfig {
             host_whitelist: Vec::new(),
             metrics_listen: Vec::new(),
             clients: ClientLimits::default(),
-            auto_compaction: AutoCompaction::Usual,
+            auto_compaction: AutoCompaction::Adaptive,
             tls: NodeTls::default(),
             set_log_level: None,
-            more_figures: None,
+            extra_metrics: None,
             hosts: None,
         }
     }
@@ -161,7 +161,7 @@ impl Default for ClientLimits {
             connections: 20_000,
             connections_per_address: 16_000,
             watches: 20_000,
-            v3: V3Limits::within(memory),
+            v3: V3Limits::for_memory(memory),
         }
     }
 }
@@ -191,7 +191,7 @@ impl V3Limits {
 
     /// Those of etcd. The keyspace is in memory, so the quota is no more than a quarter of that.
     #[must_use]
-    pub fn within(memory: u64) -> V3Limits {
+    pub fn for_memory(memory: u64) -> V3Limits {
         V3Limits {
             quota_bytes: (memory / 4).min(2 << 30),
             request_bytes: 3 << 19,
@@ -205,7 +205,7 @@ impl V3Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// An hour; five minutes when the history takes half of the quota, and less when there is no other room.
-    Usual,
+    Adaptive,
     /// So much time.
     Periodic(Duration),
     /// So many revisions.
@@ -256,7 +256,7 @@ impl InitialCluster {
             let split = part.trim().split_once('=');
             let (name, url) = split
                 .filter(|(name, url)| !name.is_empty() && !url.is_empty())
-                .ok_or_else(|| BootstrapError::Form {
+                .ok_or_else(|| BootstrapError::InvalidEntry {
                     part: part.to_owned(),
                 })?;
             let url = url.to_owned();

@@ -11,51 +11,51 @@
 //! snapshots/<index>-<term>/ snapshots, the newest two (disk/snapshots.rs)
 //! ```
 
-mod aside;
 mod checksummed_file;
-mod claim_note;
+mod claim_marker;
 mod error;
 mod files;
 mod identity;
 mod known_peers;
 mod log;
-mod prepare;
+mod preallocate;
 mod snapshot_database;
 mod snapshot_file;
 mod snapshots;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
-pub(crate) use claim_note::ClaimNote;
+pub(crate) use claim_marker::ClaimMarker;
 pub use error::DiskError;
 pub(crate) use identity::{Identity, MemberOrigin, NewMember};
 pub(crate) use known_peers::KnownPeers;
-pub(crate) use prepare::FreeSpace;
+pub(crate) use preallocate::FreeSpace;
 pub(crate) use snapshots::Snapshots;
-pub(crate) use stats::DiskFigures;
+pub(crate) use stats::DiskMetrics;
 
 use crate::holder;
-use aside::Aside;
 use berth_replica::wal::SavedSnapshots as _;
-use berth_replica::{Persist, Recovered, SnapshotMark};
+use berth_replica::{Persist, Recovered, SnapshotMeta};
 use berth_store::Store;
-use error::{corrupt, failed};
+use error::{corrupt, io_error};
 use log::Log;
 use rustix::fs::FlockOperation;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use throttle::IoThrottle;
 
 /// The file that tells that another cluster misses this member.
-const CLAIMED: &str = "claimed";
+const CLAIMED_MARKER: &str = "claimed";
 
 /// The file that tells of a cluster that was left by force.
-const FORCED: &str = "forced";
+const FORCED_MARKER: &str = "forced";
 
 /// The file that keeps a removed member from starting.
-const REMOVED: &str = "removed";
+const REMOVED_MARKER: &str = "removed";
 
 /// The size of a log segment: few enough that changing over costs nothing, and two make a disk of 100 MB suffice.
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -64,17 +64,17 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// How long a write waits for space when even the spare segment is used up; after that it fails.
-const ROOM_WAIT: Duration = Duration::from_secs(10);
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a snapshot that was received is tried again while there is no space for it.
-const SNAPSHOT_RETRY: Duration = Duration::from_millis(500);
+const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sizes; tests use small ones.
 #[derive(Clone, Debug)]
 struct Options {
     segment_bytes: u64,
     reserve_bytes: u64,
-    room_wait: Duration,
+    space_timeout: Duration,
 }
 
 impl Default for Options {
@@ -85,7 +85,7 @@ impl Default for Options {
         Options {
             segment_bytes: hidden.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
             reserve_bytes: RESERVE_BYTES,
-            room_wait: ROOM_WAIT,
+            space_timeout: DISK_SPACE_TIMEOUT,
         }
     }
 }
@@ -95,7 +95,7 @@ impl Default for Options {
 pub(crate) struct Disk {
     log: Log,
     snapshots: Snapshots,
-    figures: Arc<DiskFigures>,
+    metrics: Arc<DiskMetrics>,
     options: Options,
     data_dir: PathBuf,
     /// An error came up: what is on disk is no longer known, and nothing more is written.
@@ -106,40 +106,40 @@ pub(crate) struct Disk {
 
 /// A data directory that was opened.
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct OpenedDisk {
     pub(crate) disk: Disk,
     pub(crate) origin: MemberOrigin,
     pub(crate) known_peers: KnownPeers,
-    pub(crate) claim_note: ClaimNote,
+    pub(crate) claim_marker: ClaimMarker,
     /// What it held.
     pub(crate) recovered: Recovered,
 }
 
 impl Disk {
     /// Makes the directory when it is missing, takes its lock, and recovers. Blocks.
-    pub(crate) fn open(data_dir: &Path, new_member: &NewMember) -> Result<Opened, DiskError> {
+    pub(crate) fn open(data_dir: &Path, new_member: &NewMember) -> Result<OpenedDisk, DiskError> {
         Disk::open_with(data_dir, new_member, Options::default())
     }
 
     /// Whether a member was made in the directory, so that it goes on as that one.
-    pub(crate) fn holds_member(data_dir: &Path) -> bool {
+    pub(crate) fn has_member(data_dir: &Path) -> bool {
         data_dir.join("member").exists()
     }
 
     /// Whether the member in the directory has left its cluster for ever.
-    pub(crate) fn holds_removed(data_dir: &Path) -> bool {
-        data_dir.join(REMOVED).exists()
+    pub(crate) fn is_marked_removed(data_dir: &Path) -> bool {
+        data_dir.join(REMOVED_MARKER).exists()
     }
 
     /// The file that tells that the member has left a cluster by force; none if it has not.
-    pub(crate) fn forced_before(data_dir: &Path) -> Option<PathBuf> {
-        let path = data_dir.join(FORCED);
+    pub(crate) fn forced_marker(data_dir: &Path) -> Option<PathBuf> {
+        let path = data_dir.join(FORCED_MARKER);
         path.exists().then_some(path)
     }
 
     /// The member has left a cluster by force: it does not do so again by a flag that was forgotten. Blocks.
-    pub(crate) fn note_forced(&self) -> Result<(), DiskError> {
-        files::write_whole(&self.data_dir.join(FORCED), b"")
+    pub(crate) fn mark_forced(&self) -> Result<(), DiskError> {
+        files::write_atomic(&self.data_dir.join(FORCED_MARKER), b"")
     }
 
     /// The member is one of a new cluster from now on, whose id is given. Blocks.
@@ -151,7 +151,7 @@ impl Disk {
                 cluster,
             }),
             // They say with whom the log began, until a snapshot takes its place.
-            founders: origin.founders.clone(),
+            initial_members: origin.initial_members.clone(),
             joins: origin.joined,
             token: None,
         };
@@ -160,22 +160,22 @@ impl Disk {
     }
 
     /// The member has left its cluster for ever: it does not start from here again. Blocks.
-    pub(crate) fn note_removal(&self) -> Result<(), DiskError> {
-        files::write_whole(&self.data_dir.join(REMOVED), b"")
+    pub(crate) fn mark_removed(&self) -> Result<(), DiskError> {
+        files::write_atomic(&self.data_dir.join(REMOVED_MARKER), b"")
     }
 
-    fn open_with(data_dir: &Path, new_member: &NewMember, options: Options) -> Result<Opened, DiskError> {
-        files::make_dir(data_dir)?;
+    fn open_with(data_dir: &Path, new_member: &NewMember, options: Options) -> Result<OpenedDisk, DiskError> {
+        files::create_dir(data_dir)?;
         let lock = lock(data_dir)?;
         let identity_path = data_dir.join("member");
         let (log_dir, snapshots_dir) = (data_dir.join("log"), data_dir.join("snapshots"));
         let origin = MemberOrigin::read(&identity_path)?;
         let known_peers = KnownPeers::open(&data_dir.join("acquaintances"))?;
-        files::make_dir(&log_dir)?;
-        files::make_dir(&snapshots_dir)?;
-        let figures = Arc::new(DiskFigures::default());
-        let snapshots = Snapshots::open(&snapshots_dir, Aside::new(Arc::clone(&figures)))?;
-        let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&figures))?;
+        files::create_dir(&log_dir)?;
+        files::create_dir(&snapshots_dir)?;
+        let metrics = Arc::new(DiskMetrics::default());
+        let snapshots = Snapshots::open(&snapshots_dir, IoThrottle::new(Arc::clone(&metrics)))?;
+        let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&metrics))?;
         let origin = match origin {
             Some(origin) => origin,
             // A first start that was cut off may leave an empty log. With anything in it this member has a past, and
@@ -189,24 +189,24 @@ impl Disk {
         let disk = Disk {
             log,
             snapshots,
-            figures,
+            metrics,
             options,
             data_dir: data_dir.to_path_buf(),
             stopped: false,
             _lock: lock,
         };
-        Ok(Opened {
+        Ok(OpenedDisk {
             disk,
             origin,
             known_peers,
-            claim_note: ClaimNote::new(data_dir.join(CLAIMED)),
+            claim_marker: ClaimMarker::new(data_dir.join(CLAIMED_MARKER)),
             recovered,
         })
     }
 
     /// One durable write. Blocks. After an error nothing more is written, and the process has to end.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), DiskError> {
-        self.guarded(|disk| {
+        self.stop_on_error(|disk| {
             let mark = match &persist.snapshot {
                 Some((mark, store)) => {
                     disk.snapshots.set_awaited(true);
@@ -225,7 +225,7 @@ impl Disk {
     /// The replica no longer needs entries up to this index: segments that only serve them are removed soon, but for what
     /// the older of the two snapshots needs.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
-        self.guarded(|disk| disk.log.compact(through, disk.snapshots.keep_from()))
+        self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.keep_from()))
     }
 
     /// A handle for the thread that writes snapshots.
@@ -234,8 +234,8 @@ impl Disk {
     }
 
     /// Whether new proposals may be taken.
-    pub(crate) fn room(&self) -> FreeSpace {
-        self.log.room()
+    pub(crate) fn free_space(&self) -> FreeSpace {
+        self.log.free_space()
     }
 
     /// Whether the log, though it may not grow, has place for small writes beside those that are under way.
@@ -244,27 +244,30 @@ impl Disk {
     }
 
     /// Counters for the metrics page.
-    pub(crate) fn figures(&self) -> Arc<DiskFigures> {
-        Arc::clone(&self.figures)
+    pub(crate) fn metrics(&self) -> Arc<DiskMetrics> {
+        Arc::clone(&self.metrics)
     }
 
-    fn guarded(&mut self, step: impl FnOnce(&mut Disk) -> Result<(), DiskError>) -> Result<(), DiskError> {
+    fn stop_on_error(
+        &mut self,
+        step: impl FnOnce(&mut Disk) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
         if self.stopped {
             return Err(DiskError::Stopped);
         }
-        let done = step(self);
-        self.stopped = done.is_err();
-        done
+        let result = step(self);
+        self.stopped = result.is_err();
+        result
     }
 
     /// A full disk may pass; the snapshot is built anew then.
-    fn save_received(&self, mark: &SnapshotMark, store: &Store) -> Result<(), DiskError> {
+    fn save_received(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
         let mut waited = Duration::ZERO;
         loop {
             match self.snapshots.save(mark, store) {
-                Err(DiskError::NoRoom { .. }) if waited < self.options.room_wait => {
-                    std::thread::sleep(SNAPSHOT_RETRY);
-                    waited += SNAPSHOT_RETRY;
+                Err(DiskError::NoSpace { .. }) if waited < self.options.space_timeout => {
+                    std::thread::sleep(SNAPSHOT_RETRY_INTERVAL);
+                    waited += SNAPSHOT_RETRY_INTERVAL;
                 }
                 done => return done,
             }
@@ -281,6 +284,6 @@ fn lock(data_dir: &Path) -> Result<File, DiskError> {
             holder: holder::of_file(&path).unwrap_or_else(|| "another process".to_owned()),
             path: data_dir.to_path_buf(),
         }),
-        Err(error) => Err(failed(&path, "lock")(error.into())),
+        Err(error) => Err(io_error(&path, "lock")(error.into())),
     }
 }

@@ -1,16 +1,16 @@
 //! What the replica asks for, done: the log, the answers, the watches, the published view, the snapshots.
 
+use crate::background_drop::{MAX_INLINE_DROP_KEYS, drop_in_background};
 use crate::clock::TimeObserver;
 use crate::disk::{Disk, DiskError};
-use crate::freeing::{MANY_KEYS, free_slowly};
-use crate::hub::Hub;
-use crate::membership::Verdict;
+use crate::membership::ChangeOutcome;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::requests::{PendingReply, Published, Request, Shared, WatchResponse};
+use crate::watch_hub::WatchHub;
 use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
-    SnapshotMark, Status,
+    SnapshotMeta, Status,
 };
 use berth_store::{Keyspace, Store, View};
 use berth_wire::failure::chain;
@@ -27,7 +27,7 @@ const SNAPSHOT_NICENESS: i32 = 10;
 
 /// What readers can tell two states apart by. What is proposed but not applied does not count.
 #[derive(PartialEq)]
-struct Position {
+struct StateVersion {
     index: u64,
     applied: u64,
     term: u64,
@@ -36,9 +36,9 @@ struct Position {
     ready: bool,
 }
 
-impl Position {
-    fn new(index: u64, status: &Status) -> Position {
-        Position {
+impl StateVersion {
+    fn new(index: u64, status: &Status) -> StateVersion {
+        StateVersion {
             index,
             applied: status.applied,
             term: status.term,
@@ -52,16 +52,16 @@ impl Position {
 pub(crate) struct Effects {
     disk: Disk,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) hub: Hub,
+    pub(crate) hub: WatchHub,
     /// Writes without an answer; the replica bounds them.
     pub(crate) proposals: HashMap<RequestId, PendingReply>,
     /// Quorum reads without an answer; the replica bounds them.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: TimeObserver,
     /// What was published last.
-    published: Position,
+    published: StateVersion,
     /// What the watches of v3 were given last.
-    fed: Arc<Keyspace>,
+    watched_keyspace: Arc<Keyspace>,
     /// Where a snapshot's thread reports.
     requests: SyncSender<Request>,
     snapshot: Option<JoinHandle<()>>,
@@ -70,15 +70,15 @@ pub(crate) struct Effects {
     inputs: Vec<Input>,
     pub(crate) peers: Peers,
     /// The membership is another than the one that `peers` follows.
-    pub(crate) roster_changed: bool,
+    pub(crate) membership_changed: bool,
     /// The member is the store of a host in a cluster of hosts.
-    pub(crate) is_of_host: bool,
+    pub(crate) is_host_store: bool,
     /// The cluster has removed this member, whose replica takes no input any more.
     pub(crate) is_removed: bool,
     /// A change of the membership that this member makes by itself, without an answer.
-    pub(crate) chore: Option<RequestId>,
+    pub(crate) internal_change: Option<RequestId>,
     /// Changes of the membership without an answer; one at a time is made, and the others are refused.
-    pub(crate) changes: HashMap<RequestId, oneshot::Sender<Verdict>>,
+    pub(crate) changes: HashMap<RequestId, oneshot::Sender<ChangeOutcome>>,
 }
 
 impl Effects {
@@ -91,27 +91,27 @@ impl Effects {
     ) -> Effects {
         let published = shared.published.load();
         let times = published.times;
-        let position = Position::new(published.view.index(), &published.status);
+        let position = StateVersion::new(published.view.index(), &published.status);
         let fed = Arc::clone(published.view.v3());
         drop(published);
         Effects {
             disk,
-            hub: Hub::new(Arc::clone(&shared)),
+            hub: WatchHub::new(Arc::clone(&shared)),
             shared,
-            is_of_host: false,
+            is_host_store: false,
             is_removed: false,
             proposals: HashMap::new(),
             reads: HashMap::new(),
             times: TimeObserver::new(times),
             published: position,
-            fed,
+            watched_keyspace: fed,
             requests,
             snapshot: None,
             runtime,
             inputs: Vec::new(),
             peers,
-            roster_changed: false,
-            chore: None,
+            membership_changed: false,
+            internal_change: None,
             changes: HashMap::new(),
         }
     }
@@ -134,7 +134,7 @@ impl Effects {
             .snapshot_backlog
             .store(replica.snapshot_backlog(), Ordering::Relaxed);
         let status = replica.status();
-        let position = Position::new(replica.store().index(), &status);
+        let position = StateVersion::new(replica.store().index(), &status);
         if position == self.published {
             return;
         }
@@ -151,25 +151,25 @@ impl Effects {
 
     /// Hands the watches of v3 what is published, with the changes that a compaction of the same batch took.
     pub(crate) fn feed_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
-        if Arc::ptr_eq(&self.fed, keyspace) {
+        if Arc::ptr_eq(&self.watched_keyspace, keyspace) {
             return;
         }
         for effect in effects {
-            if let Effect::Retired(before) = effect {
+            if let Effect::PreCompactionKeyspace(before) = effect {
                 self.shared.v3.advance(before);
             }
         }
         self.shared.v3.advance(keyspace);
-        self.fed = Arc::clone(keyspace);
+        self.watched_keyspace = Arc::clone(keyspace);
     }
 
     /// Follows the wall clock, and cluster time where that stands still.
-    pub(crate) fn tick(&mut self, held_time: Option<u64>, now: Millis) {
+    pub(crate) fn tick(&mut self, paused_time: Option<u64>, now: Millis) {
         let times = &mut self.times.offsets;
         let before = *times;
-        times.follow_wall(now);
-        if let Some(cluster_ms) = held_time {
-            times.hold(cluster_ms, now);
+        times.sync_wall_clock(now);
+        if let Some(cluster_ms) = paused_time {
+            times.observe_paused(cluster_ms, now);
         }
         if *times != before {
             let published = self.shared.published.load_full();
@@ -184,16 +184,16 @@ impl Effects {
 
     /// Carries out a batch. Answers go out before the writes, none of which they depend on; gives the number of the last
     /// write, all of which are on disk then.
-    pub(crate) fn carry_out(&mut self, effects: Vec<Effect>) -> Option<u64> {
+    pub(crate) fn execute(&mut self, effects: Vec<Effect>) -> Option<u64> {
         let mut writes = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Persist(persist) => writes.push(persist),
-                Effect::Reply(reply) => self.answer_write(reply),
-                Effect::ReadReady { id } => self.answer_read(id, Ok(0)),
-                Effect::LeaseReady { id, left_ms } => self.answer_read(id, Ok(left_ms)),
-                Effect::Retired(keyspace) => self.free_compacted(keyspace),
-                Effect::ReadFailed { id, error } => self.answer_read(id, Err(error)),
+                Effect::Reply(reply) => self.reply_to_write(reply),
+                Effect::ReadReady { id } => self.reply_to_read(id, Ok(0)),
+                Effect::LeaseReady { id, left_ms } => self.reply_to_read(id, Ok(left_ms)),
+                Effect::PreCompactionKeyspace(keyspace) => self.free_compacted(keyspace),
+                Effect::ReadFailed { id, error } => self.reply_to_read(id, Err(error)),
                 Effect::WatchOpened {
                     watch,
                     index,
@@ -209,15 +209,20 @@ impl Effects {
                 Effect::WatchCleared {
                     watch,
                     oldest,
-                    asked,
+                    requested,
                     index,
-                } => self
-                    .hub
-                    .cleared(watch, WatchResponse::Cleared { oldest, asked, index }),
-                Effect::TakeSnapshot { mark, store } => self.take_snapshot(mark, store),
+                } => self.hub.cleared(
+                    watch,
+                    WatchResponse::Cleared {
+                        oldest,
+                        requested,
+                        index,
+                    },
+                ),
+                Effect::TakeSnapshot { meta: mark, store } => self.take_snapshot(mark, store),
                 Effect::Compact { through } => {
                     if let Err(error) = self.disk.compact(through) {
-                        end_process("the log could not be cut", &error);
+                        exit_with_error("the log could not be cut", &error);
                     }
                 }
                 Effect::Send(message) => self.peers.send(message),
@@ -228,13 +233,13 @@ impl Effects {
                 } => self.peers.send_snapshot(message, index, store),
                 Effect::LeaderChanged { leader, .. } => {
                     Metrics::add(&self.shared.metrics.leader_changes, 1);
-                    self.peers.cluster().led(leader != 0);
+                    self.peers.cluster().on_leader_change(leader != 0);
                 }
-                Effect::ChangeReply(reply) => self.answer_change(reply),
-                Effect::RosterChanged => self.roster_changed = true,
+                Effect::ChangeReply(reply) => self.reply_to_change(reply),
+                Effect::MembershipChanged => self.membership_changed = true,
                 Effect::NotifyRemoved { to } => self.peers.send_removed(to),
-                Effect::Removed => self.end_removed(),
-                Effect::Fatal(error) => end_process("the replica cannot go on", &error),
+                Effect::Removed => self.handle_removal(),
+                Effect::Fatal(error) => exit_with_error("the replica cannot go on", &error),
             }
         }
         let pending = self.proposals.len() as u64;
@@ -249,60 +254,60 @@ impl Effects {
 
     /// The last snapshot is waited for: its thread uses the data directory.
     pub(crate) fn finish(mut self) {
-        self.hub.end();
+        self.hub.shutdown();
         self.disk.snapshots().set_awaited(true);
         self.join_snapshot();
     }
 
     fn free_compacted(&self, before: Arc<Keyspace>) {
-        if before.history_len() > self.fed.history_len() + MANY_KEYS {
-            free_slowly(move || Arc::unwrap_or_clone(before).into_pieces());
+        if before.history_len() > self.watched_keyspace.history_len() + MAX_INLINE_DROP_KEYS {
+            drop_in_background(move || Arc::unwrap_or_clone(before).into_chunks());
         } else {
             drop(self.runtime.spawn_blocking(move || drop(before)));
         }
     }
 
-    fn answer_write(&mut self, reply: Reply) {
+    fn reply_to_write(&mut self, reply: Reply) {
         if matches!(&reply.outcome, Err(error) if !matches!(error, ReplyError::Store(_))) {
             Metrics::add(&self.shared.metrics.failed_writes, 1);
         }
-        if let Some(answer) = self.proposals.remove(&reply.id) {
-            answer.send(reply);
+        if let Some(reply_tx) = self.proposals.remove(&reply.id) {
+            reply_tx.send(reply);
         }
     }
 
-    fn answer_change(&mut self, reply: ChangeReply) {
+    fn reply_to_change(&mut self, reply: ChangeReply) {
         tracing::debug!(outcome = ?reply.outcome, "a change of the membership is answered");
-        self.chore.take_if(|id| *id == reply.id);
-        if let Some(answer) = self.changes.remove(&reply.id) {
+        self.internal_change.take_if(|id| *id == reply.id);
+        if let Some(reply_tx) = self.changes.remove(&reply.id) {
             // Its client may have left.
-            drop(answer.send(self.verdict(reply.outcome)));
+            drop(reply_tx.send(self.change_outcome(reply.outcome)));
         }
     }
 
     /// Whether the leader leads for less than an election's time: it may not have heard of all that are up.
     pub(crate) fn is_new_leader(&self) -> bool {
         let cluster = self.peers.cluster();
-        let led = cluster.clock.now().saturating_sub(cluster.led_since());
-        led < cluster.timeouts.election_ms
+        let elapsed = cluster.clock.now().saturating_sub(cluster.leader_changed_at());
+        elapsed < cluster.timeouts.election_ms
     }
 
-    fn verdict(&self, outcome: Result<(), ChangeError>) -> Verdict {
+    fn change_outcome(&self, outcome: Result<(), ChangeError>) -> ChangeOutcome {
         if matches!(outcome, Err(ChangeError::QuorumAtRisk { .. })) && self.is_new_leader() {
-            Verdict::Again
+            ChangeOutcome::Again
         } else {
-            Verdict::from(outcome)
+            ChangeOutcome::from(outcome)
         }
     }
 
     /// This member has no place in the cluster any more, and its directory is of no use to it. The process of a host goes on:
     /// it has an engine too, and exchanges the store by itself.
-    fn end_removed(&mut self) {
-        if let Err(error) = self.disk.note_removal() {
+    fn handle_removal(&mut self) {
+        if let Err(error) = self.disk.mark_removed() {
             tracing::error!(error = %chain(&error), "the removal was not noted in the data directory");
         }
         self.is_removed = true;
-        if self.is_of_host {
+        if self.is_host_store {
             return;
         }
         tracing::error!(
@@ -318,24 +323,24 @@ impl Effects {
         // After a failed write or sync nobody knows what is on disk: the only safe thing is to start over from it.
         self.shared
             .metrics
-            .writing(Some(self.peers.cluster().clock.now()));
+            .set_write_started(Some(self.peers.cluster().clock.now()));
         if let Err(error) = self.disk.persist(&persist) {
-            end_process("the log could not be written", &error);
+            exit_with_error("the log could not be written", &error);
         }
-        self.shared.metrics.writing(None);
-        for message in persist.after {
+        self.shared.metrics.set_write_started(None);
+        for message in persist.send_after {
             self.peers.send(message);
         }
         persist.number
     }
 
-    fn answer_read(&mut self, id: RequestId, outcome: Result<Millis, ReplyError>) {
-        if let Some(answer) = self.reads.remove(&id) {
-            drop(answer.send(outcome));
+    fn reply_to_read(&mut self, id: RequestId, outcome: Result<Millis, ReplyError>) {
+        if let Some(reply_tx) = self.reads.remove(&id) {
+            drop(reply_tx.send(outcome));
         }
     }
 
-    fn take_snapshot(&mut self, mark: SnapshotMark, store: Box<Store>) {
+    fn take_snapshot(&mut self, mark: SnapshotMeta, store: Box<Store>) {
         // The replica asks for one at a time, so the last one is done.
         self.join_snapshot();
         let snapshots = self.disk.snapshots();
@@ -347,10 +352,10 @@ impl Effects {
             if let Err(error) = rustix::process::nice(SNAPSHOT_NICENESS) {
                 tracing::debug!(%error, "the snapshot is written at the priority of requests");
             }
-            let began = clock.now();
+            let started = clock.now();
             let result: Result<(), DiskError> = snapshots.save(&mark, &store);
-            let took = Duration::from_millis(clock.now().saturating_sub(began));
-            shared.metrics.snapshot(result.is_ok(), took);
+            let took = Duration::from_millis(clock.now().saturating_sub(started));
+            shared.metrics.record_snapshot(result.is_ok(), took);
             if let Err(error) = &result {
                 tracing::error!(index, error = %chain(error), "snapshot not saved; the log is kept until one is");
             }
@@ -382,14 +387,14 @@ impl Effects {
 
 /// Frees what a state has beyond the published one, if that is much.
 fn free_removed(before: &View, shared: &Shared) {
-    if before.len() > shared.published.load().view.len() + MANY_KEYS {
+    if before.len() > shared.published.load().view.len() + MAX_INLINE_DROP_KEYS {
         let before = before.clone();
-        free_slowly(move || before.into_pieces());
+        drop_in_background(move || before.into_chunks());
     }
 }
 
 /// Says why, and ends. What was acknowledged is on disk; what was not must not be.
-fn end_process(what: &str, error: &(dyn std::error::Error + 'static)) -> ! {
-    tracing::error!(error = %chain(error), "{what}; ending");
+fn exit_with_error(context: &str, error: &(dyn std::error::Error + 'static)) -> ! {
+    tracing::error!(error = %chain(error), "{context}; ending");
     std::process::exit(1)
 }

@@ -14,7 +14,7 @@ pub enum NodeError {
     #[error("no client address to listen on")]
     NoAddress,
     /// An address cannot be listened on: in use, not of this machine, or not permitted.
-    #[error("{flag} {address}{}", held(.holder.as_deref()))]
+    #[error("{flag} {address}{}", holder_suffix(.holder.as_deref()))]
     Listen {
         /// The flag that names it.
         flag: String,
@@ -27,7 +27,7 @@ pub enum NodeError {
         source: io::Error,
     },
     /// The data directory is in use, damaged, or cannot be read or written.
-    #[error("{}", unopened(.0))]
+    #[error("{}", open_error_context(.0))]
     Disk(#[from] DiskError),
     /// What the disk held does not make a member.
     #[error("cannot go on from what the data directory holds")]
@@ -52,12 +52,12 @@ pub enum NodeError {
     },
     /// The cluster is not lost.
     #[error(
-        "--force-new-cluster: the cluster is not lost: {answering} still answer, and with this member they are a majority \
+        "--force-new-cluster: the cluster is not lost: {reachable} still answer, and with this member they are a majority \
          ({needed} of {voters}); start it without the flag"
     )]
-    NotLost {
+    QuorumNotLost {
         /// The other voters that answer.
-        answering: String,
+        reachable: String,
         /// How many votes are a majority.
         needed: usize,
         /// How many there are.
@@ -68,7 +68,7 @@ pub enum NodeError {
         "--force-new-cluster: this was done already, and the cluster has other members again; take the flag away. To do it \
          once more remove {}", path.display()
     )]
-    ForcedBefore {
+    AlreadyForced {
         /// The file that tells.
         path: PathBuf,
     },
@@ -86,7 +86,7 @@ pub enum NodeError {
     Random(#[source] io::Error),
     /// The event loop ended while it was starting.
     #[error("the event loop ended while it was starting")]
-    Ended,
+    EventLoopExited,
 }
 
 /// What the flags say about the forming of the cluster cannot be.
@@ -94,53 +94,53 @@ pub enum NodeError {
 pub enum BootstrapError {
     /// A part of the list has another form.
     #[error("--initial-cluster: {part:?} is not NAME=URL")]
-    Form {
+    InvalidEntry {
         /// The part.
         part: String,
     },
     /// A URL has another form.
     #[error("--initial-cluster: {url:?} is not http://HOST:PORT or https://HOST:PORT")]
-    Url {
+    InvalidUrl {
         /// The URL.
         url: String,
     },
     /// A URL stands there twice.
     #[error("--initial-cluster: {url} is named twice")]
-    Twice {
+    DuplicateUrl {
         /// The URL.
         url: String,
     },
     /// There are too many.
     #[error("--initial-cluster: more than {limit} members")]
-    TooMany {
+    TooManyMembers {
         /// The most there may be.
         limit: usize,
     },
     /// The member itself is missing.
     #[error("--initial-cluster: it does not name this member, {name:?} (--name)")]
-    Unnamed {
+    SelfNotListed {
         /// The member's name.
         name: String,
     },
     /// The member has other URLs there.
-    #[error("--initial-advertise-peer-urls: {advertised}, but --initial-cluster has {named} for {name:?}")]
-    OtherUrls {
+    #[error("--initial-advertise-peer-urls: {advertised}, but --initial-cluster has {listed} for {name:?}")]
+    UrlMismatch {
         /// The member's name.
         name: String,
         /// Those of the list.
-        named: String,
+        listed: String,
         /// Those of the member.
         advertised: String,
     },
     /// None of the members named answers.
-    #[error("--initial-cluster-state existing: no member of the cluster answers: {said}")]
-    Unanswered {
+    #[error("--initial-cluster-state existing: no member of the cluster answers: {errors}")]
+    Unreachable {
         /// What each of them did.
-        said: String,
+        errors: String,
     },
     /// The list names nobody else.
     #[error("--initial-cluster-state existing: --initial-cluster names no other member that could be asked")]
-    NobodyToAsk,
+    NoOtherMembers,
     /// The cluster does not know the member.
     #[error(
         "--initial-cluster-state existing: the cluster has no member at {urls}: add it first, with 'berth member add {name} {urls}'"
@@ -152,10 +152,10 @@ pub enum BootstrapError {
         urls: String,
     },
     /// The cluster has more members, or fewer.
-    #[error("--initial-cluster: it names {named} members, but the cluster has {found}: {list}")]
-    Count {
+    #[error("--initial-cluster: it names {listed} members, but the cluster has {found}: {list}")]
+    MemberCountMismatch {
         /// Members of the list.
-        named: usize,
+        listed: usize,
         /// Members of the cluster.
         found: usize,
         /// Those of the cluster, as the flag has them.
@@ -163,7 +163,7 @@ pub enum BootstrapError {
     },
     /// A member of the list is no member of the cluster.
     #[error("--initial-cluster: the cluster has no member at {urls}, where it names {name:?}; it has {list}")]
-    Misnamed {
+    UnknownMember {
         /// The member's name in the list.
         name: String,
         /// Its URLs there.
@@ -173,7 +173,7 @@ pub enum BootstrapError {
     },
     /// The cluster was formed with another token.
     #[error("--initial-cluster-token: the cluster was formed with another one than {token:?}")]
-    OtherToken {
+    TokenMismatch {
         /// The token of the flag.
         token: String,
     },
@@ -181,7 +181,7 @@ pub enum BootstrapError {
     #[error(
         "--initial-cluster-state existing: member {id:x} ({name:?}) has started before, with another data directory: remove it and add it anew"
     )]
-    Started {
+    AlreadyStarted {
         /// Its id.
         id: u64,
         /// Its name.
@@ -192,7 +192,7 @@ pub enum BootstrapError {
     NoPeerAddress,
     /// Both say who the members are.
     #[error("--discovery: not together with --initial-cluster")]
-    Both,
+    DiscoveryConflict,
     /// The discovery URL has another form.
     #[error("--discovery: {url:?} is not http://HOST[:PORT]/DIRECTORY")]
     DiscoveryUrl {
@@ -219,13 +219,13 @@ pub enum BootstrapError {
     },
     /// Another member is registered under this one's URLs.
     #[error("--discovery: another member with these peer URLs is registered in {url}")]
-    DiscoveryTwice {
+    DiscoveryDuplicate {
         /// The URL.
         url: String,
     },
     /// The other members did not come.
     #[error("--discovery: not all members came to {url} in time; a further start goes on waiting")]
-    DiscoveryTime {
+    DiscoveryTimeout {
         /// The URL.
         url: String,
     },
@@ -242,7 +242,7 @@ pub enum BootstrapError {
     },
     /// None of the records names this member.
     #[error("--discovery-srv {domain}: no record names this member ({urls}, --initial-advertise-peer-urls)")]
-    SrvOwn {
+    SrvSelfNotListed {
         /// The domain.
         domain: String,
         /// What this member tells others.
@@ -250,7 +250,7 @@ pub enum BootstrapError {
     },
     /// Two ways to say who the members are.
     #[error("--discovery-srv: not together with --initial-cluster or --discovery")]
-    SrvBoth,
+    SrvConflict,
     /// Others could not be told where this member is.
     #[error(
         "--initial-advertise-peer-urls: needed with --discovery, unless --listen-peer is a single address"
@@ -261,7 +261,7 @@ pub enum BootstrapError {
 impl NodeError {
     /// The same with the flags that etcd has for addresses.
     #[must_use]
-    pub fn with_flags_of_etcd(mut self) -> NodeError {
+    pub fn with_etcd_flag_names(mut self) -> NodeError {
         if let NodeError::Listen { flag, .. } = &mut self {
             flag.push_str("-urls");
         }
@@ -269,12 +269,12 @@ impl NodeError {
     }
 }
 
-fn held(holder: Option<&str>) -> String {
+fn holder_suffix(holder: Option<&str>) -> String {
     holder.map_or_else(String::new, |holder| format!(": {holder} has it"))
 }
 
 /// What is said of a data directory before the reason. What is damaged stays so: others, or a backup, have what it held.
-fn unopened(error: &DiskError) -> &'static str {
+fn open_error_context(error: &DiskError) -> &'static str {
     if matches!(error, DiskError::InUse { .. }) {
         "--data-dir"
     } else if matches!(error, DiskError::Corrupt { .. }) {

@@ -23,7 +23,7 @@ mod queue;
 use crate::bootstrap::{self, FIRST_INDEX};
 use crate::clock::{Clock, ClockOffsets};
 use crate::config::ClientLimits;
-use crate::disk::{Disk, FreeSpace, NewMember, Opened};
+use crate::disk::{Disk, FreeSpace, NewMember, OpenedDisk};
 use crate::effects::Effects;
 use crate::error::NodeError;
 use crate::forwarded_writes::ForwardedWrites;
@@ -32,10 +32,10 @@ use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
 use crate::requests::{Published, Request, Shared, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
-use crate::v3_shared::Condition;
+use crate::v3_shared::ServingState;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
-use group_commit::{GroupCommit, LOOK_AFTER, LOOKS, MOST_CLIENTS};
+use group_commit::{GroupCommit, MAX_CLIENTS, MAX_POLLS, POLL_INTERVAL};
 use queue::Queue;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,17 +46,17 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Requests taken into one batch; the rest waits for the next.
-const BATCH_REQUESTS: usize = 256;
+const MAX_BATCH_REQUESTS: usize = 256;
 /// Bytes of values taken into one batch, unless the last of them is larger.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Turns in which a single member must have become the leader of itself and made its first entries.
-const BOOTSTRAP_TURNS: usize = 64;
+const MAX_BOOTSTRAP_ITERATIONS: usize = 64;
 
 /// Election time-outs without a leader after which a member is taken to be cut off: an election ends within two.
 const LEADERLESS_ELECTIONS: u64 = 2;
 
 /// What the thread needs to begin.
-pub(crate) struct Setup {
+pub(crate) struct EventLoopConfig {
     pub(crate) data_dir: PathBuf,
     pub(crate) limits: Limits,
     pub(crate) clients: ClientLimits,
@@ -64,7 +64,7 @@ pub(crate) struct Setup {
     /// What a first start makes.
     pub(crate) new_member: NewMember,
     /// What this member tells the others about itself.
-    pub(crate) own: Member,
+    pub(crate) local_member: Member,
     /// For other members whose URLs are https.
     pub(crate) tls: Option<Arc<Tls>>,
     /// Where connections to other members run.
@@ -74,16 +74,16 @@ pub(crate) struct Setup {
 }
 
 /// A running event loop.
-pub(crate) struct Started {
+pub(crate) struct RunningEventLoop {
     pub(crate) handle: Handle,
     /// Resolves when the thread has let go of the data directory.
-    pub(crate) ended: oneshot::Receiver<()>,
+    pub(crate) stopped: oneshot::Receiver<()>,
 }
 
 /// Starts the thread and waits until the member serves. The data directory is opened by the thread: that may take its time.
-pub(crate) async fn start(setup: Setup) -> Result<Started, NodeError> {
+pub(crate) async fn start(setup: EventLoopConfig) -> Result<RunningEventLoop, NodeError> {
     let (ready, started) = oneshot::channel();
-    let (end, ended) = oneshot::channel();
+    let (stopped_tx, stopped) = oneshot::channel();
     let run = move || {
         match EventLoop::open(setup) {
             Ok((mut event_loop, handle)) => {
@@ -96,14 +96,14 @@ pub(crate) async fn start(setup: Setup) -> Result<Started, NodeError> {
             Err(error) => drop(ready.send(Err(error))),
         }
         // Nobody may be waiting any more.
-        let _ = end.send(());
+        let _ = stopped_tx.send(());
     };
     std::thread::Builder::new()
         .name("store".to_owned())
         .spawn(run)
         .map_err(NodeError::Thread)?;
-    let handle = started.await.map_err(|_| NodeError::Ended)??;
-    Ok(Started { handle, ended })
+    let handle = started.await.map_err(|_| NodeError::EventLoopExited)??;
+    Ok(RunningEventLoop { handle, stopped })
 }
 
 struct EventLoop {
@@ -120,25 +120,25 @@ struct EventLoop {
     pending_writes: PendingWrites,
     forwarded_writes: ForwardedWrites,
     /// The leadership is to be handed on, to a certain member or to any, when what came before is proposed.
-    hands_over: Option<Option<u64>>,
+    pending_transfer: Option<Option<u64>>,
     /// Writes can be given to the replica with a chance to be carried out.
-    led: bool,
+    has_leader: bool,
     /// The term in which this member, leading, saw to the first entries of the cluster.
-    tended: u64,
+    initialized_term: u64,
     /// The member that was last asked to be given a vote.
-    promoted: u64,
+    last_promoted: u64,
     /// Votes are given so that their number is odd, while this says so.
     odd_voters: Option<Arc<AtomicBool>>,
     /// Whether the log can grow.
-    room: FreeSpace,
+    free_space: FreeSpace,
     /// When this member last asked another one to lead because its own log cannot grow.
-    made_way: Millis,
+    last_transfer_at: Millis,
     /// Whom it asked then.
-    asked_to_lead: u64,
+    last_transfer_target: u64,
     /// It leads on without room, since nobody has any.
-    stays: bool,
+    leads_with_full_disk: bool,
     /// What the replica was last told of [`Input::Renewals`].
-    time_passes: bool,
+    expiry_enabled: bool,
 }
 
 /// What a batch holds so far.
@@ -149,12 +149,12 @@ struct Batch {
 }
 
 impl EventLoop {
-    fn open(setup: Setup) -> Result<(EventLoop, Handle), NodeError> {
-        let Opened {
+    fn open(setup: EventLoopConfig) -> Result<(EventLoop, Handle), NodeError> {
+        let OpenedDisk {
             disk,
             origin,
             known_peers,
-            claim_note,
+            claim_marker,
             recovered,
         } = Disk::open(&setup.data_dir, &setup.new_member)?;
         let tick_ms = setup.limits.tick_ms;
@@ -170,27 +170,31 @@ impl EventLoop {
             times: ClockOffsets::new(replica.store().cluster_ms(), clock.now()),
         };
         let shared = Arc::new(Shared::new(published, setup.clients));
-        let room = disk.room();
-        let figures = disk.figures();
+        let free_space = disk.free_space();
+        let metrics = disk.metrics();
         let (sender, requests) = sync_channel(MAX_REQUESTS);
-        let time = Timeouts {
+        let timeouts = Timeouts {
             change: Duration::from_millis(request_timeout),
             election_ms,
         };
         let cluster = Cluster::new(
             origin,
-            setup.own,
+            setup.local_member,
             known_peers,
-            claim_note,
+            claim_marker,
             sender.clone(),
             clock,
-            time,
+            timeouts,
         );
-        let cluster = Arc::new(cluster.with_tls(setup.tls).with_moves(setup.odd_voters.is_some()));
+        let cluster = Arc::new(
+            cluster
+                .with_tls(setup.tls)
+                .with_dynamic_addresses(setup.odd_voters.is_some()),
+        );
         let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime.clone());
-        peers.follow(replica.roster());
+        peers.sync_membership(replica.membership());
         let effects = Effects::new(disk, Arc::clone(&shared), sender.clone(), peers, setup.runtime);
-        let handle = Handle::new(sender, shared, cluster, clock, room.clone(), figures);
+        let handle = Handle::new(sender, shared, cluster, clock, free_space.clone(), metrics);
         let mut event_loop = EventLoop {
             replica,
             requests: Queue::new(requests),
@@ -203,18 +207,18 @@ impl EventLoop {
             next_id: 0,
             pending_writes: PendingWrites::new(request_timeout),
             forwarded_writes: ForwardedWrites::new(request_timeout),
-            hands_over: None,
-            led: false,
-            tended: 0,
-            promoted: 0,
+            pending_transfer: None,
+            has_leader: false,
+            initialized_term: 0,
+            last_promoted: 0,
             odd_voters: setup.odd_voters,
-            room,
-            made_way: 0,
-            asked_to_lead: 0,
-            stays: false,
-            time_passes: true,
+            free_space,
+            last_transfer_at: 0,
+            last_transfer_target: 0,
+            leads_with_full_disk: false,
+            expiry_enabled: true,
         };
-        if event_loop.replica.status().alone {
+        if event_loop.replica.status().sole_voter {
             event_loop.bootstrap()?;
         }
         Ok((event_loop, handle))
@@ -222,10 +226,10 @@ impl EventLoop {
 
     /// Becomes the leader, and in an empty keyspace makes the entries before the first client's.
     fn bootstrap(&mut self) -> Result<(), NodeError> {
-        for _ in 0..BOOTSTRAP_TURNS {
-            self.turn();
+        for _ in 0..MAX_BOOTSTRAP_ITERATIONS {
+            self.step();
             let status = self.replica.status();
-            if !status.alone {
+            if !status.sole_voter {
                 // Others were added, as the log tells.
                 return Ok(());
             }
@@ -252,28 +256,28 @@ impl EventLoop {
     }
 
     fn run(&mut self) {
-        self.effects.is_of_host = self.odd_voters.is_some();
+        self.effects.is_host_store = self.odd_voters.is_some();
         loop {
             let mut batch = Batch::default();
             if self.written.is_some() && self.expects_more() {
                 // The answers to the last batch do not wait for the next.
-                self.turn();
+                self.step();
             }
             if self.written.is_none() {
-                if self.stage() == stage::STOPPING && self.waiting_none(&mut batch) {
+                if self.stage() == stage::STOPPING && self.is_drained(&mut batch) {
                     break;
                 }
                 self.wait(&mut batch);
             }
-            self.gather(&mut batch);
+            self.collect_queued(&mut batch);
             self.fill(&mut batch);
-            if self.stage() >= stage::ENDING_WATCHES {
-                self.effects.hub.end();
-                self.effects.shared.v3.set_condition(Condition::Ended);
+            if self.stage() >= stage::CLOSING_WATCHES {
+                self.effects.hub.shutdown();
+                self.effects.shared.v3.set_condition(ServingState::Stopped);
                 // Their clients are told that the member ends.
                 drop(self.pending_writes.take());
             }
-            self.turn();
+            self.step();
         }
     }
 
@@ -295,8 +299,8 @@ impl EventLoop {
     }
 
     /// Whether nothing is queued any more; what is found is taken.
-    fn waiting_none(&mut self, batch: &mut Batch) -> bool {
-        self.gather(batch);
+    fn is_drained(&mut self, batch: &mut Batch) -> bool {
+        self.collect_queued(batch);
         batch.requests == 0
     }
 
@@ -307,37 +311,37 @@ impl EventLoop {
         }
         let due = self
             .replica
-            .wakes_at()
+            .next_wakeup()
             .filter(|_| !self.effects.is_removed)
             .unwrap_or(self.next_tick)
             .min(self.next_tick);
         let left = due.saturating_sub(self.clock.now());
         if let Some(request) = self.requests.pop_within(Duration::from_millis(left)) {
-            self.take(request, batch);
+            self.handle_request(request, batch);
         }
     }
 
     /// Takes what is there already; first what other members sent, which nobody else's requests may hold up.
-    fn gather(&mut self, batch: &mut Batch) {
-        self.take_arrivals();
-        while batch.requests < BATCH_REQUESTS && batch.bytes < BATCH_BYTES {
+    fn collect_queued(&mut self, batch: &mut Batch) {
+        self.drain_peer_inbox();
+        while batch.requests < MAX_BATCH_REQUESTS && batch.bytes < MAX_BATCH_BYTES {
             let Some(request) = self.requests.pop() else {
                 return;
             };
-            self.take(request, batch);
+            self.handle_request(request, batch);
         }
     }
 
     /// Whether the next batch is going to wait for more requests than have come. Among several members none does: the round trip
     /// to the others gathers them.
     fn expects_more(&mut self) -> bool {
-        if !self.replica.status().alone {
+        if !self.replica.status().sole_voter {
             self.group_commit = GroupCommit::default();
             return false;
         }
-        let waiting = self.requests.count(MOST_CLIENTS);
-        self.group_commit.see_waiting(waiting);
-        waiting < self.group_commit.goal(self.clock.now())
+        let waiting = self.requests.count(MAX_CLIENTS);
+        self.group_commit.record_queued(waiting);
+        waiting < self.group_commit.target_batch_size(self.clock.now())
     }
 
     /// Lets more requests join a batch, if many clients write.
@@ -345,30 +349,31 @@ impl EventLoop {
         if batch.requests == 0 {
             return;
         }
-        let goal = self.group_commit.goal(self.clock.now());
-        for _ in 0..LOOKS {
-            if batch.requests >= goal || batch.bytes >= BATCH_BYTES {
+        let goal = self.group_commit.target_batch_size(self.clock.now());
+        for _ in 0..MAX_POLLS {
+            if batch.requests >= goal || batch.bytes >= MAX_BATCH_BYTES {
                 break;
             }
-            std::thread::sleep(LOOK_AFTER);
-            self.gather(batch);
+            std::thread::sleep(POLL_INTERVAL);
+            self.collect_queued(batch);
         }
-        self.group_commit.see_batch(batch.requests, self.clock.now());
+        self.group_commit.record_batch(batch.requests, self.clock.now());
     }
 
-    fn take_arrivals(&mut self) {
+    fn drain_peer_inbox(&mut self) {
         for arrival in self.effects.peers.cluster().inbox.take() {
-            self.take_arrival(arrival.input);
+            self.handle_peer_input(arrival.input);
         }
         // Writes that are taken next wait if the leader was lost just now; the replica would refuse them.
-        self.led &= self.replica.status().leader != 0;
+        self.has_leader &= self.replica.status().leader != 0;
     }
 
-    fn take_arrival(&mut self, input: Input) {
+    fn handle_peer_input(&mut self, input: Input) {
         let now = self.clock.now();
         if let Input::Message(message) = input {
             if message.get_msg_type() == MessageType::MsgPropose {
-                if self.room.takes_upkeep() || self.replica.status().role != Role::Leader {
+                if self.free_space.accepts_maintenance_writes() || self.replica.status().role != Role::Leader
+                {
                     self.forwarded_writes.add(message, now);
                 } else {
                     // What is left of the log is for what this member has promised to carry out.
@@ -383,59 +388,55 @@ impl EventLoop {
                 self.replica.queue(Input::Message(message), now);
             }
         } else if let Input::TransferLeader { to } = input {
-            self.hands_over = Some(to);
+            self.pending_transfer = Some(to);
         } else {
             self.replica.queue(input, now);
         }
     }
 
-    fn take(&mut self, request: Request, batch: &mut Batch) {
+    fn handle_request(&mut self, request: Request, batch: &mut Batch) {
         batch.requests += 1;
         let now = self.clock.now();
-        let parks = !self.led && self.stage() == stage::SERVING && matches!(request, Request::Propose { .. });
-        let request = if parks {
+        let must_wait =
+            !self.has_leader && self.stage() == stage::SERVING && matches!(request, Request::Propose { .. });
+        let request = if must_wait {
             self.pending_writes.add(request, now)
         } else {
             Some(request)
         };
         let Some(request) = request else { return };
         let input = match request {
-            Request::Propose { command, answer } => {
+            Request::Propose { command, reply_tx } => {
                 batch.bytes += value_bytes(&command);
                 let id = self.new_id();
-                self.effects.proposals.insert(id, answer);
+                self.effects.proposals.insert(id, reply_tx);
                 Some(Input::Propose { id, command })
             }
-            Request::QuorumRead { question, answer } => {
+            Request::QuorumRead { query, reply_tx } => {
                 let id = self.new_id();
-                self.effects.reads.insert(id, answer);
-                Some(
-                    question.map_or(Input::QuorumRead { id }, |question| Input::LeaseRead {
-                        id,
-                        question,
-                    }),
-                )
+                self.effects.reads.insert(id, reply_tx);
+                Some(query.map_or(Input::QuorumRead { id }, |query| Input::LeaseRead { id, query }))
             }
-            Request::Watch { request, answer } => self.effects.hub.open(request, answer),
-            Request::Snapshot { answer } => {
+            Request::Watch { request, reply_tx } => self.effects.hub.open(request, reply_tx),
+            Request::Snapshot { reply_tx } => {
                 let status = self.replica.status();
                 // Whoever asked may have gone.
-                let _ = answer.send(StateSnapshot {
+                let _ = reply_tx.send(StateSnapshot {
                     store: self.replica.store().clone(),
                     applied: status.applied,
                     term: status.term,
                 });
                 None
             }
-            Request::Change { request, answer } => {
-                self.change_members(request, answer, now);
+            Request::Change { request, reply_tx } => {
+                self.change_members(request, reply_tx, now);
                 None
             }
             Request::SnapshotDone { index, saved: true } => Some(Input::SnapshotSaved { index }),
             Request::SnapshotDone { index, saved: false } => Some(Input::SnapshotFailed { index }),
             Request::Wake => {
                 // Whoever woke the loop put something in before, maybe after the last look: nobody wakes it for that again.
-                self.take_arrivals();
+                self.drain_peer_inbox();
                 None
             }
         };
@@ -445,16 +446,16 @@ impl EventLoop {
     }
 
     /// What open streams of v3 have to know.
-    fn condition(&self, now: Millis) -> Condition {
+    fn condition(&self, now: Millis) -> ServingState {
         let cluster = self.effects.peers.cluster();
-        let is_long =
-            now.saturating_sub(cluster.led_since()) > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
+        let timed_out = now.saturating_sub(cluster.leader_changed_at())
+            > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
         if self.stage() > stage::SERVING || !cluster.serves_clients() || self.effects.is_removed {
-            Condition::Ended
-        } else if self.replica.status().leader == 0 && is_long {
-            Condition::Leaderless
+            ServingState::Stopped
+        } else if self.replica.status().leader == 0 && timed_out {
+            ServingState::Leaderless
         } else {
-            Condition::Serving
+            ServingState::Serving
         }
     }
 
@@ -464,25 +465,25 @@ impl EventLoop {
     }
 
     /// Lets the replica decide on what is queued, and does what it says.
-    fn turn(&mut self) {
+    fn step(&mut self) {
         let now = self.clock.now();
         if now >= self.next_tick {
             // Ticks that were missed during a long write stay missed: they would only hurry elections.
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
-            self.watch_room(now);
+            self.check_disk_space(now);
             self.effects.shared.review_budget(self.replica.applied_bytes());
-            self.effects.tick(self.replica.held_time(), now);
+            self.effects.tick(self.replica.paused_cluster_time(), now);
             if !self.effects.peers.cluster().serves_clients() {
-                self.effects.hub.cut();
+                self.effects.hub.close_all();
             }
-            self.effects.hub.tell_progress(self.replica.store().index(), now);
+            self.effects.hub.send_progress(self.replica.store().index(), now);
             self.effects.shared.v3.set_condition(self.condition(now));
-            self.tend(now);
+            self.maintain_membership(now);
         }
-        if self.led {
+        if self.has_leader {
             for request in self.pending_writes.take() {
-                self.take(request, &mut Batch::default());
+                self.handle_request(request, &mut Batch::default());
             }
         }
         for id in self.effects.hub.take_closed() {
@@ -498,20 +499,21 @@ impl EventLoop {
         let effects = self.replica.flush(now);
         self.effects.publish(&self.replica, now);
         self.effects.feed_watches(&effects, self.replica.store().v3());
-        self.written = self.effects.carry_out(effects);
+        self.written = self.effects.execute(effects);
         for input in self.effects.take_inputs() {
             self.replica.queue(input, now);
         }
-        if std::mem::take(&mut self.effects.roster_changed) {
-            self.effects.peers.follow(self.replica.roster());
+        if std::mem::take(&mut self.effects.membership_changed) {
+            self.effects.peers.sync_membership(self.replica.membership());
         }
-        if let Some(to) = self.hands_over.take() {
-            self.forwarded_writes.hand_over(now);
+        if let Some(to) = self.pending_transfer.take() {
+            self.forwarded_writes.start_transfer(now);
             self.replica.queue(Input::TransferLeader { to }, now);
         }
         let status = self.replica.status();
         let leads = status.leader == status.id;
-        let reached = leads || self.effects.peers.reaches(status.leader);
-        self.led = status.leader != 0 && reached && !self.forwarded_writes.is_handing_over(&status, now);
+        let reached = leads || self.effects.peers.is_reachable(status.leader);
+        self.has_leader =
+            status.leader != 0 && reached && !self.forwarded_writes.is_transferring(&status, now);
     }
 }

@@ -5,10 +5,10 @@ mod writes;
 
 use crate::budget::WAIT_TIMEOUT;
 use crate::clock::Clock;
-use crate::disk::{DiskFigures, FreeSpace, Identity};
-use crate::peers::{Cluster, LogRoom};
+use crate::disk::{DiskMetrics, FreeSpace, Identity};
+use crate::peers::{Cluster, LogSpace};
 use crate::requests::{Published, Request, Shared, StateSnapshot, WatchRequest, WatchResponse};
-use berth_replica::{LeaseQuestion, Millis, ReplyError};
+use berth_replica::{LeaseQuery, Millis, ReplyError};
 use berth_store::Kind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,9 +24,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a request was turned away before the event loop saw it: certainly without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum AdmissionError {
     /// What this member has is old: it was restored from a backup, and another cluster misses it.
-    OldData,
+    StaleData,
     /// The disk has no room for more entries.
     DiskFull,
     /// The keys have used up their share of the memory.
@@ -45,8 +45,8 @@ pub(crate) struct Handle {
     pub(crate) identity: Identity,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) clock: Clock,
-    room: FreeSpace,
-    pub(crate) figures: Arc<DiskFigures>,
+    free_space: FreeSpace,
+    pub(crate) metrics: Arc<DiskMetrics>,
     /// Held while v2's history is being shortened.
     trimming: Arc<tokio::sync::Mutex<()>>,
 }
@@ -57,8 +57,8 @@ impl Handle {
         shared: Arc<Shared>,
         cluster: Arc<Cluster>,
         clock: Clock,
-        room: FreeSpace,
-        figures: Arc<DiskFigures>,
+        free_space: FreeSpace,
+        metrics: Arc<DiskMetrics>,
     ) -> Handle {
         Handle {
             requests,
@@ -66,8 +66,8 @@ impl Handle {
             identity: cluster.identity,
             cluster,
             clock,
-            room,
-            figures,
+            free_space,
+            metrics,
             trimming: Arc::default(),
         }
     }
@@ -78,52 +78,52 @@ impl Handle {
     }
 
     /// Whether the log can grow.
-    pub(crate) fn has_room(&self) -> bool {
-        self.room.is_left()
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.free_space.is_available()
     }
 
     /// Whether clients are served from what this member has.
-    pub(crate) fn admit(&self) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self) -> Result<(), AdmissionError> {
         if self.cluster.serves_clients() {
             Ok(())
         } else {
-            Err(Refusal::OldData)
+            Err(AdmissionError::StaleData)
         }
     }
 
     /// Whether a write can be taken. A member without room for more still passes them on to a leader that has some. Where the
     /// leader has none either, those are taken that keep alive what is there, for as long as they fit.
-    fn takes(&self, kind: &Kind) -> bool {
-        if self.room.is_left() {
+    fn accepts_write(&self, kind: &Kind) -> bool {
+        if self.free_space.is_available() {
             return true;
         }
         let published = self.shared.published.load();
         let status = &published.status;
-        let room = if !self.room.takes_upkeep() {
+        let log_space = if !self.free_space.accepts_maintenance_writes() {
             // A follower could forward the write, but would never apply it and respond.
-            LogRoom::Nothing
-        } else if self.cluster.is_several() && status.leader != status.id {
-            self.cluster.room_of(status.leader)
+            LogSpace::Full
+        } else if self.cluster.is_multi_member() && status.leader != status.id {
+            self.cluster.peer_log_space(status.leader)
         } else {
-            LogRoom::Upkeep
+            LogSpace::ReserveOnly
         };
-        match room {
-            LogRoom::Left | LogRoom::Unknown => true,
-            LogRoom::Upkeep => published.view.is_upkeep(kind),
-            LogRoom::Nothing => false,
+        match log_space {
+            LogSpace::Available | LogSpace::Unknown => true,
+            LogSpace::ReserveOnly => published.view.is_essential(kind),
+            LogSpace::Full => false,
         }
     }
 
     /// A member that may end at this command, since its version may not know it. It is not to be proposed then.
-    pub(crate) fn member_without(&self, kind: &Kind) -> Option<String> {
-        let proved = self.shared.published.load().level;
-        self.cluster.without_level(kind.level(), proved)
+    pub(crate) fn incompatible_member(&self, kind: &Kind) -> Option<String> {
+        let confirmed_level = self.shared.published.load().level;
+        self.cluster.member_lacking_level(kind.level(), confirmed_level)
     }
 
     /// Waits until the published state contains every write answered before this call, by any member.
-    pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, Refusal> {
+    pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, AdmissionError> {
         // States are published before their writes are answered: with nobody else to ask, what is published will do.
-        if self.shared.published.load().status.reads_alone() {
+        if self.shared.published.load().status.can_read_locally() {
             return Ok(Ok(()));
         }
         Ok(self.confirm(None).await?.map(drop))
@@ -132,55 +132,55 @@ impl Handle {
     /// The same, and the leader renews a lease of v3 or tells how many milliseconds it has left.
     pub(crate) async fn lease_read(
         &self,
-        question: LeaseQuestion,
-    ) -> Result<Result<Millis, ReplyError>, Refusal> {
-        self.confirm(Some(question)).await
+        query: LeaseQuery,
+    ) -> Result<Result<Millis, ReplyError>, AdmissionError> {
+        self.confirm(Some(query)).await
     }
 
-    async fn confirm(&self, question: Option<LeaseQuestion>) -> Result<Result<Millis, ReplyError>, Refusal> {
-        let (answer, confirmed) = oneshot::channel();
-        self.enqueue(Request::QuorumRead { question, answer }).await?;
-        confirmed.await.map_err(|_| Refusal::Stopped)
+    async fn confirm(&self, query: Option<LeaseQuery>) -> Result<Result<Millis, ReplyError>, AdmissionError> {
+        let (reply_tx, confirmed) = oneshot::channel();
+        self.enqueue(Request::QuorumRead { query, reply_tx }).await?;
+        confirmed.await.map_err(|_| AdmissionError::Stopped)
     }
 
     /// Opens a watch.
-    pub(crate) async fn watch(&self, request: WatchRequest) -> Result<WatchResponse, Refusal> {
-        let (answer, opening) = oneshot::channel();
-        self.enqueue(Request::Watch { request, answer }).await?;
-        opening.await.map_err(|_| Refusal::Stopped)
+    pub(crate) async fn watch(&self, request: WatchRequest) -> Result<WatchResponse, AdmissionError> {
+        let (reply_tx, opening) = oneshot::channel();
+        self.enqueue(Request::Watch { request, reply_tx }).await?;
+        opening.await.map_err(|_| AdmissionError::Stopped)
     }
 
     /// The whole state as it is now.
-    pub(crate) async fn snapshot(&self) -> Result<StateSnapshot, Refusal> {
-        let (answer, snapshot) = oneshot::channel();
-        self.send(Request::Snapshot { answer })?;
-        snapshot.await.map_err(|_| Refusal::Stopped)
+    pub(crate) async fn snapshot(&self) -> Result<StateSnapshot, AdmissionError> {
+        let (reply_tx, snapshot) = oneshot::channel();
+        self.send(Request::Snapshot { reply_tx })?;
+        snapshot.await.map_err(|_| AdmissionError::Stopped)
     }
 
     /// Tells the event loop how far the node's end has come.
-    pub(crate) fn advance(&self, stage: u8) {
+    pub(crate) fn advance_shutdown(&self, stage: u8) {
         self.shared.stage.fetch_max(stage, Ordering::Relaxed);
         // A loop with a full queue is awake anyway, and one that has ended needs no waking.
         drop(self.requests.try_send(Request::Wake));
     }
 
     /// Like [`Handle::send`], but waits while the queue is full.
-    async fn enqueue(&self, mut request: Request) -> Result<(), Refusal> {
+    async fn enqueue(&self, mut request: Request) -> Result<(), AdmissionError> {
         for _ in 0..WAIT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
             match self.requests.try_send(request) {
                 Ok(()) => return Ok(()),
-                Err(TrySendError::Disconnected(_)) => return Err(Refusal::Stopped),
+                Err(TrySendError::Disconnected(_)) => return Err(AdmissionError::Stopped),
                 Err(TrySendError::Full(back)) => request = back,
             }
             Box::pin(tokio::time::sleep(RETRY_INTERVAL)).await;
         }
-        Err(Refusal::Overloaded)
+        Err(AdmissionError::Overloaded)
     }
 
-    fn send(&self, request: Request) -> Result<(), Refusal> {
+    fn send(&self, request: Request) -> Result<(), AdmissionError> {
         self.requests.try_send(request).map_err(|error| match error {
-            TrySendError::Full(_) => Refusal::Overloaded,
-            TrySendError::Disconnected(_) => Refusal::Stopped,
+            TrySendError::Full(_) => AdmissionError::Overloaded,
+            TrySendError::Disconnected(_) => AdmissionError::Stopped,
         })
     }
 }

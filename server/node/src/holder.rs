@@ -6,14 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// The state of a socket that listens, in the kernel's table.
-const LISTENS: &str = "0A";
+const TCP_LISTEN: &str = "0A";
 
 /// The process that listens at an address, as `process 123 (berth)`.
 pub(crate) fn of_address(address: SocketAddr) -> Option<String> {
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
     let mut lines = tables.iter().flat_map(|table| table.lines().skip(1));
-    let socket = lines.find_map(|line| socket_at(line, address))?;
+    let socket = lines.find_map(|line| conflicting_socket(line, address))?;
     let name = format!("socket:[{socket}]");
     process(None, |open| open.as_os_str() == name.as_str())
 }
@@ -25,42 +25,42 @@ pub(crate) fn of_file(path: &Path) -> Option<String> {
 }
 
 /// The number of a socket that listens where `address` cannot be had because of it.
-fn socket_at(line: &str, address: SocketAddr) -> Option<&str> {
+fn conflicting_socket(line: &str, address: SocketAddr) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().collect();
-    let (place, port) = fields.get(1)?.split_once(':')?;
-    let everywhere = place.bytes().all(|digit| digit == b'0') || address.ip().is_unspecified();
-    let is_there = u16::from_str_radix(port, 16) == Ok(address.port())
-        && fields.get(3) == Some(&LISTENS)
-        && (everywhere || place == kernel_text(address.ip()));
-    fields.get(9).copied().filter(|_| is_there)
+    let (ip, port) = fields.get(1)?.split_once(':')?;
+    let is_wildcard = ip.bytes().all(|digit| digit == b'0') || address.ip().is_unspecified();
+    let conflicts = u16::from_str_radix(port, 16) == Ok(address.port())
+        && fields.get(3) == Some(&TCP_LISTEN)
+        && (is_wildcard || ip == proc_net_hex(address.ip()));
+    fields.get(9).copied().filter(|_| conflicts)
 }
 
 /// An address as the table has it: words of 32 bits in the order of this machine.
-fn kernel_text(address: IpAddr) -> String {
+fn proc_net_hex(address: IpAddr) -> String {
     let bytes = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    let words = bytes.as_chunks::<4>().0.iter();
-    words
-        .map(|word| format!("{:08X}", u32::from_ne_bytes(*word)))
+    let groups = bytes.as_chunks::<4>().0.iter();
+    groups
+        .map(|group| format!("{:08X}", u32::from_ne_bytes(*group)))
         .collect()
 }
 
 /// The first process with an open file that is meant, but for one.
-fn process(but: Option<u32>, is_meant: impl Fn(&Path) -> bool) -> Option<String> {
+fn process(exclude_pid: Option<u32>, is_match: impl Fn(&Path) -> bool) -> Option<String> {
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-    let has_it = |process: &PathBuf| {
+    let has_match = |process: &PathBuf| {
         let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
         open.filter_map(|file| fs::read_link(file.path()).ok())
-            .any(|open| is_meant(&open))
+            .any(|open| is_match(&open))
     };
     let is_other = |process: &PathBuf| {
         let name = process.file_name().and_then(|name| name.to_str());
         let id = name.and_then(|name| name.parse::<u32>().ok());
-        id.is_some() && id != but
+        id.is_some() && id != exclude_pid
     };
-    let found = processes.filter(is_other).find(has_it)?;
+    let found = processes.filter(is_other).find(has_match)?;
     let name = fs::read_to_string(found.join("comm")).unwrap_or_default();
     Some(format!(
         "process {} ({})",
@@ -75,10 +75,10 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn who_listens_is_found_by_address() {
+    fn finds_listening_process_by_address() {
         let own = format!("process {} (", std::process::id());
-        for place in ["127.0.0.1:0", "0.0.0.0:0"] {
-            let listener = TcpListener::bind(place).expect("a port");
+        for bind_address in ["127.0.0.1:0", "0.0.0.0:0"] {
+            let listener = TcpListener::bind(bind_address).expect("a port");
             let mut address = listener.local_addr().expect("bound");
             address.set_ip([127, 0, 0, 1].into());
             let found = of_address(address).expect("this process");

@@ -3,11 +3,11 @@
 pub(crate) mod cors;
 pub(crate) mod date;
 pub(crate) mod form;
-pub(crate) mod hosts;
-pub(crate) mod pace;
+pub(crate) mod host_whitelist;
 pub(crate) mod path;
 mod replayed;
 pub(crate) mod socket;
+pub(crate) mod timeouts;
 
 pub(crate) use replayed::Replayed;
 

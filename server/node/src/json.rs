@@ -9,8 +9,8 @@ pub(crate) const MAX_ESCAPE_BYTES: usize = 6;
 pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     match str::from_utf8(bytes) {
-        Ok(text) => valid(out, text.as_bytes()),
-        Err(_) => mended(out, bytes),
+        Ok(text) => write_escaped(out, text.as_bytes()),
+        Err(_) => write_lossy(out, bytes),
     }
     out.push(b'"');
 }
@@ -35,9 +35,9 @@ pub(crate) fn text_len(bytes: &[u8]) -> usize {
     bytes.len() + 2 + escapes + invalid * (MAX_ESCAPE_BYTES - 1)
 }
 
-fn mended(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_lossy(out: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
-        valid(out, chunk.valid().as_bytes());
+        write_escaped(out, chunk.valid().as_bytes());
         for _ in chunk.invalid() {
             out.extend_from_slice(b"\\ufffd");
         }
@@ -66,7 +66,7 @@ fn is_plain(block: &[u8; BLOCK]) -> bool {
 }
 
 /// Copies runs of plain bytes at a time.
-fn valid(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
     let mut start = 0;
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
@@ -134,8 +134,8 @@ mod tests {
     use super::{number, signed, text};
 
     #[test]
-    fn text_is_escaped_as_by_go() {
-        for (raw, shown) in [
+    fn string_escaping_matches_go() {
+        for (raw, expected) in [
             (&b"plain"[..], r#""plain""#),
             (b"", r#""""#),
             (b"a&b<c>\"\\\n\td\re", r#""a\u0026b\u003cc\u003e\"\\\n\td\re""#),
@@ -149,7 +149,7 @@ mod tests {
         ] {
             let mut out = Vec::new();
             text(&mut out, raw);
-            assert_eq!(String::from_utf8(out).unwrap(), shown);
+            assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
     }
 

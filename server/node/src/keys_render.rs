@@ -8,13 +8,13 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 /// Room for everything but the values of a small answer.
-const GUESS: usize = 256;
+const BASE_CAPACITY: usize = 256;
 
 /// Up to this size a document's length is estimated without reading its values.
-const ROUGH_BYTES: usize = 128 << 10;
+const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
-/// About the length of [`got`].
-pub(crate) fn got_len(node: &NodeView) -> usize {
+/// About the length of [`get_response`].
+pub(crate) fn get_response_len(node: &NodeView) -> usize {
     fn sum(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
         let own = node_len(&node.key, node.value.as_deref(), len);
         own + node.nodes.iter().map(|child| sum(child, len)).sum::<usize>()
@@ -37,12 +37,12 @@ pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
 }
 
 fn node_len(key: &Key, value: Option<&[u8]>, len: fn(&[u8]) -> usize) -> usize {
-    GUESS / 2 + len(key.as_bytes()) + value.map_or(0, len)
+    BASE_CAPACITY / 2 + len(key.as_bytes()) + value.map_or(0, len)
 }
 
 fn estimate(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
     let rough = sum(|text| text.len() * json::MAX_ESCAPE_BYTES);
-    if rough <= ROUGH_BYTES {
+    if rough <= MAX_ROUGH_ESTIMATE_BYTES {
         rough
     } else {
         sum(json::text_len)
@@ -52,35 +52,35 @@ fn estimate(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
 /// The document of a change, with its newline.
 pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     let value = |node: &berth_store::EventNode| node.value.as_ref().map_or(0, |value| value.len());
-    let guess = value(&event.node) + event.prev.as_ref().map_or(0, value);
-    let mut out = Vec::with_capacity(GUESS + guess);
-    begin(&mut out, event.action.name());
+    let value_bytes = value(&event.node) + event.prev.as_ref().map_or(0, value);
+    let mut out = Vec::with_capacity(BASE_CAPACITY + value_bytes);
+    write_action(&mut out, event.action.name());
     out.extend_from_slice(br#","node":"#);
     let node = &event.node;
-    let mut shown = RenderedNode {
+    let mut rendered = RenderedNode {
         key: &node.key,
         value: node.value.as_deref(),
         dir: node.dir,
-        expiration: node.deadline.map(|deadline| times.wall_of(deadline)),
+        expiration: node.deadline.map(|deadline| times.to_wall_ms(deadline)),
         ttl: event.ttl(),
         nodes: &[],
         modified: node.modified,
         created: node.created,
     };
-    shown.write(&mut out, &|_| Lifetime::default());
+    rendered.write(&mut out, &|_| Expiry::default());
     if let Some(prev) = &event.prev {
         out.extend_from_slice(br#","prevNode":"#);
-        shown = RenderedNode {
+        rendered = RenderedNode {
             key: &prev.key,
             value: prev.value.as_deref(),
             dir: prev.dir,
-            expiration: prev.deadline.map(|deadline| times.wall_of(deadline)),
+            expiration: prev.deadline.map(|deadline| times.to_wall_ms(deadline)),
             ttl: event.prev_ttl(),
             nodes: &[],
             modified: prev.modified,
             created: prev.created,
         };
-        shown.write(&mut out, &|_| Lifetime::default());
+        rendered.write(&mut out, &|_| Expiry::default());
     }
     out.extend_from_slice(b"}\n");
     out
@@ -89,7 +89,7 @@ pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
 /// What tells a watcher that it has all its events up to `index`, with its newline.
 pub(crate) fn progress(index: u64) -> Vec<u8> {
     let mut out = Vec::new();
-    begin(&mut out, "progress");
+    write_action(&mut out, "progress");
     out.extend_from_slice(br#","node":{"modifiedIndex":"#);
     json::number(&mut out, index);
     out.extend_from_slice(b"}}\n");
@@ -112,18 +112,18 @@ pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets
 }
 
 /// The document of a get, at a moment of cluster time.
-pub(crate) fn got(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
+pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
     let value = node.value.as_ref().map_or(0, |value| value.len());
     // A listing that grows by doubling would take up to twice its reservation.
     let mut out = Vec::with_capacity(if node.nodes.is_empty() {
-        GUESS + value
+        BASE_CAPACITY + value
     } else {
-        got_len(node)
+        get_response_len(node)
     });
-    begin(&mut out, "get");
+    write_action(&mut out, "get");
     out.extend_from_slice(br#","node":"#);
-    let lifetime = |node: &NodeView| Lifetime {
-        expiration: node.deadline.map(|deadline| times.wall_of(deadline)),
+    let lifetime = |node: &NodeView| Expiry {
+        expiration: node.deadline.map(|deadline| times.to_wall_ms(deadline)),
         ttl: node.ttl(cluster_now),
     };
     RenderedNode::of(node, lifetime(node)).write(&mut out, &lifetime);
@@ -132,16 +132,16 @@ pub(crate) fn got(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec
 }
 
 /// The document of a change that was asked to be brief.
-pub(crate) fn brief(action: Action) -> Vec<u8> {
+pub(crate) fn action_only(action: Action) -> Vec<u8> {
     let mut out = Vec::new();
-    begin(&mut out, action.name());
+    write_action(&mut out, action.name());
     out.extend_from_slice(b"}\n");
     out
 }
 
 /// The document of an error.
 pub(crate) fn error(error: &StoreError) -> Vec<u8> {
-    let mut out = Vec::with_capacity(GUESS);
+    let mut out = Vec::with_capacity(BASE_CAPACITY);
     out.extend_from_slice(br#"{"errorCode":"#);
     json::number(&mut out, u64::from(error.code));
     out.extend_from_slice(br#","message":"#);
@@ -149,8 +149,8 @@ pub(crate) fn error(error: &StoreError) -> Vec<u8> {
     if !error.cause.is_empty() {
         out.extend_from_slice(br#","cause":"#);
         // What was no UTF-8 is U+FFFD by now, which etcd shows escaped, as for a byte that is none.
-        let pieces = error.cause.split(char::REPLACEMENT_CHARACTER);
-        let cause = pieces.map(str::as_bytes).collect::<Vec<_>>().join(&u8::MAX);
+        let parts = error.cause.split(char::REPLACEMENT_CHARACTER);
+        let cause = parts.map(str::as_bytes).collect::<Vec<_>>().join(&u8::MAX);
         json::text(&mut out, &cause);
     }
     out.extend_from_slice(br#","index":"#);
@@ -160,12 +160,12 @@ pub(crate) fn error(error: &StoreError) -> Vec<u8> {
 }
 
 /// A moment of the wall clock, in milliseconds since 1970.
-pub(crate) fn moment(wall_ms: i64) -> OffsetDateTime {
+pub(crate) fn datetime_from_ms(wall_ms: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000)
         .unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-fn begin(out: &mut Vec<u8>, action: &str) {
+fn write_action(out: &mut Vec<u8>, action: &str) {
     out.extend_from_slice(br#"{"action":""#);
     out.extend_from_slice(action.as_bytes());
     out.push(b'"');
@@ -173,7 +173,7 @@ fn begin(out: &mut Vec<u8>, action: &str) {
 
 /// When a node ends, as it is shown: wall milliseconds and seconds left.
 #[derive(Clone, Copy, Default)]
-struct Lifetime {
+struct Expiry {
     expiration: Option<i64>,
     ttl: Option<i64>,
 }
@@ -190,7 +190,7 @@ struct RenderedNode<'a> {
 }
 
 impl<'a> RenderedNode<'a> {
-    fn of(node: &'a NodeView, lifetime: Lifetime) -> RenderedNode<'a> {
+    fn of(node: &'a NodeView, lifetime: Expiry) -> RenderedNode<'a> {
         RenderedNode {
             key: &node.key,
             value: node.value.as_deref(),
@@ -204,10 +204,10 @@ impl<'a> RenderedNode<'a> {
     }
 
     /// The recursion is as deep as the deepest key, which has a bound.
-    fn write(&self, out: &mut Vec<u8>, lifetime: &impl Fn(&NodeView) -> Lifetime) {
-        let mut mark = b'{';
+    fn write(&self, out: &mut Vec<u8>, lifetime: &impl Fn(&NodeView) -> Expiry) {
+        let mut separator = b'{';
         let mut name = |out: &mut Vec<u8>, name: &str| {
-            out.push(std::mem::replace(&mut mark, b','));
+            out.push(std::mem::replace(&mut separator, b','));
             out.push(b'"');
             out.extend_from_slice(name.as_bytes());
             out.extend_from_slice(b"\":");
@@ -226,7 +226,7 @@ impl<'a> RenderedNode<'a> {
         }
         if let Some(wall_ms) = self.expiration {
             name(out, "expiration");
-            let text = moment(wall_ms).format(&Rfc3339).unwrap_or_default();
+            let text = datetime_from_ms(wall_ms).format(&Rfc3339).unwrap_or_default();
             json::text(out, text.as_bytes());
         }
         if let Some(ttl) = self.ttl {
@@ -235,9 +235,9 @@ impl<'a> RenderedNode<'a> {
         }
         if !self.nodes.is_empty() {
             name(out, "nodes");
-            let mut mark = b'[';
+            let mut separator = b'[';
             for node in self.nodes {
-                out.push(std::mem::replace(&mut mark, b','));
+                out.push(std::mem::replace(&mut separator, b','));
                 RenderedNode::of(node, lifetime(node)).write(out, lifetime);
             }
             out.push(b']');

@@ -6,6 +6,8 @@
 #![forbid(unsafe_code)]
 
 mod address_limit;
+mod background_drop;
+mod backlog;
 mod backup;
 mod bootstrap;
 mod budget;
@@ -17,12 +19,10 @@ mod effects;
 mod error;
 mod event_loop;
 mod forwarded_writes;
-mod freeing;
 mod handle;
 mod holder;
 mod host_access;
 mod http;
-mod hub;
 mod json;
 mod keys_render;
 mod listen;
@@ -45,17 +45,19 @@ mod v2;
 mod v3;
 mod v3_shared;
 mod version;
-mod waiting;
+mod watch_hub;
 
-pub use backup::{BackupCheck, BackupError, BackupHead, Restore, RestoreError, Restored, restore};
+pub use backup::{
+    BackupError, BackupHeader, BackupVerifier, RestoreError, RestoreOptions, RestoredMember, restore,
+};
 pub use config::{
     AutoCompaction, ClientLimits, HostPage, HostPages, HostsKeys, HostsSettings, InitialCluster,
     InitialMember, LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
-pub use http::hosts::{HostWhitelist, MISDIRECTED};
+pub use http::host_whitelist::{HostWhitelist, MISDIRECTED};
 pub use node::Node;
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
-pub use tls::{CallTls, NamedFile, NodeTls, TlsError, TlsProtocol, TlsSettings};
+pub use tls::{ClientTlsSettings, NamedFile, NodeTls, TlsError, TlsProtocol, TlsSettings};
 pub use version::COMPATIBLE as ETCD_VERSION;

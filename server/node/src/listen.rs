@@ -26,19 +26,19 @@ pub(crate) fn listen(
             continue;
         }
         // The IPv6 wildcard takes IPv4 as well, unless that is listened on by itself.
-        let alone = addresses
+        let v6_only = addresses
             .iter()
             .any(|other| other.is_ipv4() && other.ip().is_unspecified() && other.port() == address.port());
-        match bind(address, alone) {
+        match bind(address, v6_only) {
             Ok(listener) => listeners.push(BoundListener {
                 listener,
                 secure: at >= plain.len(),
             }),
-            Err(source) if addresses.len() > 1 && is_absent(address, &source) => {
+            Err(source) if addresses.len() > 1 && is_missing_ipv6_loopback(address, &source) => {
                 tracing::warn!(%address, error = %source, "not listening: this machine has no such address");
-                missing = Some(refused(flag, address, source));
+                missing = Some(listen_error(flag, address, source));
             }
-            Err(source) => return Err(refused(flag, address, source)),
+            Err(source) => return Err(listen_error(flag, address, source)),
         }
     }
     if listeners.is_empty() {
@@ -47,7 +47,7 @@ pub(crate) fn listen(
     Ok(listeners)
 }
 
-fn refused(flag: &str, address: SocketAddr, source: io::Error) -> NodeError {
+fn listen_error(flag: &str, address: SocketAddr, source: io::Error) -> NodeError {
     let is_taken = source.kind() == io::ErrorKind::AddrInUse;
     NodeError::Listen {
         flag: flag.to_owned(),
@@ -87,7 +87,7 @@ pub(crate) fn url(address: SocketAddr, secure: bool) -> String {
     format!("{scheme}://{address}")
 }
 
-fn is_absent(address: SocketAddr, error: &io::Error) -> bool {
+fn is_missing_ipv6_loopback(address: SocketAddr, error: &io::Error) -> bool {
     let absent = [rustix::io::Errno::ADDRNOTAVAIL, rustix::io::Errno::AFNOSUPPORT];
     let number = error.raw_os_error();
     address.is_ipv6()
@@ -95,12 +95,12 @@ fn is_absent(address: SocketAddr, error: &io::Error) -> bool {
         && absent.iter().any(|errno| Some(errno.raw_os_error()) == number)
 }
 
-fn bind(address: SocketAddr, alone: bool) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr, v6_only: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
         let socket = TcpSocket::new_v6()?;
-        if alone {
+        if v6_only {
             rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
         }
         socket

@@ -1,6 +1,6 @@
 //! Changes of the membership that clients ask for.
 
-use berth_replica::{Change, ChangeError, Member, Roster};
+use berth_replica::{Change, ChangeError, Member, Membership};
 use serde::{Deserialize, Serialize};
 
 /// What a client asks for.
@@ -22,7 +22,7 @@ pub(crate) enum MembershipChange {
 /// What became of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Verdict {
+pub(crate) enum ChangeOutcome {
     Made,
     /// Certainly not made; the same change may be made later, or by another member.
     Again,
@@ -40,59 +40,65 @@ pub(crate) enum Verdict {
     Open,
 }
 
-impl From<Result<(), ChangeError>> for Verdict {
-    fn from(outcome: Result<(), ChangeError>) -> Verdict {
-        let Err(error) = outcome else { return Verdict::Made };
+impl From<Result<(), ChangeError>> for ChangeOutcome {
+    fn from(outcome: Result<(), ChangeError>) -> ChangeOutcome {
+        let Err(error) = outcome else {
+            return ChangeOutcome::Made;
+        };
         match error {
             ChangeError::NotLeader { .. }
             | ChangeError::NotReady
             | ChangeError::InProgress
             | ChangeError::Dropped
-            | ChangeError::Superseded => Verdict::Again,
-            ChangeError::Unknown { .. } => Verdict::Unknown,
-            ChangeError::Removed { .. } => Verdict::Gone,
-            ChangeError::Exists { .. } => Verdict::IdTaken,
-            ChangeError::PeerUrlExists { .. } => Verdict::UrlTaken,
+            | ChangeError::Superseded => ChangeOutcome::Again,
+            ChangeError::Unknown { .. } => ChangeOutcome::Unknown,
+            ChangeError::Removed { .. } => ChangeOutcome::Gone,
+            ChangeError::Exists { .. } => ChangeOutcome::IdTaken,
+            ChangeError::PeerUrlExists { .. } => ChangeOutcome::UrlTaken,
             ChangeError::NotALearner { .. }
             | ChangeError::NotAVoter { .. }
             | ChangeError::NotCaughtUp { .. }
             | ChangeError::QuorumAtRisk { .. }
             | ChangeError::LastVoter { .. }
             | ChangeError::TooMany { .. }
-            | ChangeError::TooLarge { .. } => Verdict::Unsafe(error.to_string()),
-            ChangeError::TimedOut | ChangeError::OutcomeUnknown => Verdict::Open,
+            | ChangeError::TooLarge { .. } => ChangeOutcome::Unsafe(error.to_string()),
+            ChangeError::TimedOut | ChangeError::OutcomeUnknown => ChangeOutcome::Open,
         }
     }
 }
 
 impl MembershipChange {
     /// The change that a leader proposes, by what it knows of the members; none for a change of the leader.
-    pub(crate) fn change(self, members: &[Member]) -> Result<Option<Change>, Verdict> {
+    pub(crate) fn into_proposal(self, members: &[Member]) -> Result<Option<Change>, ChangeOutcome> {
         let same = |one: &String, other: &String| one.trim_end_matches('/') == other.trim_end_matches('/');
         // The replicated state does not tell all URLs before each member has said its own.
-        let free = |id: u64, urls: &[String]| {
+        let ensure_unused = |id: u64, urls: &[String]| {
             let mut others = members.iter().filter(|member| member.id != id);
             let taken = others.any(|member| {
                 let mut theirs = member.peer_urls.iter();
-                theirs.any(|known| urls.iter().any(|url| same(url, known)))
+                theirs.any(|existing| urls.iter().any(|url| same(url, existing)))
             });
-            if taken { Err(Verdict::UrlTaken) } else { Ok(()) }
+            if taken {
+                Err(ChangeOutcome::UrlTaken)
+            } else {
+                Ok(())
+            }
         };
         match self {
             MembershipChange::Add { id, peer_urls } => {
-                free(id, &peer_urls)?;
+                ensure_unused(id, &peer_urls)?;
                 Ok(Some(Change::AddLearner(Member {
                     peer_urls,
-                    ..Member::bare(id)
+                    ..Member::with_id(id)
                 })))
             }
             MembershipChange::Remove { id } => Ok(Some(Change::Remove { id })),
             MembershipChange::Move { id, peer_urls } => {
-                free(id, &peer_urls)?;
-                let known = members.iter().find(|member| member.id == id).cloned();
+                ensure_unused(id, &peer_urls)?;
+                let existing = members.iter().find(|member| member.id == id).cloned();
                 Ok(Some(Change::Update(Member {
                     peer_urls,
-                    ..known.unwrap_or_else(|| Member::bare(id))
+                    ..existing.unwrap_or_else(|| Member::with_id(id))
                 })))
             }
             MembershipChange::Promote { id } => Ok(Some(Change::Promote { id })),
@@ -101,15 +107,15 @@ impl MembershipChange {
     }
 
     /// Whether a membership shows that it was made.
-    pub(crate) fn shows(&self, roster: &Roster) -> bool {
+    pub(crate) fn is_applied(&self, membership: &Membership) -> bool {
         match self {
-            MembershipChange::Add { id, .. } => roster.contains(*id) || roster.removed.contains(id),
-            MembershipChange::Remove { id } => roster.removed.contains(id),
-            MembershipChange::Move { id, peer_urls } => roster
+            MembershipChange::Add { id, .. } => membership.contains(*id) || membership.removed.contains(id),
+            MembershipChange::Remove { id } => membership.removed.contains(id),
+            MembershipChange::Move { id, peer_urls } => membership
                 .members
                 .get(id)
                 .is_none_or(|member| member.peer_urls == *peer_urls),
-            MembershipChange::Promote { id } => !roster.learners.contains(id),
+            MembershipChange::Promote { id } => !membership.learners.contains(id),
             MembershipChange::Lead { .. } => true,
         }
     }
@@ -117,7 +123,7 @@ impl MembershipChange {
 
 #[cfg(test)]
 mod tests {
-    use super::{MembershipChange, Verdict};
+    use super::{ChangeOutcome, MembershipChange};
     use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
     use crate::peers::ClusterInfo;
     use berth_replica::{Change, Member};
@@ -127,12 +133,12 @@ mod tests {
             .map(|(id, name)| Member {
                 name: name.to_owned(),
                 peer_urls: vec![format!("http://h:{id}")],
-                ..Member::bare(id)
+                ..Member::with_id(id)
             })
             .to_vec()
     }
 
-    const WORDS: &[&[u8]] = &[
+    const DICTIONARY: &[&[u8]] = &[
         b"{\"add\":",
         b"\"remove\"",
         b"\"move\"",
@@ -150,12 +156,12 @@ mod tests {
     ];
 
     #[test]
-    fn what_another_member_sends_is_read_or_refused() {
-        let mut inputs = Mutator::new("wish", Vec::new(), WORDS, 4 << 10);
+    fn mutated_peer_messages_parse_or_fail_cleanly() {
+        let mut inputs = Mutator::new("wish", Vec::new(), DICTIONARY, 4 << 10);
         let mut read = 0;
         for round in 0..rounds(ROUNDS) {
             let input = inputs.next();
-            let _naming = Naming { round, input: &input };
+            let _report_on_panic = Naming { round, input: &input };
             if let Ok(change) = serde_json::from_slice::<MembershipChange>(&input) {
                 read += 1;
                 let text = serde_json::to_vec(&change).expect("a change is written");
@@ -163,28 +169,39 @@ mod tests {
                     serde_json::from_slice::<MembershipChange>(&text).ok(),
                     Some(change.clone())
                 );
-                let _ = change.change(&members());
+                let _ = change.into_proposal(&members());
             }
-            let _ = serde_json::from_slice::<Verdict>(&input);
+            let _ = serde_json::from_slice::<ChangeOutcome>(&input);
             let _ = serde_json::from_slice::<ClusterInfo>(&input);
         }
         assert!(read > 0, "no change was read");
     }
 
     #[test]
-    fn urls_of_others_are_taken_however_they_are_written() {
+    fn duplicate_peer_urls_are_rejected_ignoring_trailing_slash() {
         let add = |url: &str| MembershipChange::Add {
             id: 3,
             peer_urls: vec![url.to_owned()],
         };
-        assert_eq!(add("http://h:2").change(&members()), Err(Verdict::UrlTaken));
-        assert_eq!(add("http://h:1/").change(&members()), Err(Verdict::UrlTaken));
-        let own = |id: u64, url: &str| MembershipChange::Move {
+        assert_eq!(
+            add("http://h:2").into_proposal(&members()),
+            Err(ChangeOutcome::UrlTaken)
+        );
+        assert_eq!(
+            add("http://h:1/").into_proposal(&members()),
+            Err(ChangeOutcome::UrlTaken)
+        );
+        let update = |id: u64, url: &str| MembershipChange::Move {
             id,
             peer_urls: vec![url.to_owned()],
         };
-        assert_eq!(own(1, "http://h:2").change(&members()), Err(Verdict::UrlTaken));
-        let change = own(2, "http://h:2").change(&members()).expect("its own URL");
+        assert_eq!(
+            update(1, "http://h:2").into_proposal(&members()),
+            Err(ChangeOutcome::UrlTaken)
+        );
+        let change = update(2, "http://h:2")
+            .into_proposal(&members())
+            .expect("its own URL");
         assert_eq!(change, Some(Change::Update(members()[1].clone())));
     }
 }

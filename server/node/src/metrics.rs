@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Why a member is not healthy, as the metrics page names it.
-pub(crate) const REASONS: [&str; 7] = [
+pub(crate) const UNHEALTHY_REASONS: [&str; 7] = [
     "no_leader",
     "no_quorum",
     "disk_full",
@@ -45,7 +45,7 @@ pub(crate) struct Metrics {
     /// Looks at `/health` with a good answer.
     pub(crate) healthy: AtomicU64,
     /// Looks at `/health` with a bad one, by its reason.
-    pub(crate) unhealthy: [AtomicU64; REASONS.len()],
+    pub(crate) unhealthy: [AtomicU64; UNHEALTHY_REASONS.len()],
     /// Backups begun.
     pub(crate) backups: AtomicU64,
     /// Leaders seen.
@@ -57,7 +57,7 @@ pub(crate) struct Metrics {
     /// Open client connections.
     pub(crate) connections: AtomicU64,
     /// Connections cut for being too slow.
-    pub(crate) cut_connections: AtomicU64,
+    pub(crate) evicted_connections: AtomicU64,
     /// Connections closed since their address has too many.
     pub(crate) refused_connections: AtomicU64,
 }
@@ -68,7 +68,7 @@ impl Metrics {
     }
 
     /// A write to the log begins, or has ended.
-    pub(crate) fn writing(&self, since: Option<u64>) {
+    pub(crate) fn set_write_started(&self, since: Option<u64>) {
         self.writing_since
             .store(since.map_or(0, |now| now.saturating_add(1)), Ordering::Relaxed);
     }
@@ -82,7 +82,7 @@ impl Metrics {
     }
 
     /// A snapshot was saved, or could not be.
-    pub(crate) fn snapshot(&self, saved: bool, took: Duration) {
+    pub(crate) fn record_snapshot(&self, saved: bool, took: Duration) {
         let counter = if saved {
             &self.snapshots
         } else {
@@ -104,21 +104,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_as_old_as_it_takes() {
+    fn reports_duration_of_write_in_progress() {
         let metrics = Metrics::default();
         assert_eq!(metrics.write_ms(5_000), 0);
-        metrics.writing(Some(0));
+        metrics.set_write_started(Some(0));
         assert_eq!(metrics.write_ms(7_000), 7_000);
-        metrics.writing(None);
+        metrics.set_write_started(None);
         assert_eq!(metrics.write_ms(9_000), 0);
     }
 
     #[test]
-    fn a_snapshot_that_fails_counts_until_one_is_saved() {
+    fn snapshot_failing_flag_clears_after_success() {
         let metrics = Metrics::default();
-        metrics.snapshot(false, Duration::from_millis(2));
+        metrics.record_snapshot(false, Duration::from_millis(2));
         assert_eq!(Metrics::get(&metrics.snapshot_failing), 1);
-        metrics.snapshot(true, Duration::from_millis(3));
+        metrics.record_snapshot(true, Duration::from_millis(3));
         assert_eq!(Metrics::get(&metrics.snapshot_failing), 0);
         let counts = [
             &metrics.snapshots,

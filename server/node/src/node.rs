@@ -1,16 +1,16 @@
 //! Starting and ending a node.
 
 use crate::bootstrap;
-use crate::clients::{self, Serving};
+use crate::clients::{self, ServerHandle};
 use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::error::NodeError;
-use crate::event_loop::{self, Setup, Started};
+use crate::event_loop::{self, EventLoopConfig, RunningEventLoop};
 use crate::handle::Handle;
 use crate::host_access::{HostAccess, cluster_directory};
 use crate::listen::{BoundListener, listen};
-use crate::peers::{self, PeerServing};
+use crate::peers::{self, PeerServerHandle};
 use crate::requests::stage;
 use crate::tls_setup;
 use crate::v2::App;
@@ -23,26 +23,26 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 /// Time for answering what is in flight at the end; connections that are not done by then are cut.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a removed member. What waits for the cluster gets no response, and its host's lease may be running out.
-const REMOVED_DRAIN_TIME: Duration = Duration::from_millis(500);
+const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for the last writes and for the end of a snapshot that is being saved. Whoever waits longer has a disk that hangs.
-const STOP_TIME: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time for another member to take over the leadership, and how often it is looked at.
-const HAND_OVER_TIME: Duration = Duration::from_secs(2);
-const HAND_OVER_LOOK: Duration = Duration::from_millis(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running store. Dropping it ends it without waiting.
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
     data_dir: std::path::PathBuf,
-    ended: Option<oneshot::Receiver<()>>,
-    clients: Serving,
-    figures: Option<Serving>,
-    peers: Option<PeerServing>,
+    stopped: Option<oneshot::Receiver<()>>,
+    clients: ServerHandle,
+    metrics: Option<ServerHandle>,
+    peers: Option<PeerServerHandle>,
     _tasks: JoinSet<()>,
     client_addrs: Vec<SocketAddr>,
     client_urls: Vec<String>,
@@ -53,13 +53,13 @@ impl Node {
     /// Whether the member of a data directory has heard that its cluster has removed it. It does not start again.
     #[must_use]
     pub fn was_removed(data_dir: &std::path::Path) -> bool {
-        crate::disk::Disk::holds_removed(data_dir)
+        crate::disk::Disk::is_marked_removed(data_dir)
     }
 
     /// Whether a data directory holds a member. In any other one a new, empty member starts.
     #[must_use]
     pub fn exists(data_dir: &std::path::Path) -> bool {
-        crate::disk::Disk::holds_member(data_dir)
+        crate::disk::Disk::has_member(data_dir)
     }
 
     /// Starts a node; when it returns, clients are served. It must run in a Tokio runtime.
@@ -73,16 +73,16 @@ impl Node {
         let clock = Clock::new();
         let loaded = tls_setup::load(&config)?;
         if config.force_new_cluster {
-            bootstrap::force(&config, loaded.peers.as_ref()).await?;
+            bootstrap::force_new_cluster(&config, loaded.peers.as_ref()).await?;
         }
         bootstrap::discover(&mut config).await?;
-        let new_member = bootstrap::begin(&config, loaded.peers.as_ref()).await?;
+        let new_member = bootstrap::prepare_member(&config, loaded.peers.as_ref()).await?;
         let listeners = listen(
             "--listen-client",
             &config.client_listen,
             &config.tls.client_listen,
         )?;
-        let figure_listeners = listen_for_metrics(&config.metrics_listen)?;
+        let metrics_listeners = listen_for_metrics(&config.metrics_listen)?;
         let peer_listeners = match config.peer_listen.as_slice() {
             [] => Vec::new(),
             addresses => listen("--listen-peer", addresses, &[])?,
@@ -90,20 +90,24 @@ impl Node {
         let client_addrs = listeners.iter().filter_map(BoundListener::address).collect();
         let client_urls: Vec<String> = listeners.iter().filter_map(BoundListener::url).collect();
         let peer_addr = peer_listeners.iter().find_map(BoundListener::address);
-        let has_past = Disk::holds_member(&config.data_dir);
-        let Started { handle, ended } = event_loop::start(Setup {
+        let is_restart = Disk::has_member(&config.data_dir);
+        let RunningEventLoop { handle, stopped } = event_loop::start(EventLoopConfig {
             data_dir: config.data_dir.clone(),
             limits: bootstrap::limits(&config),
             clients: config.clients,
             clock,
             new_member,
-            own: bootstrap::own_member(&config, &client_urls, peer_addr),
+            local_member: bootstrap::local_member_attributes(&config, &client_urls, peer_addr),
             tls: loaded.peers.clone(),
             runtime: tokio::runtime::Handle::current(),
             odd_voters: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.odd_voters)),
         })
         .await?;
-        let state = handle.snapshot().await.map_err(|_| NodeError::Ended)?.store;
+        let state = handle
+            .snapshot()
+            .await
+            .map_err(|_| NodeError::EventLoopExited)?
+            .store;
         let has_cluster_keys = state.has_traces_of(&cluster_directory());
         let app = Arc::new(App::new(handle.clone(), &config, has_cluster_keys));
         let access = config.hosts.as_ref().map(|hosts| HostAccess {
@@ -115,23 +119,26 @@ impl Node {
             .map(HostAccess::close_revoked_clients)
             .into_iter()
             .collect();
-        tasks.spawn(v3::compact_by_itself(handle.clone(), config.auto_compaction));
-        let figures = figure_listeners
-            .map(|listeners| clients::serve_figures(listeners, loaded.clients.as_ref(), &app));
+        tasks.spawn(v3::run_auto_compaction(handle.clone(), config.auto_compaction));
+        let metrics = metrics_listeners
+            .map(|listeners| clients::serve_metrics(listeners, loaded.clients.as_ref(), &app));
         let peer_tls = loaded.peers.filter(|_| config.tls.peer_listen);
         let peers = (!peer_listeners.is_empty())
             .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster), access));
-        if has_past {
-            handle.cluster.look_around(config.initial_cluster.as_ref()).await;
+        if is_restart {
+            handle
+                .cluster
+                .probe_for_claims(config.initial_cluster.as_ref())
+                .await;
         }
         let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {
             _tasks: tasks,
             handle,
             data_dir: config.data_dir.clone(),
-            ended: Some(ended),
+            stopped: Some(stopped),
             clients,
-            figures,
+            metrics,
             peers,
             client_addrs,
             client_urls,
@@ -160,30 +167,30 @@ impl Node {
     /// Ends in order: no new connections, watches end, what is in flight is answered, the log is written to its end and
     /// the data directory is free. Takes at most half a minute, as a rule milliseconds.
     pub async fn shutdown(mut self) {
-        self.hand_over().await;
+        self.transfer_leadership().await;
         self.clients.drain();
-        self.handle.advance(stage::ENDING_WATCHES);
+        self.handle.advance_shutdown(stage::CLOSING_WATCHES);
         let limit = if Self::was_removed(&self.data_dir) {
-            REMOVED_DRAIN_TIME
+            REMOVED_DRAIN_TIMEOUT
         } else {
-            DRAIN_TIME
+            DRAIN_TIMEOUT
         };
-        if tokio::time::timeout(limit, self.clients.ended()).await.is_err() {
+        if tokio::time::timeout(limit, self.clients.stopped()).await.is_err() {
             tracing::warn!("cutting connections that did not end");
-            self.clients.cut();
-            self.clients.ended().await;
+            self.clients.abort();
+            self.clients.stopped().await;
         }
-        if let Some(mut figures) = self.figures.take() {
-            figures.cut();
-            figures.ended().await;
+        if let Some(mut metrics) = self.metrics.take() {
+            metrics.abort();
+            metrics.stopped().await;
         }
         if let Some(mut peers) = self.peers.take() {
-            peers.cut();
-            peers.ended().await;
+            peers.abort();
+            peers.stopped().await;
         }
-        self.handle.advance(stage::STOPPING);
-        if let Some(ended) = self.ended.take()
-            && tokio::time::timeout(STOP_TIME, ended).await.is_err()
+        self.handle.advance_shutdown(stage::STOPPING);
+        if let Some(stopped) = self.stopped.take()
+            && tokio::time::timeout(STOP_TIMEOUT, stopped).await.is_err()
         {
             tracing::error!("the last writes did not end in time");
         }
@@ -192,22 +199,22 @@ impl Node {
 
 impl Node {
     /// A leader that ends lets another one lead first, so that writes go on without an election's wait.
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         let leads = || {
             let status = self.handle.published().status;
-            status.leader == status.id && !status.alone
+            status.leader == status.id && !status.sole_voter
         };
         if !leads() {
             return;
         }
         let transfer = Input::TransferLeader { to: None };
         self.handle.cluster.inbox.push(transfer, None);
-        let over = async {
+        let transferred = async {
             while leads() {
-                tokio::time::sleep(HAND_OVER_LOOK).await;
+                tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(HAND_OVER_TIME, over).await.is_err() {
+        if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
             tracing::warn!("no member took over the leadership");
         }
     }
@@ -223,13 +230,13 @@ fn listen_for_metrics(addresses: &[(SocketAddr, bool)]) -> Result<Option<Vec<Bou
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.clients.cut();
-        if let Some(figures) = &self.figures {
-            figures.cut();
+        self.clients.abort();
+        if let Some(metrics) = &self.metrics {
+            metrics.abort();
         }
         if let Some(peers) = &self.peers {
-            peers.cut();
+            peers.abort();
         }
-        self.handle.advance(stage::STOPPING);
+        self.handle.advance_shutdown(stage::STOPPING);
     }
 }

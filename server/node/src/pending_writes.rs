@@ -6,36 +6,36 @@ use berth_replica::{Millis, Reply, ReplyError, RequestId, Status};
 use std::collections::VecDeque;
 
 /// Bytes of their values; a write that goes beyond is refused likewise, unless it is the only one.
-const MAX_PARKED_BYTES: usize = 64 << 20;
+const MAX_PENDING_BYTES: usize = 64 << 20;
 
 /// Writes held back; further ones go to the replica, which refuses them while nobody leads.
-const MAX_PARKED: usize = 4_096;
+const MAX_PENDING: usize = 4_096;
 
 pub(crate) struct PendingWrites {
     waiting: VecDeque<(Millis, Request)>,
     bytes: usize,
-    time: Millis,
+    timeout: Millis,
 }
 
 impl PendingWrites {
     /// `time` is how long a write waits for a leader.
-    pub(crate) fn new(time: Millis) -> PendingWrites {
+    pub(crate) fn new(timeout: Millis) -> PendingWrites {
         PendingWrites {
             waiting: VecDeque::new(),
             bytes: 0,
-            time,
+            timeout,
         }
     }
 
     /// Holds a write back; gives it back if there are too many.
     pub(crate) fn add(&mut self, request: Request, now: Millis) -> Option<Request> {
         let bytes = request.value_bytes();
-        let fits = self.waiting.is_empty() || self.bytes + bytes <= MAX_PARKED_BYTES;
-        if self.waiting.len() >= MAX_PARKED || !fits {
+        let fits = self.waiting.is_empty() || self.bytes + bytes <= MAX_PENDING_BYTES;
+        if self.waiting.len() >= MAX_PENDING || !fits {
             return Some(request);
         }
         self.bytes += bytes;
-        self.waiting.push_back((now + self.time, request));
+        self.waiting.push_back((now + self.timeout, request));
         None
     }
 
@@ -47,13 +47,13 @@ impl PendingWrites {
 
     /// Answers those whose time is up.
     pub(crate) fn expire(&mut self, now: Millis, index: u64, status: &Status) {
-        while self.waiting.front().is_some_and(|(until, _)| *until <= now) {
+        while self.waiting.front().is_some_and(|(deadline, _)| *deadline <= now) {
             let Some((_, request)) = self.waiting.pop_front() else {
                 return;
             };
             self.bytes -= request.value_bytes();
-            if let Request::Propose { answer, .. } = request {
-                answer.send(Reply {
+            if let Request::Propose { reply_tx, .. } = request {
+                reply_tx.send(Reply {
                     id: RequestId(0),
                     outcome: Err(ReplyError::TimedOut),
                     index,
@@ -67,28 +67,28 @@ impl PendingWrites {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_PARKED_BYTES, PendingWrites};
+    use super::{MAX_PENDING_BYTES, PendingWrites};
     use crate::requests::Request;
     use berth_store::{Command, Key, Kind, Put};
 
     fn write(bytes: usize) -> Request {
         let key = Key::parse("/k").expect("a key");
-        let (answer, _) = crate::requests::PendingReply::new(Default::default());
+        let (reply_tx, _) = crate::requests::PendingReply::new(Default::default());
         Request::Propose {
             command: Command {
                 cluster_ms: 0,
                 kind: Kind::Set(Put::file(key, vec![0; bytes])),
             },
-            answer,
+            reply_tx,
         }
     }
 
     #[test]
-    fn few_bytes_are_held_back() {
+    fn buffered_bytes_are_limited() {
         let mut pending_writes = PendingWrites::new(10);
         let held =
             |pending_writes: &mut PendingWrites, bytes, now| pending_writes.add(write(bytes), now).is_none();
-        let quarter = MAX_PARKED_BYTES / 4;
+        let quarter = MAX_PENDING_BYTES / 4;
         let all = (0..6)
             .map(|now| held(&mut pending_writes, quarter, now))
             .filter(|held| *held);
@@ -96,7 +96,7 @@ mod tests {
         assert!(held(&mut pending_writes, 0, 6), "a small one still fits");
         assert_eq!(pending_writes.take().len(), 5);
         assert!(
-            held(&mut pending_writes, 2 * MAX_PARKED_BYTES, 7),
+            held(&mut pending_writes, 2 * MAX_PENDING_BYTES, 7),
             "the only one always fits"
         );
         assert!(!held(&mut pending_writes, 1, 7));

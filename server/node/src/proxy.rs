@@ -9,7 +9,7 @@ mod upstream;
 use crate::config::{InitialMember, SrvDiscovery};
 use crate::error::NodeError;
 use crate::listen::{BoundListener, listen};
-use crate::tls::{self, CallTls, Port, Tls, TlsSettings};
+use crate::tls::{self, ClientTlsSettings, Port, Tls, TlsSettings};
 use forward::Gateway;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -28,17 +28,17 @@ use tokio::sync::{Semaphore, mpsc, watch};
 /// Connections of clients; more wait in the kernel's queue. Each may need another one to a member.
 const MAX_CONNECTIONS: usize = 10_000;
 /// The head of a request has to come in this time, counted from the answer before it.
-const HEAD_TIME: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest head of a request.
-const MAX_HEAD_BYTES: usize = 40 << 10;
+const MAX_HEADER_BYTES: usize = 40 << 10;
 /// What was sent to a client has to arrive in this time.
-const UNHEARD_MS: u32 = 120_000;
+const TCP_USER_TIMEOUT_MS: u32 = 120_000;
 /// A client of which nothing is heard for so long is asked whether it is still there.
-const SILENCE: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Pause after an accept that failed for want of descriptors.
-const BACK_OFF: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Time for answering what is in flight at the end.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a gateway.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ pub struct ProxyTls {
     /// What clients are shown, and what is demanded of them.
     pub clients: TlsSettings,
     /// How members are called whose URLs for clients are https. All clients of the gateway are one client to them.
-    pub members: CallTls,
+    pub members: ClientTlsSettings,
     /// How members are asked for the list at their URLs for each other, where these are https.
     pub peers: TlsSettings,
 }
@@ -113,16 +113,16 @@ impl Proxy {
         let gateway = Arc::new(Gateway::new(Arc::clone(&members), &config));
         let (draining, watched) = watch::channel(false);
         // Nothing is ever sent: what counts is when all senders are gone.
-        let (living, alive) = mpsc::channel(1);
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let (alive_sender, alive) = mpsc::channel(1);
+        let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (listener, secure) in listeners.into_iter().map(BoundListener::parts) {
-            tokio::spawn(accept_all(
+            tokio::spawn(accept_loop(
                 listener,
                 tls.clone().filter(|_| secure),
                 Arc::clone(&gateway),
-                Arc::clone(&places),
+                Arc::clone(&connection_slots),
                 watched.clone(),
-                living.clone(),
+                alive_sender.clone(),
             ));
         }
         let tracking = tokio::spawn(async move {
@@ -145,8 +145,8 @@ impl Proxy {
     /// Ends in order: no new connections, what is in flight is answered; watches are cut after some seconds.
     pub async fn shutdown(mut self) {
         self.draining.send_replace(true);
-        let ended = async { while self.alive.recv().await.is_some() {} };
-        if tokio::time::timeout(DRAIN_TIME, ended).await.is_err() {
+        let shutdown = async { while self.alive.recv().await.is_some() {} };
+        if tokio::time::timeout(DRAIN_TIMEOUT, shutdown).await.is_err() {
             tracing::debug!("cutting connections that did not end");
         }
     }
@@ -158,31 +158,31 @@ impl Drop for Proxy {
     }
 }
 
-async fn accept_all(
+async fn accept_loop(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
     gateway: Arc<Gateway>,
-    places: Arc<Semaphore>,
+    connection_slots: Arc<Semaphore>,
     draining: watch::Receiver<bool>,
     alive: mpsc::Sender<()>,
 ) {
-    let mut ended = draining.clone();
-    let mut ended = pin!(ended.wait_for(|draining| *draining));
+    let mut shutdown = draining.clone();
+    let mut shutdown = pin!(shutdown.wait_for(|draining| *draining));
     loop {
         let accepted = tokio::select! {
             biased;
-            _ = ended.as_mut() => return,
-            accepted = accept(&listener, &places) => accepted,
+            _ = shutdown.as_mut() => return,
+            accepted = accept(&listener, &connection_slots) => accepted,
         };
-        let Some((socket, address, place)) = accepted else {
-            tokio::time::sleep(BACK_OFF).await;
+        let Some((socket, address, permit)) = accepted else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         let (gateway, draining, alive) = (Arc::clone(&gateway), draining.clone(), alive.clone());
         let tls = tls.clone();
         tokio::spawn(async move {
             serve(socket, tls.as_ref(), address, &gateway, draining).await;
-            drop((place, alive));
+            drop((permit, alive));
         });
     }
 }
@@ -190,10 +190,10 @@ async fn accept_all(
 type Accepted = (TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit);
 
 /// The next connection, taken when there is a place for it; none if that failed.
-async fn accept(listener: &TcpListener, places: &Arc<Semaphore>) -> Option<Accepted> {
-    let place = Arc::clone(places).acquire_owned().await.ok()?;
+async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Option<Accepted> {
+    let permit = Arc::clone(connection_slots).acquire_owned().await.ok()?;
     match listener.accept().await {
-        Ok((socket, address)) => Some((socket, address, place)),
+        Ok((socket, address)) => Some((socket, address, permit)),
         Err(error) => {
             tracing::warn!(%error, "accept failed");
             None
@@ -209,12 +209,12 @@ async fn serve(
     gateway: &Arc<Gateway>,
     mut draining: watch::Receiver<bool>,
 ) {
-    if let Err(error) = watch_over(&socket, SILENCE, Some(UNHEARD_MS)) {
+    if let Err(error) = configure_socket(&socket, KEEPALIVE_IDLE, Some(TCP_USER_TIMEOUT_MS)) {
         tracing::debug!(%error, "client left");
         return;
     }
     let Some(tls) = tls else {
-        return serve_on(socket, client, gateway, draining).await;
+        return serve_stream(socket, client, gateway, draining).await;
     };
     let accepted = tokio::select! {
         biased;
@@ -223,18 +223,18 @@ async fn serve(
     };
     // Who was refused was told, as was the log.
     if let Ok(stream) = accepted {
-        Box::pin(serve_on(stream, client, gateway, draining)).await;
+        Box::pin(serve_stream(stream, client, gateway, draining)).await;
     }
 }
 
-async fn serve_on<S: AsyncRead + AsyncWrite + Send + Unpin>(
+async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
     socket: S,
     client: SocketAddr,
     gateway: &Arc<Gateway>,
     mut draining: watch::Receiver<bool>,
 ) {
     let sniffed = tokio::select! {
-        sniffed = tokio::time::timeout(HEAD_TIME, tunnel::sniff(socket)) => sniffed.ok().flatten(),
+        sniffed = tokio::time::timeout(HEADER_TIMEOUT, tunnel::sniff(socket)) => sniffed.ok().flatten(),
         _ = draining.wait_for(|draining| *draining) => None,
     };
     let Some((is_grpc, socket)) = sniffed else { return };
@@ -246,22 +246,22 @@ async fn serve_on<S: AsyncRead + AsyncWrite + Send + Unpin>(
     }
     let service = service_fn(|request| {
         let gateway = Arc::clone(gateway);
-        async move { Ok::<_, Infallible>(gateway.answer(request, client).await) }
+        async move { Ok::<_, Infallible>(gateway.respond(request, client).await) }
     });
     let connection = http1::Builder::new()
         .title_case_headers(true)
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME)
-        .max_header_size(MAX_HEAD_BYTES)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_header_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
-    let ending = async { drop(draining.wait_for(|draining| *draining).await) };
+    let shutdown = async { drop(draining.wait_for(|draining| *draining).await) };
     let served = tokio::select! {
         served = connection.as_mut() => served,
-        () = ending => {
+        () = shutdown => {
             connection.as_mut().graceful_shutdown();
             // A watch may never end.
-            match tokio::time::timeout(DRAIN_TIME, connection).await {
+            match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
                 Ok(served) => served,
                 Err(_) => return,
             }
@@ -273,15 +273,19 @@ async fn serve_on<S: AsyncRead + AsyncWrite + Send + Unpin>(
 }
 
 /// Lets the kernel find out that the other side is gone without a word.
-fn watch_over(socket: &TcpStream, silence: Duration, unheard_ms: Option<u32>) -> std::io::Result<()> {
+fn configure_socket(
+    socket: &TcpStream,
+    keepalive_idle: Duration,
+    user_timeout_ms: Option<u32>,
+) -> std::io::Result<()> {
     use rustix::net::sockopt;
     // Small answers are written whole: waiting for more to send would only delay them.
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, silence)?;
+    sockopt::set_tcp_keepidle(socket, keepalive_idle)?;
     sockopt::set_tcp_keepintvl(socket, Duration::from_secs(15))?;
     sockopt::set_tcp_keepcnt(socket, 4)?;
-    if let Some(time) = unheard_ms {
+    if let Some(time) = user_timeout_ms {
         sockopt::set_tcp_user_timeout(socket, time)?;
     }
     Ok(())

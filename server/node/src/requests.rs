@@ -1,16 +1,16 @@
 //! What the event loop is asked for, and what it shares with those who ask.
 
+use crate::backlog::{Backlog, EventCharge};
 use crate::budget::{Budget, Permit};
 use crate::clock::ClockOffsets;
 use crate::config::ClientLimits;
 use crate::keys_render;
-use crate::membership::{MembershipChange, Verdict};
+use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::metrics::Metrics;
 use crate::send_cost::SendCost;
 use crate::v3_shared::V3Shared;
-use crate::waiting::{Backlog, EventShare};
 use arc_swap::ArcSwap;
-use berth_replica::{LeaseQuestion, Millis, Reply, ReplyError, Status};
+use berth_replica::{LeaseQuery, Millis, Reply, ReplyError, Status};
 use berth_store::{Command, Event, Key, Kind, Store, View, WatchId};
 use bytes::Bytes;
 use std::num::NonZeroU64;
@@ -19,30 +19,35 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 
 /// What a change copies of a map that a reader still holds.
-const CHANGE_BYTES: u64 = 1 << 10;
+const COPY_BYTES_PER_CHANGE: u64 = 1 << 10;
 
 /// One thing the event loop is asked for.
 #[derive(Debug)]
 pub(crate) enum Request {
     /// A write; answered once.
-    Propose { command: Command, answer: PendingReply },
+    Propose {
+        command: Command,
+        reply_tx: PendingReply,
+    },
     /// A linearizable read; the view published when the answer comes may serve it. With a question about a lease, the
     /// answer is the time that it has left.
     QuorumRead {
-        question: Option<LeaseQuestion>,
-        answer: oneshot::Sender<Result<Millis, ReplyError>>,
+        query: Option<LeaseQuery>,
+        reply_tx: oneshot::Sender<Result<Millis, ReplyError>>,
     },
     /// A watch.
     Watch {
         request: WatchRequest,
-        answer: oneshot::Sender<WatchResponse>,
+        reply_tx: oneshot::Sender<WatchResponse>,
     },
     /// The whole state.
-    Snapshot { answer: oneshot::Sender<StateSnapshot> },
+    Snapshot {
+        reply_tx: oneshot::Sender<StateSnapshot>,
+    },
     /// A change of the membership, or of the leader; only a leader makes one.
     Change {
         request: MembershipChange,
-        answer: oneshot::Sender<Verdict>,
+        reply_tx: oneshot::Sender<ChangeOutcome>,
     },
     /// A snapshot was written, or could not be.
     SnapshotDone { index: u64, saved: bool },
@@ -114,11 +119,11 @@ pub(crate) enum WatchResponse {
         receiver: WatchReceiver,
     },
     /// The history does not reach back so far.
-    Cleared { oldest: u64, asked: u64, index: u64 },
+    Cleared { oldest: u64, requested: u64, index: u64 },
     /// There are as many as there may be.
     TooMany,
     /// The node is ending.
-    Ending,
+    ShuttingDown,
 }
 
 /// The state after a batch, for readers.
@@ -135,7 +140,7 @@ pub(crate) struct Published {
 pub(crate) mod stage {
     pub(crate) const SERVING: u8 = 0;
     /// Watches are to end.
-    pub(crate) const ENDING_WATCHES: u8 = 1;
+    pub(crate) const CLOSING_WATCHES: u8 = 1;
     /// The loop is to end, after what is queued.
     pub(crate) const STOPPING: u8 = 2;
 }
@@ -149,7 +154,7 @@ pub(crate) struct Shared {
     pub(crate) limits: ClientLimits,
     pub(crate) budget: Arc<Budget>,
     /// What waits for slow readers.
-    pub(crate) waiting: Arc<Backlog>,
+    pub(crate) backlog: Arc<Backlog>,
     pub(crate) send_cost: SendCost,
     pub(crate) v3: V3Shared,
     closed: Mutex<Vec<WatchId>>,
@@ -163,7 +168,7 @@ impl Shared {
             metrics: Metrics::default(),
             stage: AtomicU8::new(stage::SERVING),
             limits,
-            waiting: Arc::new(Backlog::new(limits.shares().responses)),
+            backlog: Arc::new(Backlog::new(limits.shares().responses)),
             budget: Arc::new(Budget::new(limits.shares())),
             send_cost: SendCost::default(),
             closed: Mutex::new(Vec::new()),
@@ -175,7 +180,7 @@ impl Shared {
         let view = &self.published.load().view;
         let changes = view.index().saturating_add(view.v3().counts().puts);
         self.budget.check_pins(
-            applied_bytes.saturating_add(changes.saturating_mul(CHANGE_BYTES)),
+            applied_bytes.saturating_add(changes.saturating_mul(COPY_BYTES_PER_CHANGE)),
             view.bytes(),
         );
         // The alarm and the compactor begin before the keys' share refuses a write.
@@ -197,13 +202,13 @@ impl Shared {
 /// What a watcher is sent.
 #[derive(Debug)]
 pub(crate) struct WatchNotice {
-    pub(crate) news: WatchNews,
+    pub(crate) payload: WatchPayload,
     pub(crate) last: bool,
 }
 
 /// What a notice says.
 #[derive(Debug)]
-pub(crate) enum WatchNews {
+pub(crate) enum WatchPayload {
     Event(Arc<RenderedEvent>),
     /// The watcher has been sent all its events up to this index.
     Progress(u64),
@@ -220,14 +225,14 @@ pub(crate) struct RenderedEvent {
     /// Accounted for while it waits for somebody. The event itself is in the history as well.
     pub(crate) text: OnceLock<Bytes>,
     /// Its values, once it stands behind other events. The history may drop it before it is rendered.
-    pub(crate) queued: OnceLock<EventShare>,
-    pub(crate) waiting: Arc<Backlog>,
+    pub(crate) queued: OnceLock<EventCharge>,
+    pub(crate) backlog: Arc<Backlog>,
 }
 
 /// Keeps a text accounted for until the last connection has sent it.
 struct EventText {
     text: Vec<u8>,
-    _share: EventShare,
+    _share: EventCharge,
 }
 
 impl AsRef<[u8]> for EventText {
@@ -241,7 +246,7 @@ impl RenderedEvent {
     pub(crate) fn text(&self) -> Bytes {
         let text = self.text.get_or_init(|| {
             let text = keys_render::event(&self.event, self.times);
-            let share = self.waiting.event(text.len());
+            let share = self.backlog.add_event(text.len());
             Bytes::from_owner(EventText { text, _share: share })
         });
         text.clone()
@@ -255,7 +260,7 @@ impl RenderedEvent {
             .chain([&self.event.node])
             .filter_map(|node| node.value.as_deref());
         self.queued
-            .get_or_init(|| self.waiting.event(values.map(<[u8]>::len).sum()));
+            .get_or_init(|| self.backlog.add_event(values.map(<[u8]>::len).sum()));
     }
 
     /// About how many watchers it goes to. The first of them may read this before the last is told, so the event before
@@ -274,7 +279,7 @@ pub(crate) struct WatchRequest {
     pub(crate) recursive: bool,
     pub(crate) stream: bool,
     pub(crate) since: Option<u64>,
-    /// Seconds between two notices of [`WatchNews::Progress`].
+    /// Seconds between two notices of [`WatchPayload::Progress`].
     pub(crate) progress: Option<NonZeroU64>,
 }
 

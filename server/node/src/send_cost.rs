@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The longest time between two sends to a reader of events that many read.
-const GATHER: Duration = Duration::from_millis(200);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(200);
 
 /// Of the time between two sends to a reader this part is for sends to the others; the rest is for those who write. Without it
 /// each write would wait until the event before it has gone to everybody, and there would never be two to send together.
-const PART: u32 = 3;
+const FAN_OUT_TIME_DIVISOR: u32 = 3;
 
 /// What a send costs here. Events that many watchers read are gathered, since a send to each of them costs far more than what
 /// is in it: between two sends to one reader lies several times as much for each reader of the event. An event after a quiet
@@ -24,15 +24,15 @@ impl Default for SendCost {
 
 impl SendCost {
     /// A send that waited for a slow reader says nothing about the others.
-    const HIGHEST: u64 = 100_000;
+    const MAX_SAMPLE_NANOS: u64 = 100_000;
     /// So many sends make a new average.
     const WEIGHT: u64 = 64;
 
     /// A send took so long.
-    pub(crate) fn note(&self, took: Duration) {
+    pub(crate) fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos())
             .unwrap_or(u64::MAX)
-            .min(SendCost::HIGHEST);
+            .min(SendCost::MAX_SAMPLE_NANOS);
         // A note that gets lost between two threads is one of many.
         let before = self.0.load(Ordering::Relaxed);
         let average = before - before / SendCost::WEIGHT + nanos / SendCost::WEIGHT;
@@ -40,8 +40,8 @@ impl SendCost {
     }
 
     /// What lies between two sends of events that so many read.
-    pub(crate) fn pause(&self, readers: u32) -> Duration {
+    pub(crate) fn batch_delay(&self, readers: u32) -> Duration {
         let cost = Duration::from_nanos(self.0.load(Ordering::Relaxed));
-        GATHER.min(cost * PART * readers)
+        MAX_BATCH_DELAY.min(cost * FAN_OUT_TIME_DIVISOR * readers)
     }
 }

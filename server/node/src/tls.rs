@@ -4,19 +4,19 @@
 //! 1.2 and 1.3 are spoken.
 
 mod accept;
+mod client;
 mod error;
 mod material;
 mod names;
-mod outward;
 mod protocol;
 #[cfg(test)]
 mod tests;
 mod verify;
 
-pub(crate) use accept::{Refused, Tls, client_name};
+pub(crate) use accept::{HandshakeError, Tls, client_name};
+pub(crate) use client::ClientTls;
+pub use client::{ClientTlsSettings, NamedFile};
 pub use error::TlsError;
-pub(crate) use outward::ClientTls;
-pub use outward::{CallTls, NamedFile};
 pub use protocol::TlsProtocol;
 
 use std::net::SocketAddr;
@@ -45,7 +45,7 @@ pub struct TlsSettings {
     /// The authorities whose certificates are taken: PEM.
     pub trusted_ca: Option<PathBuf>,
     /// Whoever calls has to show a certificate of one of the authorities.
-    pub demand: bool,
+    pub require_client_cert: bool,
     /// Certificates that were revoked: lists in PEM, or one in DER. An authority without a list there is not believed.
     pub crl: Option<PathBuf>,
     /// The common names that are let in; empty: all.
@@ -53,11 +53,11 @@ pub struct TlsSettings {
     /// The names or addresses of which a certificate has to be for one; empty: all.
     pub allowed_hostname: Vec<String>,
     /// The certificate is one that its member made for itself: members take any from one another, and know nobody by it.
-    pub self_made: bool,
+    pub self_signed: bool,
     /// Members may call from addresses that their certificates do not name.
-    pub any_address: bool,
+    pub skip_san_verification: bool,
     /// The name for which the certificates of members that are called have to be; `None`: the host of their URL.
-    pub name_of_members: Option<String>,
+    pub peer_server_name: Option<String>,
     /// The versions and suites that are spoken.
     pub protocol: TlsProtocol,
 }
@@ -77,7 +77,7 @@ pub(crate) enum Setting {
     Cert,
     Key,
     TrustedCa,
-    Demand,
+    RequireClientCert,
     Crl,
     AllowedCn,
     AllowedHostname,
@@ -91,7 +91,7 @@ impl Port {
             (Port::Clients, Setting::Cert) => "--cert-file",
             (Port::Clients, Setting::Key) => "--key-file",
             (Port::Clients, Setting::TrustedCa) => "--trusted-ca-file",
-            (Port::Clients, Setting::Demand) => "--client-cert-auth",
+            (Port::Clients, Setting::RequireClientCert) => "--client-cert-auth",
             (Port::Clients, Setting::Crl) => "--client-crl-file",
             (Port::Clients, Setting::AllowedCn) => "--client-cert-allowed-cn",
             (Port::Clients, Setting::AllowedHostname) => "--client-cert-allowed-hostname",
@@ -99,7 +99,7 @@ impl Port {
             (Port::Peers, Setting::Cert) => "--peer-cert-file",
             (Port::Peers, Setting::Key) => "--peer-key-file",
             (Port::Peers, Setting::TrustedCa) => "--peer-trusted-ca-file",
-            (Port::Peers, Setting::Demand) => "--peer-client-cert-auth",
+            (Port::Peers, Setting::RequireClientCert) => "--peer-client-cert-auth",
             (Port::Peers, Setting::Crl) => "--peer-crl-file",
             (Port::Peers, Setting::AllowedCn) => "--peer-cert-allowed-cn",
             (Port::Peers, Setting::AllowedHostname) => "--peer-cert-allowed-hostname",
@@ -113,19 +113,19 @@ pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result
     let flag = |setting| port.flag(setting);
     match (&settings.cert, &settings.key) {
         (Some(_), None) => {
-            return Err(TlsError::Half {
+            return Err(TlsError::IncompleteKeyPair {
                 given: flag(Setting::Cert),
                 missing: flag(Setting::Key),
             });
         }
         (None, Some(_)) => {
-            return Err(TlsError::Half {
+            return Err(TlsError::IncompleteKeyPair {
                 given: flag(Setting::Key),
                 missing: flag(Setting::Cert),
             });
         }
         (Some(_), Some(_)) if !listens => {
-            return Err(TlsError::Idle {
+            return Err(TlsError::UnusedCertificate {
                 flag: flag(Setting::Cert),
                 listen: flag(Setting::Listen),
             });
@@ -138,12 +138,12 @@ pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result
         }
         (Some(_), Some(_)) | (None, None) => {}
     }
-    let needs = |given, needed| TlsError::Needs {
+    let needs = |given, needed| TlsError::RequiresFlag {
         given: flag(given),
         needed: flag(needed),
     };
     let rest = [
-        (settings.demand, Setting::Demand),
+        (settings.require_client_cert, Setting::RequireClientCert),
         (settings.crl.is_some(), Setting::Crl),
         (!settings.allowed_cn.is_empty(), Setting::AllowedCn),
         (!settings.allowed_hostname.is_empty(), Setting::AllowedHostname),
@@ -156,15 +156,15 @@ pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result
             return Err(needs(setting, Setting::TrustedCa));
         }
         // Members look at each other's certificates whoever calls; of clients nothing is seen that was not demanded.
-        if given && port == Port::Clients && !settings.demand {
-            return Err(needs(setting, Setting::Demand));
+        if given && port == Port::Clients && !settings.require_client_cert {
+            return Err(needs(setting, Setting::RequireClientCert));
         }
     }
-    if port == Port::Peers && listens && settings.trusted_ca.is_none() && !settings.self_made {
+    if port == Port::Peers && listens && settings.trusted_ca.is_none() && !settings.self_signed {
         return Err(needs(Setting::Cert, Setting::TrustedCa));
     }
     if !settings.allowed_cn.is_empty() && !settings.allowed_hostname.is_empty() {
-        return Err(TlsError::Both {
+        return Err(TlsError::ConflictingFlags {
             one: flag(Setting::AllowedCn),
             other: flag(Setting::AllowedHostname),
         });

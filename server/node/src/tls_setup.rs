@@ -20,11 +20,15 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
         peer_listen,
         peer,
     } = &config.tls;
-    let figures_listen = config.metrics_listen.iter().any(|(_, over_tls)| *over_tls);
-    check(Port::Clients, client, !client_listen.is_empty() || figures_listen)?;
+    let metrics_use_tls = config.metrics_listen.iter().any(|(_, over_tls)| *over_tls);
+    check(
+        Port::Clients,
+        client,
+        !client_listen.is_empty() || metrics_use_tls,
+    )?;
     check(Port::Peers, peer, *peer_listen)?;
     check_cluster(config)?;
-    if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.demand {
+    if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.require_client_cert {
         tracing::warn!("clients are not asked for certificates: --client-cert-auth does that");
     }
     warn_unused_protocol(client, peer);
@@ -45,12 +49,12 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
 
 /// Says what of the versions and suites has no effect.
 fn warn_unused_protocol(client: &TlsSettings, peer: &TlsSettings) {
-    if !client.protocol.is_usual() && client.cert.is_none() && peer.cert.is_none() {
+    if !client.protocol.is_default() && client.cert.is_none() && peer.cert.is_none() {
         tracing::warn!(
             "--cipher-suites, --tls-min-version and --tls-max-version have no effect: nothing is https"
         );
     }
-    for name in client.protocol.unspoken() {
+    for name in client.protocol.ignored_suites() {
         tracing::warn!(
             name,
             "--cipher-suites: this one is not spoken here, as it is not safe any more"
@@ -61,7 +65,7 @@ fn warn_unused_protocol(client: &TlsSettings, peer: &TlsSettings) {
 /// Refuses a cluster whose URLs this member cannot speak to, or cannot be reached at. A directory that holds a member goes on
 /// as that one, whatever is said about its cluster.
 fn check_cluster(config: &NodeConfig) -> Result<(), TlsError> {
-    if Disk::holds_member(&config.data_dir) {
+    if Disk::has_member(&config.data_dir) {
         return Ok(());
     }
     let members = config.initial_cluster.iter().flat_map(|initial| &initial.members);
@@ -70,10 +74,10 @@ fn check_cluster(config: &NodeConfig) -> Result<(), TlsError> {
         for url in &member.peer_urls {
             let secure = url.starts_with("https://");
             if own && !config.peer_listen.is_empty() && secure != config.tls.peer_listen {
-                return Err(TlsError::OwnUrl { url: url.clone() });
+                return Err(TlsError::SchemeMismatch { url: url.clone() });
             }
             if secure && config.tls.peer.cert.is_none() {
-                return Err(TlsError::OtherUrl {
+                return Err(TlsError::PeerRequiresTls {
                     url: url.clone(),
                     flag: Port::Peers.flag(Setting::Cert),
                 });

@@ -15,14 +15,14 @@ pub(crate) mod watch;
 
 pub(crate) use keys::X_ETCD_CLUSTER_ID;
 
-use crate::backup::MAX_BACKUPS;
+use crate::backup::MAX_CONCURRENT_BACKUPS;
 use crate::budget::Pool;
 use crate::config::{HostPages, NodeConfig, SetLogLevel};
 use crate::handle::Handle;
 use crate::http::cors::Cors;
-use crate::http::hosts::HostWhitelist;
+use crate::http::host_whitelist::HostWhitelist;
 use crate::keys_render;
-use berth_tls::CertificateEnd;
+use berth_tls::CertificateExpiry;
 use berth_wire::prometheus::Page;
 use body::Body;
 use hosts_key::HostsKey;
@@ -40,9 +40,9 @@ pub(crate) struct App {
     pub(crate) cluster_id: HeaderValue,
     pub(crate) started: time::OffsetDateTime,
     pub(crate) cors: Cors,
-    pub(crate) hosts: HostWhitelist,
+    pub(crate) host_whitelist: HostWhitelist,
     pub(crate) set_log_level: Option<SetLogLevel>,
-    pub(crate) more_figures: Option<fn(&mut Page)>,
+    pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) passwords: auth::Passwords,
     /// Places of backups that are being read.
     pub(crate) backups: Arc<Semaphore>,
@@ -51,10 +51,10 @@ pub(crate) struct App {
     /// The turn of a transaction that keeps the event loop busy for milliseconds. Other writes come between two of them.
     pub(crate) costly_txns: Pool,
     /// Of the ports that have TLS.
-    pub(crate) certificates: Vec<CertificateEnd>,
+    pub(crate) certificates: Vec<CertificateExpiry>,
     /// By what the hosts of a cluster are known, if it has some.
     pub(crate) hosts_key: Option<HostsKey>,
-    pub(crate) authority_keys: Option<std::path::PathBuf>,
+    pub(crate) ca_keys: Option<std::path::PathBuf>,
     pub(crate) host_pages: Option<Arc<dyn HostPages>>,
 }
 
@@ -67,26 +67,26 @@ impl App {
             // Hexadecimal digits are always a valid value.
             cluster_id: HeaderValue::from_str(&cluster_id).unwrap_or(HeaderValue::from_static("0")),
             cors: Cors::new(&config.cors),
-            hosts: HostWhitelist::new(&config.host_whitelist),
+            host_whitelist: HostWhitelist::new(&config.host_whitelist),
             set_log_level: config.set_log_level.clone(),
-            more_figures: config.more_figures,
-            started: keys_render::moment(crate::clock::wall_ms()),
+            extra_metrics: config.extra_metrics,
+            started: keys_render::datetime_from_ms(crate::clock::wall_ms()),
             passwords: auth::Passwords::new(),
-            backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
-            long_listings: Arc::new(Semaphore::new(keys::LONG_LISTINGS)),
+            backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
+            long_listings: Arc::new(Semaphore::new(keys::MAX_LONG_LISTINGS)),
             costly_txns: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
                 // Hosts renew theirs by themselves.
                 .filter(|(port, _)| *port == "clients" || config.hosts.is_none())
-                .filter_map(|(port, tls)| Some(CertificateEnd::watch(port, tls.cert.as_deref()?)))
+                .filter_map(|(port, tls)| Some(CertificateExpiry::watch(port, tls.cert.as_deref()?)))
                 .collect(),
             hosts_key: config
                 .hosts
                 .as_ref()
                 .map(|hosts| HostsKey(hosts.keys.clone()))
                 .or_else(|| has_cluster_records.then(HostsKey::none)),
-            authority_keys: config.hosts.as_ref().map(|hosts| hosts.authority_keys.clone()),
+            ca_keys: config.hosts.as_ref().map(|hosts| hosts.ca_keys.clone()),
             host_pages: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.pages)),
             handle,
         }
@@ -94,4 +94,4 @@ impl App {
 }
 
 /// An answer on its way.
-pub(crate) type Answer = Response<Body>;
+pub(crate) type ApiResponse = Response<Body>;

@@ -28,4 +28,4 @@ mod token;
 mod users;
 mod watch;
 
-pub(crate) use compactor::compact_by_itself;
+pub(crate) use compactor::run_auto_compaction;

@@ -10,37 +10,37 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
 /// The alarm ends by itself below this share of the quota, in percent: a store at its limit does not flap.
-const RELIEF_PERCENT: u64 = 90;
+const ALARM_CLEAR_PERCENT: u64 = 90;
 
 /// What open streams have to know about their member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub(crate) enum ServingState {
     Serving,
     /// There has been no leader for longer than an election takes.
     Leaderless,
     /// The member ends, or its data is known to be old.
-    Ended,
+    Stopped,
 }
 
 /// Tells a stream which of its watches have something to take.
 #[derive(Debug, Default)]
-pub(crate) struct Bell {
+pub(crate) struct WatchNotifier {
     ready: Mutex<Vec<i64>>,
-    rung: Notify,
+    wakeup: Notify,
 }
 
-impl Bell {
-    pub(crate) fn ring(&self, watch: i64) {
+impl WatchNotifier {
+    pub(crate) fn notify(&self, watch: i64) {
         let mut ready = self.ready();
         ready.push(watch);
         if ready.len() == 1 {
-            self.rung.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
     /// Waits until a watch may be ready.
-    pub(crate) async fn heard(&self) {
-        self.rung.notified().await;
+    pub(crate) async fn notified(&self) {
+        self.wakeup.notified().await;
     }
 
     /// The ids that it rang for since the last call.
@@ -54,13 +54,13 @@ impl Bell {
 }
 
 /// The bell of a watch's stream, and its id there.
-pub(crate) type Owner = (Arc<Bell>, i64);
+pub(crate) type WatchOwner = (Arc<WatchNotifier>, i64);
 
 #[derive(Debug)]
 pub(crate) struct V3Shared {
-    watches: Mutex<Watches<Owner>>,
+    watches: Mutex<Watches<WatchOwner>>,
     encoder: Mutex<EventEncoder>,
-    pub(crate) condition: watch::Sender<Condition>,
+    pub(crate) condition: watch::Sender<ServingState>,
     pub(crate) counts: Counts,
     /// The configured one, or less where the keys of v2 leave no more.
     quota: AtomicU64,
@@ -72,7 +72,7 @@ impl V3Shared {
         V3Shared {
             watches: Mutex::new(Watches::new(Arc::clone(keyspace))),
             encoder: Mutex::default(),
-            condition: watch::Sender::new(Condition::Serving),
+            condition: watch::Sender::new(ServingState::Serving),
             counts: Counts::default(),
             quota: AtomicU64::new(quota),
             is_full: AtomicBool::new(false),
@@ -80,7 +80,7 @@ impl V3Shared {
     }
 
     /// All watches. The event loop waits for whoever holds them.
-    pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<Owner>> {
+    pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<WatchOwner>> {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,8 @@ impl V3Shared {
 
     /// Hands the watches what has changed up to this state, which readers can see already.
     pub(crate) fn advance(&self, keyspace: &Arc<Keyspace>) {
-        self.watches().advance(keyspace, |(bell, id)| bell.ring(*id));
+        self.watches()
+            .advance(keyspace, |(notifier, id)| notifier.notify(*id));
     }
 
     pub(crate) fn quota(&self) -> u64 {
@@ -102,7 +103,7 @@ impl V3Shared {
         self.quota.store(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_condition(&self, condition: Condition) {
+    pub(crate) fn set_condition(&self, condition: ServingState) {
         self.condition
             .send_if_modified(|current| std::mem::replace(current, condition) != condition);
     }
@@ -111,7 +112,7 @@ impl V3Shared {
     pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
         let (bytes, quota) = (keyspace.bytes(), self.quota());
         let was_full = self.is_full.load(Ordering::Relaxed);
-        let is_full = bytes > quota || was_full && bytes >= quota / 100 * RELIEF_PERCENT;
+        let is_full = bytes > quota || was_full && bytes >= quota / 100 * ALARM_CLEAR_PERCENT;
         if is_full != was_full && self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
             if is_full {
                 tracing::warn!(

@@ -2,7 +2,7 @@
 
 use crate::entry::{self, Origin};
 use crate::error::{ChangeError, CodecError};
-use crate::members::{Change, Member, Roster};
+use crate::members::{Change, Member, Membership};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
@@ -11,7 +11,7 @@ const MAX_MEMBERS: usize = 32;
 
 /// What a leader knows when it is asked for a change.
 pub(crate) struct LeaderView<'a> {
-    pub(crate) roster: &'a Roster,
+    pub(crate) membership: &'a Membership,
     /// How far a member's durable log is known to agree with the leader's; the leader's own for itself.
     pub(crate) matched: &'a dyn Fn(u64) -> u64,
     /// Whether a member was heard of within an election time-out.
@@ -22,68 +22,68 @@ pub(crate) struct LeaderView<'a> {
 }
 
 /// Whether the change may be proposed.
-pub(crate) fn check(change: &Change, outlook: &LeaderView<'_>) -> Result<(), ChangeError> {
-    let roster = outlook.roster;
+pub(crate) fn check(change: &Change, view: &LeaderView<'_>) -> Result<(), ChangeError> {
+    let membership = view.membership;
     match change {
-        Change::AddLearner(member) => check_newcomer(member, roster),
+        Change::AddLearner(member) => check_new_member(member, membership),
         Change::Promote { id } => {
-            check_learner(*id, outlook)?;
-            check_quorum(outlook, Some(*id), None)
+            check_learner(*id, view)?;
+            check_quorum(view, Some(*id), None)
         }
         Change::Remove { id } => {
-            check_known(*id, roster)?;
-            if !roster.votes(*id) {
+            check_is_member(*id, membership)?;
+            if !membership.is_voter(*id) {
                 return Ok(());
             }
-            if roster.voters.len() == 1 {
+            if membership.voters.len() == 1 {
                 return Err(ChangeError::LastVoter { id: *id });
             }
-            check_quorum(outlook, None, Some(*id))
+            check_quorum(view, None, Some(*id))
         }
         Change::Replace { old, new } => {
-            check_known(*old, roster)?;
-            if !roster.votes(*old) {
+            check_is_member(*old, membership)?;
+            if !membership.is_voter(*old) {
                 return Err(ChangeError::NotAVoter { id: *old });
             }
-            check_learner(*new, outlook)?;
-            check_quorum(outlook, Some(*new), Some(*old))
+            check_learner(*new, view)?;
+            check_quorum(view, Some(*new), Some(*old))
         }
         Change::Update(member) => {
-            check_known(member.id, roster)?;
-            check_meta(member, roster)
+            check_is_member(member.id, membership)?;
+            check_attributes(member, membership)
         }
     }
 }
 
-fn check_known(id: u64, roster: &Roster) -> Result<(), ChangeError> {
-    if roster.removed.contains(&id) {
+fn check_is_member(id: u64, membership: &Membership) -> Result<(), ChangeError> {
+    if membership.removed.contains(&id) {
         Err(ChangeError::Removed { id })
-    } else if roster.contains(id) {
+    } else if membership.contains(id) {
         Ok(())
     } else {
         Err(ChangeError::Unknown { id })
     }
 }
 
-fn check_newcomer(member: &Member, roster: &Roster) -> Result<(), ChangeError> {
+fn check_new_member(member: &Member, membership: &Membership) -> Result<(), ChangeError> {
     let id = member.id;
-    if roster.removed.contains(&id) {
+    if membership.removed.contains(&id) {
         return Err(ChangeError::Removed { id });
     }
-    if id == 0 || roster.members.contains_key(&id) {
+    if id == 0 || membership.members.contains_key(&id) {
         return Err(ChangeError::Exists { id });
     }
-    if roster.members.len() >= MAX_MEMBERS {
+    if membership.members.len() >= MAX_MEMBERS {
         return Err(ChangeError::TooMany { limit: MAX_MEMBERS });
     }
-    check_meta(member, roster)
+    check_attributes(member, membership)
 }
 
-fn check_meta(member: &Member, roster: &Roster) -> Result<(), ChangeError> {
-    if !member.is_bounded() {
+fn check_attributes(member: &Member, membership: &Membership) -> Result<(), ChangeError> {
+    if !member.is_within_limits() {
         return Err(ChangeError::TooLarge { id: member.id });
     }
-    let others = roster.members.values().filter(|other| other.id != member.id);
+    let others = membership.members.values().filter(|other| other.id != member.id);
     let mut taken = others.flat_map(|other| &other.peer_urls);
     match taken.find(|url| member.peer_urls.contains(url)) {
         Some(url) => Err(ChangeError::PeerUrlExists { url: url.clone() }),
@@ -92,34 +92,34 @@ fn check_meta(member: &Member, roster: &Roster) -> Result<(), ChangeError> {
 }
 
 /// A voter that lacks much of the log would take part in each majority without being of use to it.
-fn check_learner(id: u64, outlook: &LeaderView<'_>) -> Result<(), ChangeError> {
-    check_known(id, outlook.roster)?;
-    if !outlook.roster.learners.contains(&id) {
+fn check_learner(id: u64, view: &LeaderView<'_>) -> Result<(), ChangeError> {
+    check_is_member(id, view.membership)?;
+    if !view.membership.learners.contains(&id) {
         return Err(ChangeError::NotALearner { id });
     }
-    let has = (outlook.matched)(id);
-    let needed = (outlook.matched)(outlook.leader) / 100 * outlook.promotion_percent
-        + (outlook.matched)(outlook.leader) % 100 * outlook.promotion_percent / 100;
-    if has < needed || !(outlook.alive)(id) {
-        return Err(ChangeError::NotCaughtUp { id, has, needed });
+    let has = (view.matched)(id);
+    let needed = (view.matched)(view.leader) / 100 * view.promotion_percent
+        + (view.matched)(view.leader) % 100 * view.promotion_percent / 100;
+    if has < needed || !(view.alive)(id) {
+        return Err(ChangeError::NotCaughtUp {
+            id,
+            matched: has,
+            needed,
+        });
     }
     Ok(())
 }
 
 /// Those that are up must be a majority before the change and after it: nobody is there to undo it else.
-fn check_quorum(
-    outlook: &LeaderView<'_>,
-    joins: Option<u64>,
-    leaves: Option<u64>,
-) -> Result<(), ChangeError> {
-    let before = &outlook.roster.voters;
+fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) -> Result<(), ChangeError> {
+    let before = &view.membership.voters;
     let mut after = before.clone();
     after.extend(joins);
     if let Some(id) = leaves {
         after.remove(&id);
     }
     for voters in [before, &after] {
-        let up = voters.iter().filter(|id| (outlook.alive)(**id)).count();
+        let up = voters.iter().filter(|id| (view.alive)(**id)).count();
         let needed = voters.len() / 2 + 1;
         if up < needed {
             return Err(ChangeError::QuorumAtRisk { up, needed });
@@ -153,13 +153,13 @@ fn raft_change(change: &Change) -> ConfChangeV2 {
 
 /// An entry to propose. One that adds a member also says what it is added to, so that the newcomer, which knows nothing,
 /// can begin with it.
-pub(crate) fn encode(origin: Origin, change: &Change, roster: &Roster) -> Entry {
+pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -> Entry {
     let mut context = origin.encode();
     let bytes = change.encode();
     context.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
     context.extend_from_slice(&bytes);
     if matches!(change, Change::AddLearner(_)) {
-        context.extend_from_slice(&roster.encode());
+        context.extend_from_slice(&membership.encode());
     }
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
@@ -170,7 +170,7 @@ pub(crate) fn encode(origin: Origin, change: &Change, roster: &Roster) -> Entry 
 }
 
 /// The entry that ends a joint state.
-pub(crate) fn leave() -> Entry {
+pub(crate) fn leave_joint() -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
         ..Entry::default()
@@ -178,21 +178,21 @@ pub(crate) fn leave() -> Entry {
 }
 
 /// What a committed entry of this kind does.
-pub(crate) enum Step {
-    Leave,
+pub(crate) enum ConfEntry {
+    LeaveJoint,
     Change {
         origin: Origin,
         change: Box<Change>,
         raft: ConfChangeV2,
         /// What a new member is added to.
-        before: Option<Box<Roster>>,
+        before: Option<Box<Membership>>,
     },
 }
 
-/// The parts of an entry made by [`encode`] or [`leave`].
-pub(crate) fn decode(entry: &Entry) -> Result<Step, CodecError> {
+/// The parts of an entry made by [`encode`] or [`leave_joint`].
+pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     if entry.data.is_empty() && entry.context.is_empty() {
-        return Ok(Step::Leave);
+        return Ok(ConfEntry::LeaveJoint);
     }
     let raft = ConfChangeV2::decode(entry.get_data()).map_err(CodecError::Malformed)?;
     let (origin, rest) = entry
@@ -201,17 +201,17 @@ pub(crate) fn decode(entry: &Entry) -> Result<Step, CodecError> {
         .ok_or(CodecError::Membership)?;
     let (length, rest) = rest.split_first_chunk().ok_or(CodecError::Membership)?;
     let length = usize::try_from(u64::from_be_bytes(*length)).map_err(|_| CodecError::Membership)?;
-    let (bytes, roster) = rest.split_at_checked(length).ok_or(CodecError::Membership)?;
+    let (bytes, membership) = rest.split_at_checked(length).ok_or(CodecError::Membership)?;
     let change = Change::decode(bytes).ok_or(CodecError::Membership)?;
     if raft != raft_change(&change) {
         return Err(CodecError::Membership);
     }
-    let before = match (&change, roster) {
-        (Change::AddLearner(_), bytes) => Some(Box::new(Roster::decode(bytes)?)),
+    let before = match (&change, membership) {
+        (Change::AddLearner(_), bytes) => Some(Box::new(Membership::decode(bytes)?)),
         (_, []) => None,
         (_, [..]) => return Err(CodecError::Membership),
     };
-    Ok(Step::Change {
+    Ok(ConfEntry::Change {
         origin: Origin::decode(origin)?,
         change: Box::new(change),
         raft,
@@ -226,8 +226,8 @@ pub fn membership_change(entry: &Entry) -> Option<Option<Change>> {
         return None;
     }
     match decode(entry).ok()? {
-        Step::Leave => Some(None),
-        Step::Change { change, .. } => Some(Some(*change)),
+        ConfEntry::LeaveJoint => Some(None),
+        ConfEntry::Change { change, .. } => Some(Some(*change)),
     }
 }
 

@@ -17,7 +17,7 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 
 /// An entry from its bytes.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
-    bounded(bytes, MAX_ENTRY_BYTES)?;
+    check_size(bytes, MAX_ENTRY_BYTES)?;
     Entry::decode(bytes).map_err(CodecError::Malformed)
 }
 
@@ -28,11 +28,11 @@ pub fn encode_message(message: &Message) -> Vec<u8> {
 
 /// A message from its bytes. It is well-formed then, not trustworthy: the replica checks it before use.
 pub fn decode_message(bytes: &[u8]) -> Result<Message, CodecError> {
-    bounded(bytes, MAX_MESSAGE_BYTES)?;
+    check_size(bytes, MAX_MESSAGE_BYTES)?;
     Message::decode(bytes).map_err(CodecError::Malformed)
 }
 
-fn bounded(bytes: &[u8], limit: usize) -> Result<(), CodecError> {
+fn check_size(bytes: &[u8], limit: usize) -> Result<(), CodecError> {
     if bytes.len() > limit {
         return Err(CodecError::TooLarge {
             bytes: bytes.len(),

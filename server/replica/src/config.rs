@@ -1,6 +1,6 @@
 //! What a replica starts from: who it is, its limits, and what the disk held.
 
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use crate::input::Millis;
 use berth_store::Store;
 use raft::eraftpb::{Entry, HardState};
@@ -73,7 +73,7 @@ pub struct Recovered {
     /// The last durable term, vote and commit. A commit below the snapshot's index is raised to it.
     pub hard_state: HardState,
     /// The newest durable snapshot.
-    pub snapshot: Option<(SnapshotMark, Store)>,
+    pub snapshot: Option<(SnapshotMeta, Store)>,
     /// The durable entries, contiguous. Those the snapshot contains are dropped.
     pub entries: Vec<Entry>,
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
-use crate::members::Roster;
+use crate::members::Membership;
 use berth_store::{Applied, Event, Keyspace, Store, WatchId};
 use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// background as long as `Persist`s keep their order among each other.
 #[derive(Debug)]
 pub enum Effect {
-    /// Write to the durable log; then send [`Persist::after`]; then give [`crate::Input::Persisted`].
+    /// Write to the durable log; then send [`Persist::send_after`]; then give [`crate::Input::Persisted`].
     Persist(Persist),
     /// Send to `message.to`, as soon as possible; it waits for no disk. It may be lost, doubled or overtaken.
     Send(Message),
@@ -41,7 +41,7 @@ pub enum Effect {
     },
     /// The keys of v3 just before a compaction. Watches that are up to date read it before the state after this batch, and then
     /// the driver drops it where that delays nobody.
-    Retired(Arc<Keyspace>),
+    PreCompactionKeyspace(Arc<Keyspace>),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
         /// Of the [`crate::Input::QuorumRead`].
@@ -77,7 +77,7 @@ pub enum Effect {
         /// The oldest index of the history.
         oldest: u64,
         /// The index that was asked for.
-        asked: u64,
+        requested: u64,
         /// The store's index at this moment.
         index: u64,
     },
@@ -85,7 +85,7 @@ pub enum Effect {
     /// Never more than one at a time.
     TakeSnapshot {
         /// Where in the log the snapshot stands.
-        mark: SnapshotMark,
+        meta: SnapshotMeta,
         /// A cheap clone of the state.
         store: Box<Store>,
     },
@@ -103,8 +103,8 @@ pub enum Effect {
     },
     /// The answer to an [`crate::Input::ChangeMembers`]; exactly one for each.
     ChangeReply(ChangeReply),
-    /// The membership is another now: [`crate::Replica::roster`] tells it.
-    RosterChanged,
+    /// The membership is another now: [`crate::Replica::membership`] tells it.
+    MembershipChanged,
     /// That member has left the cluster and does not know it: the driver tells it, so that it gets
     /// [`crate::Input::Removed`]. It may get lost; it is repeated. Only a leader says so, of a member that sent it a
     /// message: one that knows no present leader has to be helped by its driver, which knows other members' addresses.
@@ -126,7 +126,7 @@ pub struct Persist {
     pub number: u64,
     /// A received snapshot: made durable first (snapshot and mark); all entries written before are then void, those behind its
     /// mark too, for they belonged to another log.
-    pub snapshot: Option<(SnapshotMark, Box<Store>)>,
+    pub snapshot: Option<(SnapshotMeta, Box<Store>)>,
     /// Contiguous entries; they replace every entry with an index from the first of them on.
     pub entries: Vec<Entry>,
     /// The newest term, vote and commit, if they changed.
@@ -134,7 +134,7 @@ pub struct Persist {
     /// `false`: only the order has to be kept, the write need not reach the disk before `Persisted` is given.
     pub must_sync: bool,
     /// Messages that promise what this write makes true: sent only when it is on disk.
-    pub after: Vec<Message>,
+    pub send_after: Vec<Message>,
 }
 
 /// The one answer to a proposal.
@@ -163,7 +163,7 @@ pub struct ChangeReply {
 
 /// A position in the log that a snapshot of the state stands for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotMark {
+pub struct SnapshotMeta {
     /// The last entry the snapshot contains.
     pub index: u64,
     /// That entry's term.
@@ -171,19 +171,19 @@ pub struct SnapshotMark {
     /// The voting members at that index.
     pub voters: Vec<u64>,
     /// The whole membership at that index. Empty in the marks of earlier versions: then the voters are all there is.
-    pub roster: Roster,
+    pub membership: Membership,
     /// The highest [`berth_store::Kind::level`] that was committed up to that index: all members know it. 0 in the marks of
     /// earlier versions.
     pub level: u16,
 }
 
-impl SnapshotMark {
+impl SnapshotMeta {
     /// The membership, of an earlier version's mark too.
-    pub(crate) fn membership(&self) -> Roster {
-        if self.roster.is_empty() {
-            Roster::founding(&self.voters)
+    pub(crate) fn effective_membership(&self) -> Membership {
+        if self.membership.is_empty() {
+            Membership::bootstrap(&self.voters)
         } else {
-            self.roster.clone()
+            self.membership.clone()
         }
     }
 }
@@ -209,12 +209,12 @@ pub struct Status {
     pub ready: bool,
     /// Whether it is the only voter: its state then contains every write that was ever answered, and no other member can
     /// have taken one.
-    pub alone: bool,
+    pub sole_voter: bool,
 }
 
 impl Status {
     /// Whether a read of the applied state is linearizable without a word to anybody.
-    pub fn reads_alone(&self) -> bool {
-        self.alone && self.ready && self.role == StateRole::Leader
+    pub fn can_read_locally(&self) -> bool {
+        self.sole_voter && self.ready && self.role == StateRole::Leader
     }
 }

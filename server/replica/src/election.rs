@@ -1,18 +1,18 @@
 //! Election time-outs: spread over the members, and the same each time a seed is run.
 
 /// The time-out in ticks, within `[shortest, 2 * shortest)`, as a pure function of who waits and in which term.
-pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, shortest: usize) -> usize {
+pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, min_ticks: usize) -> usize {
     let mut mixed = seed;
     for part in [id, term] {
         mixed = mix(mixed ^ mix(part));
     }
-    let span = u64::try_from(shortest).unwrap_or(u64::MAX).max(1);
-    shortest + usize::try_from(mixed % span).unwrap_or(0)
+    let span = u64::try_from(min_ticks).unwrap_or(u64::MAX).max(1);
+    min_ticks + usize::try_from(mixed % span).unwrap_or(0)
 }
 
 /// The place of a member, counted from 0, in the order in which the voters of a leader that is gone stand for election: the same
 /// on all of them, and another in each term. `None` if it has no vote.
-pub(crate) fn turn(id: u64, term: u64, voters: &[u64]) -> Option<u64> {
+pub(crate) fn campaign_rank(id: u64, term: u64, voters: &[u64]) -> Option<u64> {
     let rank = |id: u64| (mix(id ^ mix(term)), id);
     let earlier = voters.iter().filter(|voter| rank(**voter) < rank(id));
     voters.contains(&id).then(|| earlier.count() as u64)
@@ -28,7 +28,7 @@ fn mix(value: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{timeout_ticks, turn};
+    use super::{campaign_rank, timeout_ticks};
     use std::collections::BTreeSet;
 
     #[test]
@@ -38,23 +38,24 @@ mod tests {
     }
 
     #[test]
-    fn each_voter_has_a_turn_of_its_own() {
+    fn each_voter_has_a_unique_campaign_rank() {
         let voters = [7, 3, 900];
         for term in 1..50 {
-            let turns: BTreeSet<_> = voters.map(|id| turn(id, term, &voters)).into();
-            assert_eq!(turns, [Some(0), Some(1), Some(2)].into());
+            let ranks: BTreeSet<_> = voters.map(|id| campaign_rank(id, term, &voters)).into();
+            assert_eq!(ranks, [Some(0), Some(1), Some(2)].into());
         }
-        let firsts = (1..50).filter(|term| turn(7, *term, &voters) == Some(0));
+        let firsts = (1..50).filter(|term| campaign_rank(7, *term, &voters) == Some(0));
         assert!(
             (5..45).contains(&firsts.count()),
             "the first is not always the same"
         );
-        assert_eq!(turn(8, 1, &voters), None, "it has no vote");
+        assert_eq!(campaign_rank(8, 1, &voters), None, "it has no vote");
     }
 
     #[test]
-    fn members_rarely_draw_alike() {
-        let alike = (1..200).filter(|term| timeout_ticks(7, 1, *term, 10) == timeout_ticks(7, 2, *term, 10));
-        assert!(alike.count() < 40);
+    fn members_rarely_get_the_same_timeout() {
+        let collisions =
+            (1..200).filter(|term| timeout_ticks(7, 1, *term, 10) == timeout_ticks(7, 2, *term, 10));
+        assert!(collisions.count() < 40);
     }
 }

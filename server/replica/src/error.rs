@@ -113,12 +113,12 @@ pub enum ChangeError {
         id: u64,
     },
     /// A learner lacks too much of the log, or is not heard of: certainly not made.
-    #[error("member {id:x} has not caught up: it has {has} of at least {needed} entries, or is silent")]
+    #[error("member {id:x} has not caught up: it has {matched} of at least {needed} entries, or is silent")]
     NotCaughtUp {
         /// The learner.
         id: u64,
         /// The last entry it is known to have.
-        has: u64,
+        matched: u64,
         /// The last entry it must have.
         needed: u64,
     },

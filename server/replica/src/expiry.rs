@@ -8,22 +8,22 @@ use crate::input::Millis;
 
 /// The ticks since the last applied command in which a follower had a leader. Ticks, since a follower's clock may leap.
 #[derive(Default)]
-pub(crate) struct LedTicks {
+pub(crate) struct TicksWithLeader {
     confirmed: u64,
     /// Those since the leader's last message.
-    open: u64,
+    unconfirmed: u64,
 }
 
-impl LedTicks {
+impl TicksWithLeader {
     pub(crate) fn tick(&mut self) {
-        self.open += 1;
+        self.unconfirmed += 1;
     }
 
     /// A leader spoke. A silence of `election_ticks` or more was a time without one.
-    pub(crate) fn hear(&mut self, election_ticks: u64) {
-        let open = std::mem::take(&mut self.open);
-        if open < election_ticks {
-            self.confirmed += open;
+    pub(crate) fn on_leader_message(&mut self, election_ticks: u64) {
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        if unconfirmed < election_ticks {
+            self.confirmed += unconfirmed;
         }
     }
 
@@ -38,7 +38,7 @@ pub(crate) struct ClusterClock {
     /// While this member leads: cluster time at an instant of its own clock.
     anchor: Option<(u64, Millis)>,
     /// Since then no time passes.
-    held: Option<Millis>,
+    paused_at: Option<Millis>,
     /// Index and term of a proposed expiry that is not applied yet.
     proposed: bool,
 }
@@ -47,23 +47,23 @@ impl ClusterClock {
     /// This member does not lead (any more).
     pub(crate) fn stop(&mut self) {
         *self = ClusterClock {
-            held: self.held,
+            paused_at: self.paused_at,
             ..ClusterClock::default()
         };
     }
 
     /// This member leads from now on, and `passed` milliseconds have gone by since its state said `replicated`.
-    pub(crate) fn start(&mut self, replicated: u64, passed: Millis, now: Millis) {
-        if passed > 0 && self.held.is_none() {
-            self.anchor = Some((replicated + passed, now));
+    pub(crate) fn start(&mut self, replicated: u64, elapsed: Millis, now: Millis) {
+        if elapsed > 0 && self.paused_at.is_none() {
+            self.anchor = Some((replicated + elapsed, now));
         }
     }
 
     /// Lets no time pass from now on, or again some.
-    pub(crate) fn hold(&mut self, holds: bool, now: Millis) {
-        if holds {
-            self.held.get_or_insert(now);
-        } else if let Some(since) = self.held.take()
+    pub(crate) fn set_paused(&mut self, paused: bool, now: Millis) {
+        if paused {
+            self.paused_at.get_or_insert(now);
+        } else if let Some(since) = self.paused_at.take()
             && let Some((_, anchored)) = &mut self.anchor
         {
             *anchored += now.saturating_sub(since);
@@ -71,15 +71,15 @@ impl ClusterClock {
     }
 
     /// Cluster time where it stands still, for a leader whose state says `replicated`.
-    pub(crate) fn held(&self, replicated: u64) -> Option<u64> {
-        let held = self.held?;
+    pub(crate) fn paused_time(&self, replicated: u64) -> Option<u64> {
+        let held = self.paused_at?;
         let anchored = self.anchor.map(|(base, since)| base + held.saturating_sub(since));
         Some(anchored.map_or(replicated, |at| at.max(replicated)))
     }
 
     /// Cluster time now, for a leader whose state says `replicated`.
     pub(crate) fn now(&mut self, replicated: u64, now: Millis) -> u64 {
-        let now = self.held.unwrap_or(now);
+        let now = self.paused_at.unwrap_or(now);
         let (base, since) = *self.anchor.get_or_insert((replicated, now));
         let elapsed = base.saturating_add(now.saturating_sub(since));
         if elapsed < replicated {
@@ -91,8 +91,13 @@ impl ClusterClock {
     }
 
     /// Whether to propose an expiry now: some key is due and no proposal for it is under way. It counts as proposed then.
-    pub(crate) fn begin(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
-        let deadline = deadline.filter(|_| self.held.is_none())?;
+    pub(crate) fn start_expiry(
+        &mut self,
+        deadline: Option<u64>,
+        replicated: u64,
+        now: Millis,
+    ) -> Option<u64> {
+        let deadline = deadline.filter(|_| self.paused_at.is_none())?;
         let cluster = self.now(replicated, now);
         if self.proposed || deadline >= cluster {
             return None;
@@ -102,7 +107,7 @@ impl ClusterClock {
     }
 
     /// The proposed expiry was applied, or refused.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn finish_expiry(&mut self) {
         self.proposed = false;
     }
 }
@@ -112,7 +117,7 @@ mod tests {
     use super::ClusterClock;
 
     #[test]
-    fn goes_on_from_the_replicated_value_at_the_pace_of_the_clock() {
+    fn advances_from_the_replicated_value_with_the_local_clock() {
         let mut clock = ClusterClock::default();
         assert_eq!(clock.now(5_000, 100), 5_000);
         assert_eq!(clock.now(5_000, 350), 5_250);
@@ -122,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_of_office_does_not_count_the_time_between() {
+    fn time_between_leadership_terms_is_not_counted() {
         let mut clock = ClusterClock::default();
         clock.now(0, 0);
         clock.stop();
@@ -130,36 +135,42 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_does_not_count_whoever_leads() {
+    fn paused_time_is_not_counted_across_leader_changes() {
         let mut clock = ClusterClock::default();
         assert_eq!(clock.now(5_000, 100), 5_000);
-        clock.hold(true, 1_100);
-        clock.hold(true, 1_200);
-        assert_eq!((clock.now(5_000, 9_000), clock.held(5_000)), (6_000, Some(6_000)));
-        assert_eq!(clock.begin(Some(10), 5_000, 9_000), None);
-        clock.hold(false, 10_000);
-        assert_eq!((clock.now(5_000, 10_100), clock.held(5_000)), (6_100, None));
+        clock.set_paused(true, 1_100);
+        clock.set_paused(true, 1_200);
+        assert_eq!(
+            (clock.now(5_000, 9_000), clock.paused_time(5_000)),
+            (6_000, Some(6_000))
+        );
+        assert_eq!(clock.start_expiry(Some(10), 5_000, 9_000), None);
+        clock.set_paused(false, 10_000);
+        assert_eq!(
+            (clock.now(5_000, 10_100), clock.paused_time(5_000)),
+            (6_100, None)
+        );
         // Another one led meanwhile.
-        clock.hold(true, 20_000);
+        clock.set_paused(true, 20_000);
         clock.stop();
         assert_eq!(
-            (clock.held(50_000), clock.now(50_000, 30_000)),
+            (clock.paused_time(50_000), clock.now(50_000, 30_000)),
             (Some(50_000), 50_000)
         );
-        clock.hold(false, 40_000);
+        clock.set_paused(false, 40_000);
         assert_eq!(clock.now(50_000, 40_007), 50_007);
     }
 
     #[test]
     fn one_expiry_at_a_time_and_only_when_due() {
         let mut clock = ClusterClock::default();
-        assert_eq!(clock.begin(None, 0, 0), None);
-        assert_eq!(clock.begin(Some(10), 0, 10), None);
+        assert_eq!(clock.start_expiry(None, 0, 0), None);
+        assert_eq!(clock.start_expiry(Some(10), 0, 10), None);
         clock.stop();
-        assert_eq!(clock.begin(Some(10), 0, 0), None);
-        assert_eq!(clock.begin(Some(10), 0, 11), Some(11));
-        assert_eq!(clock.begin(Some(10), 0, 12), None);
-        clock.finish();
-        assert_eq!(clock.begin(Some(10), 0, 13), Some(13));
+        assert_eq!(clock.start_expiry(Some(10), 0, 0), None);
+        assert_eq!(clock.start_expiry(Some(10), 0, 11), Some(11));
+        assert_eq!(clock.start_expiry(Some(10), 0, 12), None);
+        clock.finish_expiry();
+        assert_eq!(clock.start_expiry(Some(10), 0, 13), Some(13));
     }
 }

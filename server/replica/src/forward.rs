@@ -12,37 +12,37 @@ const MAX_SENDERS: usize = 1_024;
 
 /// Sequences remembered for each sender: the network may deliver that far out of order. An older one is dropped, and
 /// its sender's request times out.
-const WINDOW: usize = 4_096;
+const DEDUP_WINDOW_SIZE: usize = 4_096;
 
 #[derive(Default)]
-pub(crate) struct Forwards {
-    seen: BTreeMap<u64, Window>,
+pub(crate) struct ForwardDedup {
+    senders: BTreeMap<u64, DedupWindow>,
 }
 
 #[derive(Default)]
-struct Window {
+struct DedupWindow {
     /// Everything below was taken or is given up.
     floor: u64,
-    above: BTreeSet<u64>,
+    accepted: BTreeSet<u64>,
 }
 
-impl Forwards {
+impl ForwardDedup {
     /// A new term has begun.
-    pub(crate) fn forget(&mut self) {
-        self.seen.clear();
+    pub(crate) fn clear(&mut self) {
+        self.senders.clear();
     }
 
     /// Whether this is the first time; it counts as taken then.
-    pub(crate) fn take(&mut self, origin: Origin) -> bool {
-        if self.seen.len() >= MAX_SENDERS && !self.seen.contains_key(&origin.incarnation) {
+    pub(crate) fn accept(&mut self, origin: Origin) -> bool {
+        if self.senders.len() >= MAX_SENDERS && !self.senders.contains_key(&origin.incarnation) {
             return false;
         }
-        let window = self.seen.entry(origin.incarnation).or_default();
-        if origin.sequence < window.floor || !window.above.insert(origin.sequence) {
+        let window = self.senders.entry(origin.incarnation).or_default();
+        if origin.sequence < window.floor || !window.accepted.insert(origin.sequence) {
             return false;
         }
-        if window.above.len() > WINDOW
-            && let Some(lowest) = window.above.pop_first()
+        if window.accepted.len() > DEDUP_WINDOW_SIZE
+            && let Some(lowest) = window.accepted.pop_first()
         {
             window.floor = lowest + 1;
         }
@@ -52,35 +52,35 @@ impl Forwards {
 
 #[cfg(test)]
 mod tests {
-    use super::{Forwards, WINDOW};
+    use super::{DEDUP_WINDOW_SIZE, ForwardDedup};
     use crate::entry::Origin;
 
     #[test]
-    fn each_forward_is_taken_once() {
-        let mut forwards = Forwards::default();
+    fn forwarded_proposal_is_accepted_once() {
+        let mut forwards = ForwardDedup::default();
         let origin = |sequence| Origin {
             incarnation: 1,
             sequence,
         };
-        assert!(forwards.take(origin(5)));
-        assert!(forwards.take(origin(3)));
-        assert!(!forwards.take(origin(5)));
-        assert!(!forwards.take(origin(3)));
-        assert!(forwards.take(Origin {
+        assert!(forwards.accept(origin(5)));
+        assert!(forwards.accept(origin(3)));
+        assert!(!forwards.accept(origin(5)));
+        assert!(!forwards.accept(origin(3)));
+        assert!(forwards.accept(Origin {
             incarnation: 2,
             sequence: 5
         }));
     }
 
     #[test]
-    fn what_left_the_window_is_not_taken_again() {
-        let mut forwards = Forwards::default();
-        let count = u64::try_from(WINDOW).expect("small") + 10;
-        assert!((0..count).all(|sequence| forwards.take(Origin {
+    fn sequence_below_the_window_is_rejected() {
+        let mut forwards = ForwardDedup::default();
+        let count = u64::try_from(DEDUP_WINDOW_SIZE).expect("small") + 10;
+        assert!((0..count).all(|sequence| forwards.accept(Origin {
             incarnation: 1,
             sequence
         })));
-        assert!((0..count).all(|sequence| !forwards.take(Origin {
+        assert!((0..count).all(|sequence| !forwards.accept(Origin {
             incarnation: 1,
             sequence
         })));

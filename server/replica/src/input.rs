@@ -1,6 +1,6 @@
 //! Everything that can happen to a replica.
 
-use crate::leases::LeaseQuestion;
+use crate::leases::LeaseQuery;
 use crate::members::Change;
 use berth_store::{Command, Key, Store, WatchId};
 use raft::eraftpb::{Entry, Message};
@@ -65,7 +65,7 @@ pub enum Input {
         /// Named again in the answer.
         id: RequestId,
         /// What the client wants.
-        question: LeaseQuestion,
+        query: LeaseQuery,
     },
     /// Opens a watch: the history is scanned and the watch registered in one step, so that no event falls between.
     /// Answered by [`crate::Effect::WatchOpened`] or [`crate::Effect::WatchCleared`], at once.
@@ -87,7 +87,7 @@ pub enum Input {
         id: WatchId,
     },
     /// Writes that were on their way to the leader and certainly did not leave this member: they are proposed anew.
-    Reclaim {
+    Repropose {
         /// Of the `MsgPropose` that came back.
         entries: Vec<Entry>,
     },
@@ -126,7 +126,7 @@ pub enum Input {
     /// The process of another member is gone: its host closed all connections and refuses new ones. Not to be given for one that
     /// is only silent. If it led, the next leader is looked for at once; where it lives after all, those that hear it keep it in
     /// office.
-    Gone {
+    PeerDown {
         /// The member.
         peer: u64,
     },

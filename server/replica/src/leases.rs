@@ -11,17 +11,17 @@ use raft::eraftpb::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Leases that end in one entry. The next entry follows when this one is applied, so other writes get their turn.
-const ENDS_AT_A_TIME: usize = 100;
+const MAX_EXPIRIES_PER_ENTRY: usize = 100;
 
 /// Rounds that wait for an end. Another one is dropped, and its member asks again.
 const MAX_WAITING_ROUNDS: usize = 1_024;
 
 /// A lease's id and a number: whether to renew it on the way to the leader, its milliseconds left on the way back.
-pub(crate) const QUESTION_BYTES: usize = 16;
+pub(crate) const LEASE_QUERY_BYTES: usize = 16;
 
 /// What a client wants of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseQuestion {
+pub struct LeaseQuery {
     /// The lease.
     pub lease: i64,
     /// It is to live its whole time again. Else the client only asks how much is left.
@@ -29,19 +29,19 @@ pub struct LeaseQuestion {
 }
 
 /// The questions of a round, for its message.
-pub(crate) fn encode(questions: impl Iterator<Item = LeaseQuestion>) -> Vec<u8> {
-    let words = questions.flat_map(|question| [question.lease.cast_unsigned(), question.renews.into()]);
-    words.flat_map(u64::to_be_bytes).collect()
+pub(crate) fn encode(queries: impl Iterator<Item = LeaseQuery>) -> Vec<u8> {
+    let fields = queries.flat_map(|query| [query.lease.cast_unsigned(), query.renews.into()]);
+    fields.flat_map(u64::to_be_bytes).collect()
 }
 
 /// The milliseconds left of each lease, in the order of the questions.
-pub(crate) fn answers(bytes: &[u8]) -> impl Iterator<Item = Millis> {
-    let (words, _) = bytes.as_chunks::<8>();
-    words
+pub(crate) fn decode_ttls(bytes: &[u8]) -> impl Iterator<Item = Millis> {
+    let (fields, _) = bytes.as_chunks::<8>();
+    fields
         .iter()
         .skip(1)
         .step_by(2)
-        .map(|word| u64::from_be_bytes(*word))
+        .map(|field| u64::from_be_bytes(*field))
 }
 
 #[derive(Clone, Copy)]
@@ -58,13 +58,13 @@ pub(crate) struct Leases {
     deadlines: BTreeMap<i64, Deadline>,
     by_time: BTreeSet<(Millis, i64)>,
     /// Those whose end is proposed.
-    ending: BTreeSet<i64>,
+    expiring: BTreeSet<i64>,
     waiting: Vec<Message>,
 }
 
 impl Leases {
     /// Some time has passed.
-    pub(crate) fn pass(&mut self, millis: Millis) {
+    pub(crate) fn advance(&mut self, millis: Millis) {
         self.clock += millis;
     }
 
@@ -76,19 +76,19 @@ impl Leases {
     /// This member leads from now on.
     pub(crate) fn start(&mut self, store: &Store) {
         for (id, _) in store.v3().leases() {
-            self.follow(id, store);
+            self.sync_lease(id, store);
         }
     }
 
     /// A command may have made or ended this lease.
-    pub(crate) fn follow(&mut self, id: i64, store: &Store) {
+    pub(crate) fn sync_lease(&mut self, id: i64, store: &Store) {
         let lease = store.v3().lease(id);
-        let known = self.deadlines.get(&id).copied();
-        if known.map(|known| known.serial) == lease.map(|lease| lease.serial) {
+        let tracked = self.deadlines.get(&id).copied();
+        if tracked.map(|tracked| tracked.serial) == lease.map(|lease| lease.serial) {
             return;
         }
-        if let Some(known) = self.deadlines.remove(&id) {
-            self.by_time.remove(&(known.at, id));
+        if let Some(tracked) = self.deadlines.remove(&id) {
+            self.by_time.remove(&(tracked.at, id));
         }
         if let Some(lease) = lease {
             let ttl = lease.ttl.cast_unsigned().saturating_mul(1_000);
@@ -99,47 +99,47 @@ impl Leases {
     }
 
     /// Notes the renewals among the questions of a round. Gives the answers, unless the round has to wait for an end.
-    pub(crate) fn answer(&mut self, questions: &[u8]) -> Option<Vec<u8>> {
-        let mut answers = Vec::with_capacity(questions.len());
-        let mut waits = false;
-        for [lease, renews] in questions.as_chunks::<8>().0.as_chunks::<2>().0 {
+    pub(crate) fn handle_queries(&mut self, queries: &[u8]) -> Option<Vec<u8>> {
+        let mut ttls = Vec::with_capacity(queries.len());
+        let mut must_wait = false;
+        for [lease, renews] in queries.as_chunks::<8>().0.as_chunks::<2>().0 {
             let id = i64::from_be_bytes(*lease);
-            let is_ending = self.ending.contains(&id);
-            waits |= is_ending;
+            let is_expiring = self.expiring.contains(&id);
+            must_wait |= is_expiring;
             let left = self.deadlines.get_mut(&id).map_or(Millis::MAX, |deadline| {
-                if *renews != [0; 8] && !is_ending {
+                if *renews != [0; 8] && !is_expiring {
                     self.by_time.remove(&(deadline.at, id));
                     deadline.at = self.clock.saturating_add(deadline.ttl);
                     self.by_time.insert((deadline.at, id));
                 }
                 deadline.at.saturating_sub(self.clock)
             });
-            answers.extend(lease.iter().chain(&left.to_be_bytes()));
+            ttls.extend(lease.iter().chain(&left.to_be_bytes()));
         }
-        (!waits).then_some(answers)
+        (!must_wait).then_some(ttls)
     }
 
     /// Keeps a round until the proposed ends are applied.
-    pub(crate) fn hold(&mut self, round: Message) {
+    pub(crate) fn defer(&mut self, round: Message) {
         if self.waiting.len() < MAX_WAITING_ROUNDS {
             self.waiting.push(round);
         }
     }
 
     /// The leases whose end is to be proposed now, with their serials. It counts as proposed then.
-    pub(crate) fn due(&mut self) -> Vec<(i64, u64)> {
-        if !self.ending.is_empty() {
+    pub(crate) fn start_expiry(&mut self) -> Vec<(i64, u64)> {
+        if !self.expiring.is_empty() {
             return Vec::new();
         }
-        let over = self.by_time.iter().take_while(|(at, _)| *at < self.clock);
-        self.ending = over.take(ENDS_AT_A_TIME).map(|(_, id)| *id).collect();
+        let expired = self.by_time.iter().take_while(|(at, _)| *at < self.clock);
+        self.expiring = expired.take(MAX_EXPIRIES_PER_ENTRY).map(|(_, id)| *id).collect();
         let serial = |id: &i64| Some((*id, self.deadlines.get(id)?.serial));
-        self.ending.iter().filter_map(serial).collect()
+        self.expiring.iter().filter_map(serial).collect()
     }
 
     /// The proposed ends were applied, or refused. Gives the rounds that waited for that.
-    pub(crate) fn ended(&mut self) -> Vec<Message> {
-        self.ending.clear();
+    pub(crate) fn finish_expiry(&mut self) -> Vec<Message> {
+        self.expiring.clear();
         std::mem::take(&mut self.waiting)
     }
 }

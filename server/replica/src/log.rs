@@ -2,10 +2,10 @@
 
 use crate::change::membership_change;
 use crate::config::Recovered;
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use crate::entry;
 use crate::error::ReplicaError;
-use crate::members::Roster;
+use crate::members::Membership;
 use berth_store::Store;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState, Snapshot, SnapshotMetadata};
@@ -14,19 +14,19 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 /// An entry takes so much besides its data, generously.
-const ENTRY_BYTES: u64 = 200;
+const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
 pub(crate) struct Log {
     /// Only read when Raft starts.
     initial: HardState,
-    roster: Roster,
+    membership: Membership,
     /// Index and term of the entry before the first one held.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     /// The snapshot to send to members that are too far behind.
-    latest: Option<(SnapshotMark, Store)>,
+    latest: Option<(SnapshotMeta, Store)>,
     /// Raft asked for a snapshot and there was none new enough.
-    wanted: Cell<bool>,
+    snapshot_requested: Cell<bool>,
 }
 
 impl Log {
@@ -34,19 +34,19 @@ impl Log {
     pub(crate) fn recover(
         voters: &[u64],
         recovered: Recovered,
-    ) -> Result<(Log, Option<(SnapshotMark, Store)>), ReplicaError> {
+    ) -> Result<(Log, Option<(SnapshotMeta, Store)>), ReplicaError> {
         let Recovered {
             mut hard_state,
             snapshot,
             entries,
         } = recovered;
-        let mark = snapshot
+        let meta = snapshot
             .as_ref()
-            .map(|(mark, _)| mark.clone())
+            .map(|(meta, _)| meta.clone())
             .unwrap_or_default();
         let mut kept = VecDeque::with_capacity(entries.len());
-        let mut last = mark.index;
-        for entry in entries.into_iter().filter(|entry| entry.index > mark.index) {
+        let mut last = meta.index;
+        for entry in entries.into_iter().filter(|entry| entry.index > meta.index) {
             if entry.index != last + 1 {
                 return Err(ReplicaError::Gap {
                     after: last,
@@ -62,26 +62,26 @@ impl Log {
                 last,
             });
         }
-        hard_state.commit = hard_state.commit.max(mark.index).max(proven(&kept));
-        hard_state.term = hard_state.term.max(mark.term);
-        let roster = match &snapshot {
-            Some((mark, _)) if !mark.membership().is_empty() => mark.membership(),
-            Some(_) | None => Roster::founding(voters),
+        hard_state.commit = hard_state.commit.max(meta.index).max(implied_commit_index(&kept));
+        hard_state.term = hard_state.term.max(meta.term);
+        let membership = match &snapshot {
+            Some((meta, _)) if !meta.effective_membership().is_empty() => meta.effective_membership(),
+            Some(_) | None => Membership::bootstrap(voters),
         };
         let log = Log {
             initial: hard_state,
-            roster,
-            base: (mark.index, mark.term),
+            membership,
+            base: (meta.index, meta.term),
             entries: kept,
             latest: None,
-            wanted: Cell::new(false),
+            snapshot_requested: Cell::new(false),
         };
         Ok((log, snapshot))
     }
 
     /// The membership that Raft starts from.
-    pub(crate) fn roster(&self) -> &Roster {
-        &self.roster
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
     }
 
     pub(crate) fn last(&self) -> u64 {
@@ -110,9 +110,9 @@ impl Log {
     }
 
     /// Starts over behind a received snapshot.
-    pub(crate) fn install(&mut self, mark: &SnapshotMark) {
+    pub(crate) fn install(&mut self, meta: &SnapshotMeta) {
         self.entries.clear();
-        self.base = (mark.index, mark.term);
+        self.base = (meta.index, meta.term);
         self.latest = None;
     }
 
@@ -125,19 +125,19 @@ impl Log {
         let Ok(term) = self.term(through) else { return };
         self.entries.drain(..offset(self.base.0, through));
         self.base = (through, term);
-        if self.latest.as_ref().is_some_and(|(mark, _)| mark.index < through) {
+        if self.latest.as_ref().is_some_and(|(meta, _)| meta.index < through) {
             self.latest = None;
         }
     }
 
     /// The last index behind which the entries take no more than so many bytes of memory.
-    pub(crate) fn affordable(&self, bytes: u64) -> u64 {
-        let mut held = 0;
-        let too_much = self.entries.iter().rev().find(|entry| {
-            held += size(entry);
-            held > bytes
+    pub(crate) fn compaction_index_for_budget(&self, bytes: u64) -> u64 {
+        let mut total = 0;
+        let over_budget = self.entries.iter().rev().find(|entry| {
+            total += size(entry);
+            total > bytes
         });
-        too_much.map_or(self.base.0, |entry| entry.index)
+        over_budget.map_or(self.base.0, |entry| entry.index)
     }
 
     /// Where the log begins: the index before the first entry that it holds.
@@ -146,27 +146,27 @@ impl Log {
     }
 
     /// Whether Raft waits for a snapshot; asking resets it.
-    pub(crate) fn snapshot_wanted(&self) -> bool {
-        self.wanted.take()
+    pub(crate) fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.take()
     }
 
-    pub(crate) fn set_latest_snapshot(&mut self, mark: SnapshotMark, store: Store) {
-        self.latest = Some((mark, store));
+    pub(crate) fn set_latest_snapshot(&mut self, meta: SnapshotMeta, store: Store) {
+        self.latest = Some((meta, store));
     }
 
-    pub(crate) fn latest_snapshot(&self) -> Option<&(SnapshotMark, Store)> {
+    pub(crate) fn latest_snapshot(&self) -> Option<&(SnapshotMeta, Store)> {
         self.latest.as_ref()
     }
 }
 
 /// What an entry takes in memory, about.
 pub(crate) fn size(entry: &Entry) -> u64 {
-    ENTRY_BYTES + (entry.data.len() + entry.context.len()) as u64
+    ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
 /// The commit index that the entries themselves prove: a leader appends a membership change only when it has applied the
 /// one before. Whoever has both must not stand for election by the members of before the first.
-fn proven(entries: &VecDeque<Entry>) -> u64 {
+fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
     let changes = entries.iter().rev().filter(|entry| !entry::is_normal(entry));
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
@@ -178,7 +178,7 @@ fn offset(from: u64, to: u64) -> usize {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState::new(self.initial.clone(), self.roster.conf_state()))
+        Ok(RaftState::new(self.initial.clone(), self.membership.conf_state()))
     }
 
     fn entries(
@@ -234,17 +234,19 @@ impl Storage for Log {
         let needed = request_index.max(self.base.0).max(1);
         match &self.latest {
             // A receiver that the snapshot does not know as a member would refuse it.
-            Some((mark, _)) if mark.index >= needed && mark.membership().contains(to) => Ok(Snapshot {
-                data: mark.membership().encode(),
-                metadata: Some(SnapshotMetadata {
-                    conf_state: Some(mark.membership().conf_state()),
-                    index: mark.index,
-                    term: mark.term,
-                    level: mark.level.into(),
-                }),
-            }),
+            Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => {
+                Ok(Snapshot {
+                    data: meta.effective_membership().encode(),
+                    metadata: Some(SnapshotMetadata {
+                        conf_state: Some(meta.effective_membership().conf_state()),
+                        index: meta.index,
+                        term: meta.term,
+                        level: meta.level.into(),
+                    }),
+                })
+            }
             Some(_) | None => {
-                self.wanted.set(true);
+                self.snapshot_requested.set(true);
                 Err(StorageError::SnapshotTemporarilyUnavailable.into())
             }
         }

@@ -5,7 +5,7 @@ use crate::error::CodecError;
 use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 
-mod bytes;
+mod encoding;
 
 /// A name is at most so long.
 pub(crate) const MAX_NAME_BYTES: usize = 256;
@@ -29,18 +29,18 @@ pub struct Member {
 
 impl Member {
     /// A member of which only the id is known.
-    pub fn bare(id: u64) -> Member {
+    pub fn with_id(id: u64) -> Member {
         Member {
             id,
             ..Member::default()
         }
     }
 
-    pub(crate) fn is_bounded(&self) -> bool {
+    pub(crate) fn is_within_limits(&self) -> bool {
         let urls = [&self.peer_urls, &self.client_urls];
-        let bounded =
+        let within_limits =
             |urls: &&Vec<String>| urls.len() <= MAX_URLS && urls.iter().all(|url| url.len() <= MAX_URL_BYTES);
-        self.name.len() <= MAX_NAME_BYTES && urls.iter().all(bounded)
+        self.name.len() <= MAX_NAME_BYTES && urls.iter().all(within_limits)
     }
 }
 
@@ -72,7 +72,7 @@ pub enum Change {
 
 /// The membership as of one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
+pub struct Membership {
     /// Who votes.
     pub voters: BTreeSet<u64>,
     /// Who receives without a vote.
@@ -89,13 +89,13 @@ pub struct Roster {
     pub removed: BTreeSet<u64>,
 }
 
-impl Roster {
+impl Membership {
     /// The members of a cluster that starts from nothing.
-    pub fn founding(voters: &[u64]) -> Roster {
-        Roster {
+    pub fn bootstrap(voters: &[u64]) -> Membership {
+        Membership {
             voters: voters.iter().copied().collect(),
-            members: voters.iter().map(|id| (*id, Member::bare(*id))).collect(),
-            ..Roster::default()
+            members: voters.iter().map(|id| (*id, Member::with_id(*id))).collect(),
+            ..Membership::default()
         }
     }
 
@@ -106,11 +106,11 @@ impl Roster {
 
     /// Whether it takes part, with or without a vote.
     pub fn contains(&self, id: u64) -> bool {
-        self.votes(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
+        self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
     /// Whether it has a vote now.
-    pub fn votes(&self, id: u64) -> bool {
+    pub fn is_voter(&self, id: u64) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
@@ -120,30 +120,30 @@ impl Roster {
     }
 
     /// Whether those for which it holds are a majority, of each set of voters.
-    pub fn is_quorum(&self, holds: impl Fn(u64) -> bool) -> bool {
-        let majority = |set: &BTreeSet<u64>| set.iter().filter(|id| holds(**id)).count() > set.len() / 2;
+    pub fn is_quorum(&self, predicate: impl Fn(u64) -> bool) -> bool {
+        let majority = |set: &BTreeSet<u64>| set.iter().filter(|id| predicate(**id)).count() > set.len() / 2;
         majority(&self.voters) && (!self.is_joint() || majority(&self.outgoing))
     }
 
     /// The bytes, for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        bytes::roster(self)
+        encoding::membership(self)
     }
 
     /// A roster from its bytes, whole and sound.
-    pub fn decode(bytes: &[u8]) -> Result<Roster, CodecError> {
-        let roster = bytes::read_roster(bytes).ok_or(CodecError::Membership)?;
-        if roster.is_sound() {
-            Ok(roster)
+    pub fn decode(bytes: &[u8]) -> Result<Membership, CodecError> {
+        let membership = encoding::read_membership(bytes).ok_or(CodecError::Membership)?;
+        if membership.is_valid() {
+            Ok(membership)
         } else {
             Err(CodecError::Membership)
         }
     }
 
     /// Whether Raft can go on from it: from anything else it would panic.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let sets = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
-        let voting = |id: &u64| self.votes(*id);
+        let voting = |id: &u64| self.is_voter(*id);
         let known = |id: &u64| *id != 0 && self.members.contains_key(id) && !self.removed.contains(id);
         sets.iter().all(|set| set.iter().all(known))
             && self
@@ -169,9 +169,9 @@ impl Roster {
     }
 
     /// The roster that Raft's state alone tells of, with bare members.
-    pub(crate) fn bare(conf: &ConfState) -> Roster {
-        let mut roster = Roster::default();
-        roster.set(conf);
+    pub(crate) fn from_conf_state(conf: &ConfState) -> Membership {
+        let mut membership = Membership::default();
+        membership.set(conf);
         let sets = [
             &conf.voters,
             &conf.learners,
@@ -179,13 +179,13 @@ impl Roster {
             &conf.learners_next,
         ];
         for id in sets.into_iter().flatten() {
-            roster.members.insert(*id, Member::bare(*id));
+            membership.members.insert(*id, Member::with_id(*id));
         }
-        roster
+        membership
     }
 
     /// Raft has gone on to this state; who is in it no more has left for ever.
-    pub(crate) fn adopt(&mut self, conf: &ConfState) {
+    pub(crate) fn apply_conf_state(&mut self, conf: &ConfState) {
         self.set(conf);
         let members = std::mem::take(&mut self.members);
         for (id, member) in members {
@@ -217,11 +217,11 @@ impl Change {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        bytes::change(self)
+        encoding::change(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Change> {
-        bytes::read_change(bytes)
+        encoding::read_change(bytes)
     }
 }
 

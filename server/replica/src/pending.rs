@@ -9,7 +9,7 @@ pub(crate) struct Pending {
     /// By sequence; as deadlines rise with it, the first one is always the next to time out.
     waiting: BTreeMap<u64, Waiter>,
     /// Where in the log this member, as leader, put a proposal: index to sequence.
-    placed: BTreeMap<u64, u64>,
+    by_index: BTreeMap<u64, u64>,
 }
 
 struct Waiter {
@@ -20,7 +20,7 @@ struct Waiter {
 /// What became of the proposal placed at an index, when that index was applied.
 pub(crate) struct Resolution {
     /// The proposal that was applied just now and waits here.
-    pub(crate) answered: Option<RequestId>,
+    pub(crate) applied: Option<RequestId>,
     /// The proposal that had been put at this index and lost its place to another leader's entry.
     pub(crate) superseded: Option<RequestId>,
 }
@@ -39,40 +39,40 @@ impl Pending {
     }
 
     /// Whether somebody still waits for this proposal.
-    pub(crate) fn waits(&self, sequence: u64) -> bool {
+    pub(crate) fn contains(&self, sequence: u64) -> bool {
         self.waiting.contains_key(&sequence)
     }
 
     /// The proposal stands in this member's log. An older one at the same index was cut off here, but may live on in
     /// another member's log: it keeps waiting.
-    pub(crate) fn place(&mut self, sequence: u64, index: u64) {
-        self.placed.insert(index, sequence);
+    pub(crate) fn set_index(&mut self, sequence: u64, index: u64) {
+        self.by_index.insert(index, sequence);
     }
 
     /// Takes back a proposal that Raft refused.
-    pub(crate) fn refuse(&mut self, sequence: u64) -> Option<RequestId> {
+    pub(crate) fn remove(&mut self, sequence: u64) -> Option<RequestId> {
         self.waiting.remove(&sequence).map(|waiter| waiter.id)
     }
 
     /// The entry at `index` is applied; `own` is its sequence if it came from this life of this member.
-    pub(crate) fn settle(&mut self, index: u64, own: Option<u64>) -> Resolution {
-        let placed = self
-            .placed
+    pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> Resolution {
+        let overwritten = self
+            .by_index
             .remove(&index)
             .filter(|sequence| own != Some(*sequence));
         Resolution {
-            answered: own.and_then(|sequence| self.refuse(sequence)),
-            superseded: placed.and_then(|sequence| self.refuse(sequence)),
+            applied: own.and_then(|sequence| self.remove(sequence)),
+            superseded: overwritten.and_then(|sequence| self.remove(sequence)),
         }
     }
 
     /// Takes those placed at or before an index that a snapshot jumped over.
-    pub(crate) fn jump(&mut self, index: u64) -> Vec<RequestId> {
-        let beyond = self.placed.split_off(&(index + 1));
-        let passed = std::mem::replace(&mut self.placed, beyond);
-        passed
+    pub(crate) fn drain_through(&mut self, index: u64) -> Vec<RequestId> {
+        let beyond = self.by_index.split_off(&(index + 1));
+        let skipped = std::mem::replace(&mut self.by_index, beyond);
+        skipped
             .into_values()
-            .filter_map(|sequence| self.refuse(sequence))
+            .filter_map(|sequence| self.remove(sequence))
             .collect()
     }
 
@@ -87,7 +87,7 @@ impl Pending {
         }
         if !expired.is_empty() {
             let waiting = &self.waiting;
-            self.placed.retain(|_, sequence| waiting.contains_key(sequence));
+            self.by_index.retain(|_, sequence| waiting.contains_key(sequence));
         }
         expired
     }
@@ -99,47 +99,47 @@ mod tests {
     use crate::input::RequestId;
 
     #[test]
-    fn a_proposal_is_answered_once() {
+    fn proposal_is_resolved_once() {
         let mut pending = Pending::default();
         let sequence = pending.add(RequestId(9), 100);
-        pending.place(sequence, 5);
-        assert_eq!(pending.settle(5, Some(sequence)).answered, Some(RequestId(9)));
-        assert!(pending.settle(6, Some(sequence)).answered.is_none());
+        pending.set_index(sequence, 5);
+        assert_eq!(pending.resolve(5, Some(sequence)).applied, Some(RequestId(9)));
+        assert!(pending.resolve(6, Some(sequence)).applied.is_none());
         assert!(pending.expire(1_000).is_empty());
     }
 
     #[test]
-    fn a_foreign_entry_at_its_place_supersedes_it() {
+    fn other_entry_at_the_same_index_supersedes_a_proposal() {
         let mut pending = Pending::default();
         let sequence = pending.add(RequestId(9), 100);
-        pending.place(sequence, 5);
-        let settled = pending.settle(5, None);
-        assert!(settled.answered.is_none());
-        assert_eq!(settled.superseded, Some(RequestId(9)));
+        pending.set_index(sequence, 5);
+        let resolution = pending.resolve(5, None);
+        assert!(resolution.applied.is_none());
+        assert_eq!(resolution.superseded, Some(RequestId(9)));
         assert_eq!(pending.len(), 0);
     }
 
     #[test]
-    fn a_proposal_cut_off_and_committed_elsewhere_is_still_answered() {
+    fn truncated_proposal_committed_elsewhere_still_gets_a_reply() {
         let mut pending = Pending::default();
         let first = pending.add(RequestId(1), 100);
-        pending.place(first, 5);
+        pending.set_index(first, 5);
         let second = pending.add(RequestId(2), 100);
-        pending.place(second, 5);
-        let settled = pending.settle(5, Some(first));
-        assert_eq!(settled.answered, Some(RequestId(1)));
-        assert_eq!(settled.superseded, Some(RequestId(2)));
+        pending.set_index(second, 5);
+        let resolution = pending.resolve(5, Some(first));
+        assert_eq!(resolution.applied, Some(RequestId(1)));
+        assert_eq!(resolution.superseded, Some(RequestId(2)));
     }
 
     #[test]
-    fn time_runs_out_in_order_and_a_jump_answers_what_it_passes() {
+    fn proposals_expire_in_order_and_a_snapshot_drains_skipped_ones() {
         let mut pending = Pending::default();
         for (id, deadline) in [(1, 10), (2, 20), (3, 30)] {
             let sequence = pending.add(RequestId(id), deadline);
-            pending.place(sequence, id);
+            pending.set_index(sequence, id);
         }
         assert_eq!(pending.expire(10), [RequestId(1)]);
-        assert_eq!(pending.jump(2), [RequestId(2)]);
+        assert_eq!(pending.drain_through(2), [RequestId(2)]);
         assert_eq!(pending.len(), 1);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::entry::Origin;
 use crate::input::{Millis, RequestId};
-use crate::leases::{self, LeaseQuestion};
+use crate::leases::{self, LeaseQuery};
 use std::collections::BTreeMap;
 
 /// Raft drops a round in silence (no leader, leader new in its term, leader changed): it is asked again after so many ticks.
@@ -12,8 +12,8 @@ pub(crate) struct Reads {
     incarnation: u64,
     next_round: u64,
     ticks: u64,
-    fresh: Vec<Read>,
-    asked: BTreeMap<u64, Round>,
+    queued: Vec<Read>,
+    in_flight: BTreeMap<u64, Round>,
     /// Confirmed by the quorum at an index that is not applied here yet.
     confirmed: BTreeMap<u64, Vec<Read>>,
 }
@@ -23,7 +23,7 @@ struct Read {
     id: RequestId,
     deadline: Millis,
     /// What it wants of a lease.
-    question: Option<LeaseQuestion>,
+    query: Option<LeaseQuery>,
     /// The leader's answer to that.
     left_ms: Millis,
 }
@@ -32,7 +32,7 @@ struct Round {
     tick: u64,
     reads: Vec<Read>,
     /// The reads that asked about a lease, in the order of the questions. Some may have timed out since.
-    askers: Vec<RequestId>,
+    lease_reads: Vec<RequestId>,
 }
 
 impl Reads {
@@ -41,30 +41,30 @@ impl Reads {
             incarnation,
             next_round: 0,
             ticks: 0,
-            fresh: Vec::new(),
-            asked: BTreeMap::new(),
+            queued: Vec::new(),
+            in_flight: BTreeMap::new(),
             confirmed: BTreeMap::new(),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        let asked: usize = self.asked.values().map(|round| round.reads.len()).sum();
+        let in_flight: usize = self.in_flight.values().map(|round| round.reads.len()).sum();
         let confirmed: usize = self.confirmed.values().map(Vec::len).sum();
-        self.fresh.len() + asked + confirmed
+        self.queued.len() + in_flight + confirmed
     }
 
-    pub(crate) fn add(&mut self, id: RequestId, question: Option<LeaseQuestion>, deadline: Millis) {
-        self.fresh.push(Read {
+    pub(crate) fn add(&mut self, id: RequestId, query: Option<LeaseQuery>, deadline: Millis) {
+        self.queued.push(Read {
             id,
             deadline,
-            question,
+            query,
             left_ms: 0,
         });
     }
 
     /// The context of a new round for all reads that have none, if there are any, and its questions about leases.
-    pub(crate) fn ask(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
-        if self.fresh.is_empty() {
+    pub(crate) fn start_round(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
+        if self.queued.is_empty() {
             return None;
         }
         let origin = Origin {
@@ -72,33 +72,33 @@ impl Reads {
             sequence: self.next_round,
         };
         self.next_round += 1;
-        let reads = std::mem::take(&mut self.fresh);
-        let questions = leases::encode(reads.iter().filter_map(|read| read.question));
-        let askers = reads.iter().filter(|read| read.question.is_some());
+        let reads = std::mem::take(&mut self.queued);
+        let queries = leases::encode(reads.iter().filter_map(|read| read.query));
+        let lease_reads = reads.iter().filter(|read| read.query.is_some());
         let round = Round {
             tick: self.ticks,
-            askers: askers.map(|read| read.id).collect(),
+            lease_reads: lease_reads.map(|read| read.id).collect(),
             reads,
         };
-        self.asked.insert(origin.sequence, round);
-        Some((origin.encode(), questions))
+        self.in_flight.insert(origin.sequence, round);
+        Some((origin.encode(), queries))
     }
 
     /// The leader answered the questions of a round.
-    pub(crate) fn answer(&mut self, context: &[u8], answers: impl Iterator<Item = Millis>) {
+    pub(crate) fn set_ttls(&mut self, context: &[u8], ttls: impl Iterator<Item = Millis>) {
         let Some(round) = self
             .sequence(context)
-            .and_then(|sequence| self.asked.get_mut(&sequence))
+            .and_then(|sequence| self.in_flight.get_mut(&sequence))
         else {
             return;
         };
         let mut reads = round
             .reads
             .iter_mut()
-            .filter(|read| read.question.is_some())
+            .filter(|read| read.query.is_some())
             .peekable();
-        for (asker, left_ms) in round.askers.iter().zip(answers) {
-            if let Some(read) = reads.next_if(|read| read.id == *asker) {
+        for (id, left_ms) in round.lease_reads.iter().zip(ttls) {
+            if let Some(read) = reads.next_if(|read| read.id == *id) {
                 read.left_ms = left_ms;
             }
         }
@@ -114,7 +114,7 @@ impl Reads {
     pub(crate) fn confirm(&mut self, context: &[u8], index: u64) {
         if let Some(round) = self
             .sequence(context)
-            .and_then(|sequence| self.asked.remove(&sequence))
+            .and_then(|sequence| self.in_flight.remove(&sequence))
         {
             self.confirmed.entry(index).or_default().extend(round.reads);
         }
@@ -129,34 +129,34 @@ impl Reads {
         let ready = std::mem::replace(&mut self.confirmed, later);
         let ready = ready.into_values().flatten();
         ready
-            .map(|read| (read.id, read.question.map(|_| read.left_ms)))
+            .map(|read| (read.id, read.query.map(|_| read.left_ms)))
             .collect()
     }
 
     /// A tick has passed: gives up lost rounds, and takes the reads whose time is up.
     pub(crate) fn tick(&mut self, now: Millis) -> Vec<RequestId> {
         self.ticks += 1;
-        while let Some(oldest) = self.asked.first_entry() {
+        while let Some(oldest) = self.in_flight.first_entry() {
             if oldest.get().tick + RETRY_TICKS > self.ticks {
                 break;
             }
-            self.fresh.extend(oldest.remove().reads);
+            self.queued.extend(oldest.remove().reads);
         }
-        let mut late = Vec::new();
+        let mut timed_out = Vec::new();
         let mut keep = |read: &Read| {
             if read.deadline <= now {
-                late.push(read.id);
+                timed_out.push(read.id);
             }
             read.deadline > now
         };
-        self.fresh.retain(&mut keep);
-        self.asked
+        self.queued.retain(&mut keep);
+        self.in_flight
             .values_mut()
             .for_each(|round| round.reads.retain(&mut keep));
         self.confirmed
             .values_mut()
             .for_each(|reads| reads.retain(&mut keep));
-        late
+        timed_out
     }
 }
 
@@ -170,22 +170,22 @@ mod tests {
         let mut reads = Reads::new(7);
         reads.add(RequestId(1), None, 100);
         reads.add(RequestId(2), None, 100);
-        let (context, _) = reads.ask().expect("two reads wait");
-        assert!(reads.ask().is_none());
+        let (context, _) = reads.start_round().expect("two reads wait");
+        assert!(reads.start_round().is_none());
         reads.confirm(&context, 10);
         assert!(reads.take_ready(9).is_empty());
         assert_eq!(reads.take_ready(10), [(RequestId(1), None), (RequestId(2), None)]);
     }
 
     #[test]
-    fn a_lost_round_is_asked_under_a_new_name_and_its_old_answer_is_void() {
+    fn lost_round_is_retried_with_a_new_context_and_stale_response_is_ignored() {
         let mut reads = Reads::new(7);
         reads.add(RequestId(1), None, 10_000);
-        let (first, _) = reads.ask().expect("a read waits");
+        let (first, _) = reads.start_round().expect("a read waits");
         for _ in 0..4 {
             assert!(reads.tick(0).is_empty());
         }
-        let (second, _) = reads.ask().expect("the round was given up");
+        let (second, _) = reads.start_round().expect("the round was given up");
         assert_ne!(first, second);
         reads.confirm(&first, 1);
         assert!(reads.take_ready(1).is_empty());
@@ -194,13 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_another_life_are_void() {
+    fn responses_for_another_incarnation_are_ignored() {
         let mut earlier = Reads::new(6);
         earlier.add(RequestId(1), None, 100);
-        let (context, _) = earlier.ask().expect("a read waits");
+        let (context, _) = earlier.start_round().expect("a read waits");
         let mut reads = Reads::new(7);
         reads.add(RequestId(1), None, 100);
-        reads.ask().expect("a read waits");
+        reads.start_round().expect("a read waits");
         reads.confirm(&context, 1);
         assert!(reads.take_ready(u64::MAX - 1).is_empty());
         assert_eq!(reads.tick(100), [RequestId(1)]);

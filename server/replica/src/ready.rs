@@ -5,26 +5,26 @@
 //! as durable when its number comes back. A Ready without need of a sync is not written on its own: the commit index
 //! it may carry travels with the next write, since it only ever lags behind what the log itself proves.
 
-mod marks;
+mod fast_election;
 mod members;
-mod vacancy;
+mod snapshot_meta;
 
-pub(crate) use marks::{mark_of, snapshot_index};
+pub(crate) use snapshot_meta::{parse_snapshot_meta, snapshot_index};
 
 use crate::change;
 use crate::compaction;
 use crate::config::{Limits, ReplicaConfig};
-use crate::effect::{Persist, SnapshotMark, Status};
+use crate::effect::{Persist, SnapshotMeta, Status};
 use crate::election;
 use crate::entry;
 use crate::error::{FatalError, ReplicaError};
 use crate::log::Log;
-use crate::members::Roster;
-use crate::validate::{self, Receiver, Refusal};
+use crate::members::Membership;
+use crate::validate::{self, DropReason, Receiver};
 use berth_store::Store;
+use fast_election::FastElection;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{Config, Progress, RawNode, ReadOnlyOption, ReadState, SnapshotStatus, StateRole, Storage as _};
-use vacancy::Vacancy;
 
 /// Entries of one append message: large enough to catch up fast, small enough to share a connection with heartbeats.
 const MAX_APPEND_BYTES: u64 = 1 << 20;
@@ -38,7 +38,7 @@ const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 pub(crate) struct Consensus {
     node: RawNode<Log>,
     seed: u64,
-    shortest_election: usize,
+    min_election_ticks: usize,
     /// The newest hard state that no `Persist` has carried yet.
     unsaved: Option<HardState>,
     /// Numbers of the last `Persist` given out and of the last one that came back.
@@ -47,16 +47,16 @@ pub(crate) struct Consensus {
     /// The state of the snapshot message being stepped.
     incoming: Option<(u64, Box<Store>)>,
     /// Snapshots given out to be written, to become the state when their number comes back.
-    installing: Option<(u64, SnapshotMark, Box<Store>)>,
+    installing: Option<(u64, SnapshotMeta, Box<Store>)>,
     /// The membership as of what is applied.
-    roster: Roster,
+    membership: Membership,
     /// The last membership change: its index, and the number of the write that makes its commit durable.
-    changed: u64,
-    announced: u64,
+    conf_change_index: u64,
+    conf_change_persist: u64,
     /// The write that makes the present term durable, and that term.
-    named: (u64, u64),
+    term_persist: (u64, u64),
     /// The leader's process is gone, and there is no other leader yet.
-    vacancy: Option<Vacancy>,
+    fast_election: Option<FastElection>,
     /// The recovered log has not been applied yet.
     recovering: bool,
 }
@@ -72,9 +72,9 @@ pub(crate) struct ReadyOutput {
 impl Consensus {
     /// Starts Raft over a recovered log. The only voter of a cluster leads at once.
     pub(crate) fn start(config: &ReplicaConfig, log: Log) -> Result<Consensus, ReplicaError> {
-        let roster = log.roster().clone();
-        let foreign = !roster.is_empty() && !roster.contains(config.id);
-        if foreign && !roster.removed.contains(&config.id) {
+        let membership = log.membership().clone();
+        let not_a_member = !membership.is_empty() && !membership.contains(config.id);
+        if not_a_member && !membership.removed.contains(&config.id) {
             return Err(ReplicaError::NotAVoter { id: config.id });
         }
         let applied = log.first_index().map_err(ReplicaError::Raft)? - 1;
@@ -84,21 +84,21 @@ impl Consensus {
         let mut consensus = Consensus {
             node: node.map_err(ReplicaError::Raft)?,
             seed: config.seed,
-            shortest_election: config.limits.election_ticks,
+            min_election_ticks: config.limits.election_ticks,
             unsaved: None,
             written: 0,
             persisted: 0,
             incoming: None,
             installing: None,
-            roster,
-            changed: applied,
-            announced: 0,
-            named: (0, 0),
-            vacancy: None,
+            membership,
+            conf_change_index: applied,
+            conf_change_persist: 0,
+            term_persist: (0, 0),
+            fast_election: None,
             recovering: true,
         };
         consensus.pin_election_timeout();
-        if consensus.is_alone() {
+        if consensus.is_sole_voter() {
             consensus.node.campaign().map_err(ReplicaError::Raft)?;
             consensus.pin_election_timeout();
         }
@@ -109,19 +109,19 @@ impl Consensus {
     /// applied all committed membership changes, so an only voter with such entries could not do so at its start.
     pub(crate) fn finish_recovery(&mut self) -> bool {
         let recovering = std::mem::take(&mut self.recovering);
-        if !recovering || !self.is_alone() || self.leads() || !self.may_campaign() {
+        if !recovering || !self.is_sole_voter() || self.is_leader() || !self.may_campaign() {
             return false;
         }
         if let Err(error) = self.node.campaign() {
             tracing::debug!(%error, "the only voter waits for its election timeout");
         }
         self.pin_election_timeout();
-        self.leads()
+        self.is_leader()
     }
 
     pub(crate) fn status(&self, applied: u64) -> Status {
         let raft = &self.node.raft;
-        let leads = raft.state == StateRole::Leader;
+        let is_leader = raft.state == StateRole::Leader;
         Status {
             id: raft.id,
             leader: raft.leader_id,
@@ -130,8 +130,8 @@ impl Consensus {
             commit: raft.raft_log.committed,
             applied,
             last: raft.raft_log.last_index(),
-            ready: raft.leader_id != 0 && (!leads || raft.raft_log.term(applied) == Ok(raft.term)),
-            alone: self.is_alone(),
+            ready: raft.leader_id != 0 && (!is_leader || raft.raft_log.term(applied) == Ok(raft.term)),
+            sole_voter: self.is_sole_voter(),
         }
     }
 
@@ -143,20 +143,20 @@ impl Consensus {
         self.node.mut_store()
     }
 
-    pub(crate) fn roster(&self) -> &Roster {
-        &self.roster
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
     }
 
     /// Whether this member is the only one with a vote.
-    pub(crate) fn is_alone(&self) -> bool {
-        !self.roster.is_joint() && self.roster.voters.iter().eq([&self.node.raft.id])
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        !self.membership.is_joint() && self.membership.voters.iter().eq([&self.node.raft.id])
     }
 
     pub(crate) fn term(&self) -> u64 {
         self.node.raft.term
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -173,23 +173,23 @@ impl Consensus {
 
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        let wins_early = self.is_alone() && !self.leads() && log.last_index() != log.persisted;
+        let wins_early = self.is_sole_voter() && !self.is_leader() && log.last_index() != log.persisted;
         self.installing.is_none() && !wins_early
     }
 
     /// Raft leaves a joint state by itself, but for some changes of the leader in between.
     fn leave_joint(&mut self) {
-        let stays = self.leads() && self.roster.is_joint() && self.roster.auto_leave;
-        if stays
+        let still_joint = self.is_leader() && self.membership.is_joint() && self.membership.auto_leave;
+        if still_joint
             && !self.node.raft.has_pending_conf()
-            && let Err(refused) = self.propose(vec![change::leave()])
+            && let Err(error) = self.propose(vec![change::leave_joint()])
         {
-            tracing::debug!(%refused, "the joint state is left later");
+            tracing::debug!(%error, "the joint state is left later");
         }
     }
 
     /// Whether a message from outside may be used.
-    pub(crate) fn check(&self, message: &Message) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, message: &Message) -> Result<(), DropReason> {
         let raft = &self.node.raft;
         let receiver = Receiver {
             id: raft.id,
@@ -197,10 +197,10 @@ impl Consensus {
             term: raft.term,
             commit: raft.raft_log.committed,
             last: raft.raft_log.last_index(),
-            leads: raft.state == StateRole::Leader,
+            is_leader: raft.state == StateRole::Leader,
             leader: raft.leader_id,
             may_campaign: self.may_campaign(),
-            roster: &self.roster,
+            membership: &self.membership,
         };
         validate::check(message, &receiver)
     }
@@ -212,10 +212,9 @@ impl Consensus {
             tracing::debug!(%error, "message dropped by raft");
         }
         if is_notice {
-            self.node
-                .raft
-                .msgs
-                .pop_if(|answer| answer.get_msg_type() == MessageType::MsgAppendResponse && !answer.reject);
+            self.node.raft.msgs.pop_if(|response| {
+                response.get_msg_type() == MessageType::MsgAppendResponse && !response.reject
+            });
         }
         self.pin_election_timeout();
     }
@@ -238,11 +237,11 @@ impl Consensus {
         let index = snapshot_index(&message);
         let earlier = self.incoming.replace((index, store));
         self.step(message);
-        let taken = self
+        let accepted = self
             .node
             .snap()
             .is_some_and(|snapshot| snapshot.get_metadata().index == index);
-        if !taken {
+        if !accepted {
             self.incoming = earlier;
         }
     }
@@ -260,7 +259,7 @@ impl Consensus {
         };
         message.set_msg_type(MessageType::MsgPropose);
         self.node.step(message)?;
-        Ok(self.leads().then_some(first))
+        Ok(self.is_leader().then_some(first))
     }
 
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
@@ -282,7 +281,7 @@ impl Consensus {
     }
 
     /// Everything Raft wants done now, until there is nothing more without another input.
-    pub(crate) fn turn(&mut self) -> Result<Option<ReadyOutput>, FatalError> {
+    pub(crate) fn next_ready(&mut self) -> Result<Option<ReadyOutput>, FatalError> {
         if !self.node.has_ready() {
             return Ok(None);
         }
@@ -294,32 +293,34 @@ impl Consensus {
         let committed = ready.take_committed_entries();
         let reads = ready.take_read_states();
         if let Some(hard_state) = ready.hs() {
-            if hard_state.term != self.named.1 {
-                self.named = (number, hard_state.term);
+            if hard_state.term != self.term_persist.1 {
+                self.term_persist = (number, hard_state.term);
             }
             self.unsaved = Some(hard_state.clone());
         }
         let snapshot = if ready.snapshot().is_empty() {
             None
         } else {
-            Some(self.install(number, &mark_of(ready.snapshot()).unwrap_or_default())?)
+            Some(self.install(number, &parse_snapshot_meta(ready.snapshot()).unwrap_or_default())?)
         };
         let entries = ready.take_entries();
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
         self.pin_election_timeout();
-        self.name_term(&mut after);
+        self.set_proposal_terms(&mut after);
 
         let idle = self.written == self.persisted;
-        if self.persisted < self.named.0 {
-            self.hold_back(&mut send, &mut after);
+        if self.persisted < self.term_persist.0 {
+            self.defer_until_persisted(&mut send, &mut after);
         }
         // Who leaves with a change may be needed to find out that it is committed; so it is told only when the others cannot
         // forget it any more, and when this member counts votes by the new membership, that is for good.
         let changes = committed.iter().any(|entry| !entry::is_normal(entry));
         if changes {
-            self.changed = committed.last().map_or(self.changed, |entry| entry.index);
-            self.announced = number;
+            self.conf_change_index = committed
+                .last()
+                .map_or(self.conf_change_index, |entry| entry.index);
+            self.conf_change_persist = number;
             self.unsaved = Some(self.node.raft.hard_state());
         }
         let must_sync = must_sync || changes;
@@ -332,7 +333,7 @@ impl Consensus {
                 entries,
                 hard_state,
                 must_sync,
-                after,
+                send_after: after,
             })
         } else {
             send.append(&mut after);
@@ -352,7 +353,7 @@ impl Consensus {
 
     /// An only voter leads before its term is durable. Were others, who only receive, to hear of that term, it could lead in it
     /// once more after a crash, with another log.
-    fn hold_back(&mut self, send: &mut Vec<Message>, after: &mut Vec<Message>) {
+    fn defer_until_persisted(&mut self, send: &mut Vec<Message>, after: &mut Vec<Message>) {
         for message in send.drain(..) {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 // Its snapshot cannot wait beside a write; Raft tries again.
@@ -366,17 +367,17 @@ impl Consensus {
     fn install(
         &mut self,
         number: u64,
-        mark: &SnapshotMark,
-    ) -> Result<(SnapshotMark, Box<Store>), FatalError> {
-        let incoming = self.incoming.take().filter(|(index, _)| *index == mark.index);
-        let (_, store) = incoming.ok_or(FatalError::MissingState { index: mark.index })?;
-        self.node.mut_store().install(mark);
-        self.installing = Some((number, mark.clone(), store.clone()));
-        Ok((mark.clone(), store))
+        meta: &SnapshotMeta,
+    ) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
+        let incoming = self.incoming.take().filter(|(index, _)| *index == meta.index);
+        let (_, store) = incoming.ok_or(FatalError::MissingState { index: meta.index })?;
+        self.node.mut_store().install(meta);
+        self.installing = Some((number, meta.clone(), store.clone()));
+        Ok((meta.clone(), store))
     }
 
     /// A forwarded write names the term it was meant for, which raft-rs leaves out.
-    fn name_term(&self, messages: &mut [Message]) {
+    fn set_proposal_terms(&self, messages: &mut [Message]) {
         let term = self.node.raft.term;
         let forwards = messages
             .iter_mut()
@@ -385,17 +386,17 @@ impl Consensus {
     }
 
     /// The write of this number is durable. Gives the snapshot to go on from, if it was part of it.
-    pub(crate) fn persisted(&mut self, number: u64) -> Option<(SnapshotMark, Box<Store>)> {
+    pub(crate) fn persisted(&mut self, number: u64) -> Option<(SnapshotMeta, Box<Store>)> {
         if number > self.written || number <= self.persisted {
             return None;
         }
         self.persisted = number;
         self.node.on_persist_ready(number);
         let due = self.installing.take_if(|(written, _, _)| *written <= number);
-        let (_, mark, store) = due?;
-        self.roster = mark.membership();
-        self.changed = mark.index;
-        Some((mark, store))
+        let (_, meta, store) = due?;
+        self.membership = meta.effective_membership();
+        self.conf_change_index = meta.index;
+        Some((meta, store))
     }
 
     /// The state machine contains everything up to this index.
@@ -406,26 +407,31 @@ impl Consensus {
 
     /// Whether there is no other member, with a vote or without.
     pub(crate) fn is_only_member(&self) -> bool {
-        self.roster.members.len() == 1 && self.is_alone()
+        self.membership.members.len() == 1 && self.is_sole_voter()
     }
 
     /// How far the log may be cut behind a durable snapshot; `hears` tells who was heard of lately.
-    pub(crate) fn compactable(&self, snapshot: u64, limits: &Limits, hears: impl Fn(u64) -> bool) -> u64 {
+    pub(crate) fn compaction_index(
+        &self,
+        snapshot: u64,
+        limits: &Limits,
+        is_active: impl Fn(u64) -> bool,
+    ) -> u64 {
         if self.is_only_member() {
             return snapshot;
         }
         let raft = &self.node.raft;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
         // Of one that a snapshot is on its way to, the driver tells the end in any case.
-        let alive = others.filter(|(id, progress)| progress.pending_snapshot > 0 || hears(**id));
-        let slowest = alive.map(|(_, progress)| self.continues_at(progress)).min();
-        let affordable = self.log().affordable(limits.log_bytes);
-        let slowest = slowest.filter(|_| self.leads());
-        compaction::through(snapshot, slowest, affordable, limits.catch_up_entries)
+        let alive = others.filter(|(id, progress)| progress.pending_snapshot > 0 || is_active(**id));
+        let slowest = alive.map(|(_, progress)| self.resume_index(progress)).min();
+        let budget_index = self.log().compaction_index_for_budget(limits.log_bytes);
+        let slowest = slowest.filter(|_| self.is_leader());
+        compaction::compaction_index(snapshot, slowest, budget_index, limits.catch_up_entries)
     }
 
     /// Behind which entry a follower goes on: behind what it has, or behind the snapshot that it gets.
-    fn continues_at(&self, progress: &Progress) -> u64 {
+    fn resume_index(&self, progress: &Progress) -> u64 {
         let base = self.log().base();
         if progress.matched >= base {
             progress.matched
@@ -433,15 +439,15 @@ impl Consensus {
             progress.pending_snapshot
         } else {
             // It is being asked, maybe behind a snapshot that it has by now; or it gets the next one.
-            let saved = self.log().latest_snapshot().map_or(base, |(mark, _)| mark.index);
-            let asked = progress.next_idx - 1;
-            if asked < base { saved } else { saved.min(asked) }
+            let saved = self.log().latest_snapshot().map_or(base, |(meta, _)| meta.index);
+            let probed = progress.next_idx - 1;
+            if probed < base { saved } else { saved.min(probed) }
         }
     }
 
     fn pin_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
-        let ticks = election::timeout_ticks(self.seed, raft.id, raft.term, self.shortest_election);
+        let ticks = election::timeout_ticks(self.seed, raft.id, raft.term, self.min_election_ticks);
         raft.set_randomized_election_timeout(ticks);
     }
 }

@@ -3,7 +3,7 @@
 //! A member that has left stays and votes until a leader tells it that it is not needed any more, because all voters know
 //! of its removal: one that does not know counts votes by the membership of before.
 
-use crate::change::{self, LeaderView, Step};
+use crate::change::{self, ConfEntry, LeaderView};
 use crate::effect::{ChangeReply, Effect};
 use crate::entry::Origin;
 use crate::error::{ChangeError, FatalError, ReplyError};
@@ -11,12 +11,12 @@ use crate::input::{Millis, RequestId};
 use crate::members::Change;
 use crate::pending::Pending;
 use crate::replica::Replica;
-use crate::validate::Refusal;
+use crate::validate::DropReason;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::BTreeMap;
 
 /// The context of a question that wants no answer; no round of reads gets there.
-const NO_ROUND: u64 = u64::MAX;
+const PROBE_SEQUENCE: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(crate) struct Reconfiguration {
@@ -24,11 +24,11 @@ pub(crate) struct Reconfiguration {
     pending: Pending,
     ticks: u64,
     /// When each other member was last heard.
-    heard: BTreeMap<u64, u64>,
+    last_contact: BTreeMap<u64, u64>,
     /// When each member that left was last told so; no more than there are of them.
     notified: BTreeMap<u64, u64>,
     /// When a leader was last heard, or asked for.
-    led: u64,
+    last_leader_contact: u64,
 }
 
 impl Reconfiguration {
@@ -39,14 +39,14 @@ impl Reconfiguration {
 
 impl Replica {
     /// This member has left the cluster, and may still be needed.
-    pub(crate) fn has_left(&self) -> bool {
-        self.roster().removed.contains(&self.config.id)
+    pub(crate) fn is_removed(&self) -> bool {
+        self.membership().removed.contains(&self.config.id)
     }
 
     /// Whether another member was heard of within an election time-out.
-    pub(crate) fn hears(&self, id: u64) -> bool {
-        let heard = self.changes.heard.get(&id);
-        heard.is_some_and(|at| at + self.election_ticks() >= self.changes.ticks)
+    pub(crate) fn is_peer_active(&self, id: u64) -> bool {
+        let last_contact = self.changes.last_contact.get(&id);
+        last_contact.is_some_and(|at| at + self.election_ticks() >= self.changes.ticks)
     }
 
     fn election_ticks(&self) -> u64 {
@@ -55,23 +55,23 @@ impl Replica {
 
     pub(crate) fn change_members(&mut self, id: RequestId, change: Change) {
         if let Err(error) = self.propose_change(id, &change) {
-            self.answer_change(id, Err(error));
+            self.reply_to_change(id, Err(error));
         }
     }
 
     fn propose_change(&mut self, id: RequestId, change: &Change) -> Result<(), ChangeError> {
         self.consensus.may_change(self.applied)?;
         let own = self.config.id;
-        let outlook = LeaderView {
-            roster: self.consensus.roster(),
+        let view = LeaderView {
+            membership: self.consensus.membership(),
             matched: &|id| self.consensus.matched(id),
-            alive: &|id| id == own || self.hears(id),
+            alive: &|id| id == own || self.is_peer_active(id),
             leader: own,
             promotion_percent: self.config.limits.promotion_percent,
         };
-        change::check(change, &outlook)?;
+        change::check(change, &view)?;
         if change.removes() == Some(own)
-            && let Some(next) = self.consensus.furthest()
+            && let Some(next) = self.consensus.most_up_to_date_voter()
         {
             // A leader does not remove itself: it hands on first, and the next one does it.
             self.consensus.transfer(Some(next));
@@ -83,13 +83,13 @@ impl Replica {
             incarnation: self.config.incarnation,
             sequence,
         };
-        let entry = change::encode(origin, change, self.consensus.roster());
+        let entry = change::encode(origin, change, self.consensus.membership());
         match self.consensus.propose(vec![entry]) {
-            Ok(Some(index)) => self.changes.pending.place(sequence, index),
+            Ok(Some(index)) => self.changes.pending.set_index(sequence, index),
             Ok(None) => {}
-            Err(refused) => {
-                tracing::debug!(%refused, "membership change refused");
-                self.changes.pending.refuse(sequence);
+            Err(error) => {
+                tracing::debug!(%error, "membership change refused");
+                self.changes.pending.remove(sequence);
                 return Err(ChangeError::Dropped);
             }
         }
@@ -101,55 +101,55 @@ impl Replica {
         let index = entry.index;
         let step = change::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
         let own = match &step {
-            Step::Change { origin, .. } if origin.incarnation == self.config.incarnation => {
+            ConfEntry::Change { origin, .. } if origin.incarnation == self.config.incarnation => {
                 Some(origin.sequence)
             }
-            Step::Change { .. } | Step::Leave => None,
+            ConfEntry::Change { .. } | ConfEntry::LeaveJoint => None,
         };
-        let before = self.roster().clone();
+        let before = self.membership().clone();
         self.consensus
             .change(step)
             .map_err(|source| FatalError::Membership { index, source })?;
-        if *self.roster() != before {
-            let (voters, learners) = (&self.roster().voters, &self.roster().learners);
+        if *self.membership() != before {
+            let (voters, learners) = (&self.membership().voters, &self.membership().learners);
             tracing::info!(
                 index,
                 voters = %format_args!("{voters:x?}"),
                 learners = %format_args!("{learners:x?}"),
                 "membership changed"
             );
-            let roster = self.consensus.roster();
-            self.changes.heard.retain(|id, _| roster.contains(*id));
-            self.effects.push(Effect::RosterChanged);
+            let membership = self.consensus.membership();
+            self.changes.last_contact.retain(|id, _| membership.contains(*id));
+            self.effects.push(Effect::MembershipChanged);
         }
-        self.settle(index, None, None);
-        self.settle_change(index, own);
+        self.resolve_proposal(index, None, None);
+        self.resolve_change(index, own);
         Ok(())
     }
 
     /// The entry at this index is applied; `own` is its sequence if it is a change that this life proposed.
-    pub(crate) fn settle_change(&mut self, index: u64, own: Option<u64>) {
+    pub(crate) fn resolve_change(&mut self, index: u64, own: Option<u64>) {
         if self.changes.pending.len() == 0 {
             return;
         }
-        let settled = self.changes.pending.settle(index, own);
-        if let Some(id) = settled.answered {
-            self.answer_change(id, Ok(()));
+        let resolution = self.changes.pending.resolve(index, own);
+        if let Some(id) = resolution.applied {
+            self.reply_to_change(id, Ok(()));
         }
-        if let Some(id) = settled.superseded {
-            self.answer_change(id, Err(ChangeError::Superseded));
+        if let Some(id) = resolution.superseded {
+            self.reply_to_change(id, Err(ChangeError::Superseded));
         }
     }
 
     /// The state jumped to a snapshot, and perhaps to another membership.
-    pub(crate) fn jump_changes(&mut self, index: u64) {
-        self.effects.push(Effect::RosterChanged);
-        for id in self.changes.pending.jump(index) {
-            self.answer_change(id, Err(ChangeError::OutcomeUnknown));
+    pub(crate) fn resolve_skipped_changes(&mut self, index: u64) {
+        self.effects.push(Effect::MembershipChanged);
+        for id in self.changes.pending.drain_through(index) {
+            self.reply_to_change(id, Err(ChangeError::OutcomeUnknown));
         }
     }
 
-    fn answer_change(&mut self, id: RequestId, outcome: Result<(), ChangeError>) {
+    fn reply_to_change(&mut self, id: RequestId, outcome: Result<(), ChangeError>) {
         self.effects
             .push(Effect::ChangeReply(ChangeReply { id, outcome }));
     }
@@ -157,26 +157,26 @@ impl Replica {
     pub(crate) fn tick_changes(&mut self) {
         self.changes.ticks += 1;
         for id in self.changes.pending.expire(self.now) {
-            self.answer_change(id, Err(ChangeError::TimedOut));
+            self.reply_to_change(id, Err(ChangeError::TimedOut));
         }
-        if self.consensus.leads() {
-            self.changes.led = self.changes.ticks;
-        } else if self.changes.ticks >= self.changes.led + 2 * self.election_ticks() {
-            self.changes.led = self.changes.ticks;
-            self.ask_around();
+        if self.consensus.is_leader() {
+            self.changes.last_leader_contact = self.changes.ticks;
+        } else if self.changes.ticks >= self.changes.last_leader_contact + 2 * self.election_ticks() {
+            self.changes.last_leader_contact = self.changes.ticks;
+            self.probe_peers();
         }
     }
 
     /// Who is not led may have left without knowing it, or be needed no more: its message tells the others that it is
     /// there, and they tell it. The message asks a leader for a read that nobody waits for, since that one changes no term.
-    fn ask_around(&mut self) {
+    fn probe_peers(&mut self) {
         let own = self.config.id;
         let context = Origin {
             incarnation: self.config.incarnation,
-            sequence: NO_ROUND,
+            sequence: PROBE_SEQUENCE,
         };
         let others: Vec<u64> = self
-            .roster()
+            .membership()
             .members
             .keys()
             .copied()
@@ -198,38 +198,38 @@ impl Replica {
     }
 
     /// A message was found good.
-    pub(crate) fn heard(&mut self, message: &Message) {
-        if self.roster().contains(message.from) {
-            self.changes.heard.insert(message.from, self.changes.ticks);
+    pub(crate) fn record_contact(&mut self, message: &Message) {
+        if self.membership().contains(message.from) {
+            self.changes.last_contact.insert(message.from, self.changes.ticks);
         }
         let kind = MessageType::try_from(message.msg_type).ok();
-        let leads = matches!(
+        let from_leader = matches!(
             kind,
             Some(MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot)
         );
-        if leads && !self.has_left() {
-            self.changes.led = self.changes.ticks;
+        if from_leader && !self.is_removed() {
+            self.changes.last_leader_contact = self.changes.ticks;
         }
-        if leads && message.term >= self.consensus.term() {
-            self.led_ticks.hear(self.election_ticks());
+        if from_leader && message.term >= self.consensus.term() {
+            self.ticks_with_leader.on_leader_message(self.election_ticks());
         }
     }
 
     /// A message was dropped. Its sender is told if it has left for ever, but once in an election time-out.
-    pub(crate) fn refused(&mut self, from: u64, refusal: Option<Refusal>) {
-        if refusal != Some(Refusal::Removed) || !self.consensus.may_notify_removed() {
+    pub(crate) fn on_message_dropped(&mut self, from: u64, reason: Option<DropReason>) {
+        if reason != Some(DropReason::Removed) || !self.consensus.may_notify_removed() {
             return;
         }
-        let (now, patience) = (self.changes.ticks, self.election_ticks());
+        let (now, interval) = (self.changes.ticks, self.election_ticks());
         let notified = self.changes.notified.get(&from);
-        if notified.is_none_or(|notified| notified + patience <= now) {
+        if notified.is_none_or(|notified| notified + interval <= now) {
             self.changes.notified.insert(from, now);
             self.effects.push(Effect::NotifyRemoved { to: from });
         }
     }
 
     /// This member is needed no more: everybody who waits is answered, and that is the end.
-    pub(crate) fn removed(&mut self, by: u64) {
+    pub(crate) fn on_removed(&mut self, by: u64) {
         tracing::warn!(by, "this member was removed from the cluster");
         for id in self.pending.expire(Millis::MAX) {
             self.reply(id, Err(ReplyError::TimedOut));
@@ -241,7 +241,7 @@ impl Replica {
             });
         }
         for id in self.changes.pending.expire(Millis::MAX) {
-            self.answer_change(id, Err(ChangeError::TimedOut));
+            self.reply_to_change(id, Err(ChangeError::TimedOut));
         }
         self.effects.push(Effect::Removed);
         self.stopped = true;

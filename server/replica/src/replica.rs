@@ -17,17 +17,17 @@ mod proposals;
 mod snapshots;
 mod v3;
 
-use crate::compaction::Snapshots;
+use crate::compaction::SnapshotScheduler;
 use crate::config::{Recovered, ReplicaConfig};
 use crate::effect::{Effect, Reply, Status};
 use crate::entry::{self, Origin};
 use crate::error::{FatalError, ReplicaError, ReplyError};
-use crate::expiry::{ClusterClock, LedTicks};
-use crate::forward::Forwards;
+use crate::expiry::{ClusterClock, TicksWithLeader};
+use crate::forward::ForwardDedup;
 use crate::input::{Input, Millis, RequestId};
-use crate::leases::{LeaseQuestion, Leases};
+use crate::leases::{LeaseQuery, Leases};
 use crate::log::{self, Log};
-use crate::members::Roster;
+use crate::members::Membership;
 use crate::pending::Pending;
 use crate::reads::Reads;
 use crate::ready::{Consensus, ReadyOutput};
@@ -38,7 +38,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use std::sync::Arc;
 
 /// The sequence of what the replica proposes by itself; no request gets there.
-const INTERNAL: u64 = u64::MAX;
+const INTERNAL_SEQUENCE: u64 = u64::MAX;
 
 /// One member: the keyspace, the Raft log and everybody who waits for either.
 pub struct Replica {
@@ -56,16 +56,16 @@ pub struct Replica {
     pub(crate) reads: Reads,
     watches: WatchTable,
     clock: ClusterClock,
-    pub(crate) led_ticks: LedTicks,
+    pub(crate) ticks_with_leader: TicksWithLeader,
     leases: Leases,
     /// Rounds of reads that have waited for the end of a lease.
-    released: Vec<Message>,
-    forwards: Forwards,
-    snapshots: Snapshots,
+    released_rounds: Vec<Message>,
+    forwards: ForwardDedup,
+    snapshots: SnapshotScheduler,
     /// The leader and term last reported.
     reported: (u64, u64),
     /// The term that `clock`, `leases` and `forwards` belong to.
-    office: Option<u64>,
+    leader_term: Option<u64>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) stopped: bool,
 }
@@ -84,11 +84,11 @@ impl Replica {
     pub fn new(config: ReplicaConfig, recovered: Recovered) -> Result<Replica, ReplicaError> {
         let (log, snapshot) = Log::recover(&config.voters, recovered)?;
         let consensus = Consensus::start(&config, log)?;
-        let (mark, store) = snapshot.unwrap_or_default();
-        let applied = mark.index;
+        let (meta, store) = snapshot.unwrap_or_default();
+        let applied = meta.index;
         Ok(Replica {
             consensus,
-            level: mark.level.max(store.level()),
+            level: meta.level.max(store.level()),
             store,
             applied,
             now: 0,
@@ -98,13 +98,13 @@ impl Replica {
             reads: Reads::new(config.incarnation),
             watches: WatchTable::default(),
             clock: ClusterClock::default(),
-            led_ticks: LedTicks::default(),
+            ticks_with_leader: TicksWithLeader::default(),
             leases: Leases::default(),
-            released: Vec::new(),
-            forwards: Forwards::default(),
-            snapshots: Snapshots::new(&config.limits, applied),
+            released_rounds: Vec::new(),
+            forwards: ForwardDedup::default(),
+            snapshots: SnapshotScheduler::new(&config.limits, applied),
             reported: (0, 0),
-            office: None,
+            leader_term: None,
             effects: Vec::new(),
             stopped: false,
             config,
@@ -126,14 +126,14 @@ impl Replica {
         match input {
             Input::Tick => self.tick(),
             Input::Message(message) => self.message(message),
-            Input::Snapshot { message, store } => self.snapshot(message, store),
+            Input::Snapshot { message, store } => self.handle_snapshot(message, store),
             Input::Propose { id, command } => self.propose(id, command),
-            Input::Reclaim { entries } => self.reclaim(entries),
+            Input::Repropose { entries } => self.repropose(entries),
             Input::ChangeMembers { id, change } => self.change_members(id, change),
             Input::TransferLeader { to } => self.consensus.transfer(to),
-            Input::Removed { by } => self.removed(by),
+            Input::Removed { by } => self.on_removed(by),
             Input::QuorumRead { id } => self.quorum_read(id, None),
-            Input::LeaseRead { id, question } => self.quorum_read(id, Some(question)),
+            Input::LeaseRead { id, query } => self.quorum_read(id, Some(query)),
             Input::Watch {
                 id,
                 key,
@@ -158,8 +158,8 @@ impl Replica {
             }
             Input::Unwatch { id } => self.watches.close(id),
             Input::Persisted { number } => {
-                if let Some((mark, store)) = self.consensus.persisted(number) {
-                    self.install(&mark, *store);
+                if let Some((meta, store)) = self.consensus.persisted(number) {
+                    self.install(&meta, *store);
                 }
             }
             Input::SnapshotSaved { index } => self.snapshot_saved(index),
@@ -167,24 +167,24 @@ impl Replica {
                 self.snapshots.finish(index);
             }
             Input::Renewals { possible } => {
-                self.clock.hold(!possible, self.now);
-                self.led_ticks = LedTicks::default();
+                self.clock.set_paused(!possible, self.now);
+                self.ticks_with_leader = TicksWithLeader::default();
             }
             Input::SnapshotSent { to, index, delivered } => {
                 self.consensus.report_snapshot(to, index, delivered);
             }
-            Input::Gone { peer } => {
+            Input::PeerDown { peer } => {
                 // What was taken before goes where it was meant to go; the driver gets back what cannot leave.
                 self.propose_batch();
-                self.consensus.gone(peer, self.now);
+                self.consensus.on_peer_down(peer, self.now);
             }
             Input::Unreachable { peer } => self.consensus.report_unreachable(peer),
         }
     }
 
     /// When [`Replica::flush`] has to be called next, though there is no input.
-    pub fn wakes_at(&self) -> Option<Millis> {
-        self.consensus.stands_at()
+    pub fn next_wakeup(&self) -> Option<Millis> {
+        self.consensus.next_campaign_at()
     }
 
     /// Carries out what the queued inputs lead to and gives everything there is to do.
@@ -221,31 +221,31 @@ impl Replica {
     }
 
     /// Cluster time in milliseconds, while this member leads and lets none pass.
-    pub fn held_time(&self) -> Option<u64> {
-        self.office?;
-        self.clock.held(self.store.cluster_ms())
+    pub fn paused_cluster_time(&self) -> Option<u64> {
+        self.leader_term?;
+        self.clock.paused_time(self.store.cluster_ms())
     }
 
     /// The membership as applied so far; empty in a member that joins and has not heard of itself.
-    pub fn roster(&self) -> &Roster {
-        self.consensus.roster()
+    pub fn membership(&self) -> &Membership {
+        self.consensus.membership()
     }
 
     /// Requests that wait for an answer.
-    pub fn waiting(&self) -> usize {
+    pub fn pending_requests(&self) -> usize {
         self.pending.len() + self.reads.len() + self.changes.waiting()
     }
 
     /// A member whose disk or process stood still does not hold its clients' silence against their leases.
     fn advance(&mut self, now: Millis) {
-        let passed = now.saturating_sub(self.now);
-        self.leases.pass(passed.min(2 * self.config.limits.tick_ms));
-        self.now += passed;
+        let elapsed = now.saturating_sub(self.now);
+        self.leases.advance(elapsed.min(2 * self.config.limits.tick_ms));
+        self.now += elapsed;
     }
 
     fn tick(&mut self) {
         self.consensus.tick();
-        self.led_ticks.tick();
+        self.ticks_with_leader.tick();
         self.tick_changes();
         for id in self.pending.expire(self.now) {
             self.reply(id, Err(ReplyError::TimedOut));
@@ -260,24 +260,24 @@ impl Replica {
 
     fn message(&mut self, message: Message) {
         let kind = MessageType::try_from(message.msg_type).ok();
-        let refusal = self.consensus.check(&message).err();
-        if refusal.is_some() || kind == Some(MessageType::MsgSnapshot) {
-            tracing::debug!(from = message.from, ?kind, ?refusal, "message dropped");
-            self.refused(message.from, refusal);
+        let reason = self.consensus.check(&message).err();
+        if reason.is_some() || kind == Some(MessageType::MsgSnapshot) {
+            tracing::debug!(from = message.from, ?kind, ?reason, "message dropped");
+            self.on_message_dropped(message.from, reason);
         } else if kind == Some(MessageType::MsgPropose) {
-            self.forwarded(message.entries);
+            self.handle_forwarded(message.entries);
         } else {
-            self.heard(&message);
+            self.record_contact(&message);
             match kind {
-                Some(MessageType::MsgReadIndex) => self.step_round(message),
-                Some(MessageType::MsgReadIndexResp) => self.step_confirmation(message),
+                Some(MessageType::MsgReadIndex) => self.step_read_index(message),
+                Some(MessageType::MsgReadIndexResp) => self.step_read_index_response(message),
                 _ => self.consensus.step(message),
             }
         }
     }
 
-    fn quorum_read(&mut self, id: RequestId, question: Option<LeaseQuestion>) {
-        if self.has_left() {
+    fn quorum_read(&mut self, id: RequestId, query: Option<LeaseQuery>) {
+        if self.is_removed() {
             let error = ReplyError::NoLeader;
             return self.effects.push(Effect::ReadFailed { id, error });
         }
@@ -286,24 +286,24 @@ impl Replica {
             return self.effects.push(Effect::ReadFailed { id, error });
         }
         self.reads
-            .add(id, question, self.now + self.config.limits.request_timeout_ms);
+            .add(id, query, self.now + self.config.limits.request_timeout_ms);
     }
 
     /// What belongs to one term of leadership ends with it.
-    fn observe_office(&mut self) {
-        let office = self.consensus.leads().then(|| self.consensus.term());
-        if office != self.office {
-            self.office = office;
+    fn sync_leadership(&mut self) {
+        let leader_term = self.consensus.is_leader().then(|| self.consensus.term());
+        if leader_term != self.leader_term {
+            self.leader_term = leader_term;
             self.clock.stop();
-            self.forwards.forget();
+            self.forwards.clear();
             self.leases.stop();
-            self.released.clear();
-            let led = std::mem::take(&mut self.led_ticks);
-            if office.is_some() {
+            self.released_rounds.clear();
+            let ticks_with_leader = std::mem::take(&mut self.ticks_with_leader);
+            if leader_term.is_some() {
                 // The last entry begins the term. One before it that is not applied may have begun a lease a moment ago.
                 if self.status().last <= self.applied + 1 {
-                    let passed = led.millis(self.config.limits.tick_ms);
-                    self.clock.start(self.store.cluster_ms(), passed, self.now);
+                    let elapsed = ticks_with_leader.millis(self.config.limits.tick_ms);
+                    self.clock.start(self.store.cluster_ms(), elapsed, self.now);
                 }
                 self.leases.start(&self.store);
             }
@@ -311,18 +311,18 @@ impl Replica {
     }
 
     fn run(&mut self) -> Result<(), FatalError> {
-        self.consensus.stand(self.now);
+        self.consensus.campaign_if_due(self.now);
         self.propose_batch();
-        self.ask_round();
+        self.start_read_round();
         loop {
-            while let Some(turn) = self.consensus.turn()? {
-                self.carry_out(turn)?;
+            while let Some(ready) = self.consensus.next_ready()? {
+                self.handle_ready(ready)?;
             }
             if self.consensus.finish_recovery() {
                 continue;
             }
-            self.observe_office();
-            if !(self.release_rounds() || self.propose_expiry() || self.propose_lease_ends()) {
+            self.sync_leadership();
+            if !(self.release_rounds() || self.propose_expiry() || self.propose_lease_expiry()) {
                 break;
             }
         }
@@ -333,36 +333,36 @@ impl Replica {
 
     /// Proposes an expiry if a key is due; true if there is something new to do.
     fn propose_expiry(&mut self) -> bool {
-        if self.office.is_none() {
+        if self.leader_term.is_none() {
             return false;
         }
         let due = self
             .clock
-            .begin(self.store.next_deadline(), self.store.cluster_ms(), self.now);
+            .start_expiry(self.store.next_deadline(), self.store.cluster_ms(), self.now);
         let Some(cluster_ms) = due else { return false };
         let origin = Origin {
             incarnation: self.config.incarnation,
-            sequence: INTERNAL,
+            sequence: INTERNAL_SEQUENCE,
         };
         let proposed = self
             .consensus
             .propose(vec![entry::encode(origin, &Command::tick(cluster_ms))]);
         if proposed.is_err() {
-            self.clock.finish();
+            self.clock.finish_expiry();
         }
         proposed.is_ok()
     }
 
-    fn carry_out(&mut self, turn: ReadyOutput) -> Result<(), FatalError> {
-        for message in turn.send {
+    fn handle_ready(&mut self, ready: ReadyOutput) -> Result<(), FatalError> {
+        for message in ready.send {
             self.send(message);
         }
-        self.effects.extend(turn.persist.map(Effect::Persist));
-        for state in turn.reads {
+        self.effects.extend(ready.persist.map(Effect::Persist));
+        for state in ready.reads {
             self.reads.confirm(&state.request_ctx, state.index);
         }
         let before = self.applied;
-        for entry in &turn.committed {
+        for entry in &ready.committed {
             self.apply(entry)?;
         }
         if self.applied > before {
@@ -375,46 +375,47 @@ impl Replica {
     fn apply(&mut self, entry: &Entry) -> Result<(), FatalError> {
         let index = entry.index;
         self.applied = index;
-        self.snapshots.weigh(log::size(entry));
+        self.snapshots.record_applied(log::size(entry));
         if !entry::is_normal(entry) {
             return self.apply_change(entry);
         }
-        self.settle_change(index, None);
+        self.resolve_change(index, None);
         if entry::is_term_start(entry) {
-            self.settle(index, None, None);
+            self.resolve_proposal(index, None, None);
             return Ok(());
         }
         let (origin, command) = entry::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
         self.level = self.level.max(command.kind.level());
         if matches!(&command.kind, Kind::V3(v3) if matches!(v3.write, V3Write::Compact(_))) {
-            self.effects.push(Effect::Retired(Arc::clone(self.store.v3())));
+            self.effects
+                .push(Effect::PreCompactionKeyspace(Arc::clone(self.store.v3())));
         }
-        self.led_ticks = LedTicks::default();
+        self.ticks_with_leader = TicksWithLeader::default();
         let outcome = self.store.apply(&command);
         if let Ok(applied) = &outcome {
             self.watches.notify(applied, &mut self.effects);
         }
         if let Kind::V3(v3) = &command.kind {
-            self.follow_leases(&v3.write, entry.term);
-        } else if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL {
-            self.clock.finish();
+            self.sync_leases(&v3.write, entry.term);
+        } else if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL_SEQUENCE {
+            self.clock.finish_expiry();
         }
         let own = self.own_sequence(entry);
-        self.settle(index, own, Some(outcome));
+        self.resolve_proposal(index, own, Some(outcome));
         Ok(())
     }
 
-    pub(crate) fn settle(
+    pub(crate) fn resolve_proposal(
         &mut self,
         index: u64,
         own: Option<u64>,
         outcome: Option<Result<Applied, StoreError>>,
     ) {
-        let settled = self.pending.settle(index, own);
-        if let (Some(id), Some(outcome)) = (settled.answered, outcome) {
+        let resolution = self.pending.resolve(index, own);
+        if let (Some(id), Some(outcome)) = (resolution.applied, outcome) {
             self.reply(id, outcome.map_err(ReplyError::Store));
         }
-        if let Some(id) = settled.superseded {
+        if let Some(id) = resolution.superseded {
             self.reply(id, Err(ReplyError::Superseded));
         }
     }

@@ -2,9 +2,9 @@
 //! whatever is refused here is dropped, as the network might have done.
 
 use crate::entry;
-use crate::leases::QUESTION_BYTES;
+use crate::leases::LEASE_QUERY_BYTES;
 use crate::log::Log;
-use crate::members::Roster;
+use crate::members::Membership;
 use crate::ready;
 use raft::Storage as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
@@ -22,17 +22,17 @@ pub(crate) struct Receiver<'a> {
     pub(crate) term: u64,
     pub(crate) commit: u64,
     pub(crate) last: u64,
-    pub(crate) leads: bool,
+    pub(crate) is_leader: bool,
     /// The leader it follows, 0 if unknown.
     pub(crate) leader: u64,
     /// Raft can stand for election now without a panic.
     pub(crate) may_campaign: bool,
-    pub(crate) roster: &'a Roster,
+    pub(crate) membership: &'a Membership,
 }
 
 /// Why a message is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum DropReason {
     Address,
     /// The sender has left the cluster for ever.
     Removed,
@@ -46,37 +46,37 @@ pub(crate) enum Refusal {
 }
 
 /// Whether the message may be stepped.
-pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusal> {
+pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     require(
         message.to == receiver.id && message.from != receiver.id,
-        Refusal::Address,
+        DropReason::Address,
     )?;
-    require(message.context.len() <= MAX_CONTEXT_BYTES, Refusal::Context)?;
+    require(message.context.len() <= MAX_CONTEXT_BYTES, DropReason::Context)?;
     require(
         message.request_snapshot == 0 && message.priority == 0,
-        Refusal::Kind,
+        DropReason::Kind,
     )?;
-    let kind = MessageType::try_from(message.msg_type).map_err(|_| Refusal::Kind)?;
+    let kind = MessageType::try_from(message.msg_type).map_err(|_| DropReason::Kind)?;
     check_sender(kind, message.from, receiver)?;
     check_term(kind, message, receiver)?;
     require(
         kind == MessageType::MsgSnapshot || message.snapshot.is_none(),
-        Refusal::Snapshot,
+        DropReason::Snapshot,
     )?;
     match kind {
         MessageType::MsgAppend => check_append(message, receiver),
         MessageType::MsgHeartbeat => {
             let current = message.term >= receiver.term;
-            require(!current || message.commit <= receiver.last, Refusal::Index)
+            require(!current || message.commit <= receiver.last, DropReason::Index)
         }
         MessageType::MsgAppendResponse => {
             let known = message.index <= receiver.last && message.reject_hint <= receiver.last;
-            require(known || message.term != receiver.term, Refusal::Index)
+            require(known || message.term != receiver.term, DropReason::Index)
         }
         MessageType::MsgSnapshot => check_snapshot(message, receiver),
         MessageType::MsgPropose => check_forward(message, receiver),
         MessageType::MsgReadIndex => {
-            require(receiver.leads, Refusal::NotLeader)?;
+            require(receiver.is_leader, DropReason::NotLeader)?;
             check_read(message)
         }
         MessageType::MsgReadIndexResp => check_read(message),
@@ -84,35 +84,35 @@ pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), Re
         | MessageType::MsgRequestVoteResponse
         | MessageType::MsgRequestPreVote
         | MessageType::MsgRequestPreVoteResponse
-        | MessageType::MsgHeartbeatResponse => require(message.entries.is_empty(), Refusal::Entries),
+        | MessageType::MsgHeartbeatResponse => require(message.entries.is_empty(), DropReason::Entries),
         MessageType::MsgHup
         | MessageType::MsgBeat
         | MessageType::MsgUnreachable
         | MessageType::MsgSnapStatus
         | MessageType::MsgCheckQuorum
-        | MessageType::MsgTransferLeader => Err(Refusal::Kind),
+        | MessageType::MsgTransferLeader => Err(DropReason::Kind),
         MessageType::MsgTimeoutNow => {
             let current = message.term == receiver.term && message.from == receiver.leader;
-            require(current && receiver.may_campaign, Refusal::NotLeader)?;
-            require(message.entries.is_empty(), Refusal::Entries)
+            require(current && receiver.may_campaign, DropReason::NotLeader)?;
+            require(message.entries.is_empty(), DropReason::Entries)
         }
     }
 }
 
-fn require(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(otherwise) }
+fn require(condition: bool, otherwise: DropReason) -> Result<(), DropReason> {
+    if condition { Ok(()) } else { Err(otherwise) }
 }
 
 /// Who is not known here may have been added meanwhile, and this member has to follow it or vote for it to learn of that:
 /// so a stranger may lead and stand for election, and do nothing else. A member that has left may do nothing but hand on
 /// the leadership that it held.
-fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result<(), Refusal> {
-    let hands_on = kind == MessageType::MsgTimeoutNow && from == receiver.leader;
+fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+    let is_transfer = kind == MessageType::MsgTimeoutNow && from == receiver.leader;
     require(
-        hands_on || !receiver.roster.removed.contains(&from),
-        Refusal::Removed,
+        is_transfer || !receiver.membership.removed.contains(&from),
+        DropReason::Removed,
     )?;
-    let leads_or_stands = matches!(
+    let is_leader_or_candidate = matches!(
         kind,
         MessageType::MsgAppend
             | MessageType::MsgHeartbeat
@@ -120,28 +120,31 @@ fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result
             | MessageType::MsgRequestVote
             | MessageType::MsgRequestPreVote
     );
-    let known = from != 0 && (leads_or_stands || receiver.roster.contains(from));
-    require(hands_on || known, Refusal::Address)
+    let allowed = from != 0 && (is_leader_or_candidate || receiver.membership.contains(from));
+    require(is_transfer || allowed, DropReason::Address)
 }
 
 /// Raft takes term 0 for a message of its own; from outside only a read that asks the leader carries none.
-fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusal> {
+fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     if kind == MessageType::MsgReadIndex {
-        return require(message.term == 0, Refusal::Term);
+        return require(message.term == 0, DropReason::Term);
     }
     let highest = receiver.term.saturating_add(MAX_TERM_JUMP);
-    require(message.term != 0 && message.term <= highest, Refusal::Term)
+    require(message.term != 0 && message.term <= highest, DropReason::Term)
 }
 
-fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusal> {
+fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     // Raft gives places beyond its log the term 0, and would find that an entry of such a term is there.
-    require((message.index == 0) == (message.log_term == 0), Refusal::Index)?;
+    require((message.index == 0) == (message.log_term == 0), DropReason::Index)?;
     let mut term = message.log_term.max(1);
     let mut index = message.index;
     for entry in &message.entries {
-        require(entry.index.checked_sub(1) == Some(index), Refusal::Entries)?;
-        require(entry.term >= term && entry.term <= message.term, Refusal::Entries)?;
-        require(EntryType::try_from(entry.entry_type).is_ok(), Refusal::Entries)?;
+        require(entry.index.checked_sub(1) == Some(index), DropReason::Entries)?;
+        require(
+            entry.term >= term && entry.term <= message.term,
+            DropReason::Entries,
+        )?;
+        require(EntryType::try_from(entry.entry_type).is_ok(), DropReason::Entries)?;
         index = entry.index;
         term = entry.term;
     }
@@ -149,56 +152,56 @@ fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusa
     // Raft would search for such a term below the start of the log.
     let committed = receiver.log.term(receiver.commit).unwrap_or(0);
     let behind = message.index >= receiver.commit && message.log_term < committed;
-    require(message.term < receiver.term || !behind, Refusal::Index)
+    require(message.term < receiver.term || !behind, DropReason::Index)
 }
 
 /// The membership must be one that Raft can go on from, with this member in it.
-fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusal> {
-    let mark = message.snapshot.as_ref().and_then(ready::mark_of);
-    let mark = mark.ok_or(Refusal::Snapshot)?;
-    require(mark.roster.contains(receiver.id), Refusal::Snapshot)?;
+fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+    let meta = message.snapshot.as_ref().and_then(ready::parse_snapshot_meta);
+    let meta = meta.ok_or(DropReason::Snapshot)?;
+    require(meta.membership.contains(receiver.id), DropReason::Snapshot)?;
     require(
-        mark.index > 0 && mark.term > 0 && mark.term <= message.term,
-        Refusal::Snapshot,
+        meta.index > 0 && meta.term > 0 && meta.term <= message.term,
+        DropReason::Snapshot,
     )
 }
 
 /// A forwarded write. It names the term in which its sender followed this leader, so a copy that arrives in another
 /// term is dropped; within the term the leader knows what it took already.
-fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refusal> {
+fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
     require(
-        receiver.leads && message.term == receiver.term,
-        Refusal::NotLeader,
+        receiver.is_leader && message.term == receiver.term,
+        DropReason::NotLeader,
     )?;
     let valid = message
         .entries
         .iter()
         .all(|entry| entry::is_normal(entry) && entry::decode(entry).is_ok());
-    require(valid && !message.entries.is_empty(), Refusal::Entries)
+    require(valid && !message.entries.is_empty(), DropReason::Entries)
 }
 
 /// The name of a round, and maybe its questions about leases.
-fn check_read(message: &Message) -> Result<(), Refusal> {
+fn check_read(message: &Message) -> Result<(), DropReason> {
     let context = match message.entries.as_slice() {
         [context] => context,
-        [context, leases] if leases.data.len() % QUESTION_BYTES == 0 => context,
-        _ => return Err(Refusal::Entries),
+        [context, leases] if leases.data.len() % LEASE_QUERY_BYTES == 0 => context,
+        _ => return Err(DropReason::Entries),
     };
     require(
         (1..=MAX_CONTEXT_BYTES).contains(&context.data.len()),
-        Refusal::Context,
+        DropReason::Context,
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Receiver, Refusal, check};
+    use super::{DropReason, Receiver, check};
     use crate::config::Recovered;
     use crate::log::Log;
-    use crate::members::Roster;
+    use crate::members::Membership;
     use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata};
 
-    fn refused(kind: MessageType, change: impl FnOnce(&mut Message)) -> Option<Refusal> {
+    fn drop_reason(kind: MessageType, change: impl FnOnce(&mut Message)) -> Option<DropReason> {
         let entries = (1..=5)
             .map(|index| Entry {
                 index,
@@ -217,18 +220,18 @@ mod tests {
             entries,
         };
         let (log, _) = Log::recover(&[1, 2, 3], recovered).expect("a sound log");
-        let mut roster = Roster::founding(&[1, 2, 3]);
-        roster.removed.insert(8);
+        let mut membership = Membership::bootstrap(&[1, 2, 3]);
+        membership.removed.insert(8);
         let receiver = Receiver {
             id: 1,
-            roster: &roster,
+            membership: &membership,
             leader: 2,
             may_campaign: true,
             log: &log,
             term: 3,
             commit: 4,
             last: 5,
-            leads: false,
+            is_leader: false,
         };
         let mut message = Message {
             to: 1,
@@ -242,47 +245,77 @@ mod tests {
     }
 
     #[test]
-    fn addresses_terms_and_kinds() {
+    fn validates_address_term_and_message_type() {
         use MessageType::{MsgHeartbeat, MsgHup, MsgReadIndex, MsgRequestVote};
-        assert_eq!(refused(MsgRequestVote, |_| ()), None);
-        assert_eq!(refused(MsgRequestVote, |m| m.from = 0), Some(Refusal::Address));
-        assert_eq!(refused(MsgRequestVote, |m| m.from = 8), Some(Refusal::Removed));
-        assert_eq!(refused(MsgRequestVote, |m| m.from = 1), Some(Refusal::Address));
-        assert_eq!(refused(MsgRequestVote, |m| m.to = 2), Some(Refusal::Address));
+        assert_eq!(drop_reason(MsgRequestVote, |_| ()), None);
         assert_eq!(
-            refused(MsgRequestVote, |m| m.term = u64::MAX),
-            Some(Refusal::Term)
+            drop_reason(MsgRequestVote, |m| m.from = 0),
+            Some(DropReason::Address)
         );
-        assert_eq!(refused(MsgHeartbeat, |m| m.term = 0), Some(Refusal::Term));
-        assert_eq!(refused(MsgReadIndex, |_| ()), Some(Refusal::Term));
-        assert_eq!(refused(MsgHup, |_| ()), Some(Refusal::Kind));
-        assert_eq!(refused(MsgHeartbeat, |m| m.msg_type = 77), Some(Refusal::Kind));
         assert_eq!(
-            refused(MsgHeartbeat, |m| m.context = vec![0; 33]),
-            Some(Refusal::Context)
+            drop_reason(MsgRequestVote, |m| m.from = 8),
+            Some(DropReason::Removed)
+        );
+        assert_eq!(
+            drop_reason(MsgRequestVote, |m| m.from = 1),
+            Some(DropReason::Address)
+        );
+        assert_eq!(
+            drop_reason(MsgRequestVote, |m| m.to = 2),
+            Some(DropReason::Address)
+        );
+        assert_eq!(
+            drop_reason(MsgRequestVote, |m| m.term = u64::MAX),
+            Some(DropReason::Term)
+        );
+        assert_eq!(drop_reason(MsgHeartbeat, |m| m.term = 0), Some(DropReason::Term));
+        assert_eq!(drop_reason(MsgReadIndex, |_| ()), Some(DropReason::Term));
+        assert_eq!(drop_reason(MsgHup, |_| ()), Some(DropReason::Kind));
+        assert_eq!(
+            drop_reason(MsgHeartbeat, |m| m.msg_type = 77),
+            Some(DropReason::Kind)
+        );
+        assert_eq!(
+            drop_reason(MsgHeartbeat, |m| m.context = vec![0; 33]),
+            Some(DropReason::Context)
         );
     }
 
     #[test]
-    fn strangers_lead_and_stand_and_do_nothing_else() {
+    fn unknown_sender_may_only_lead_or_campaign() {
         use MessageType::{MsgAppend, MsgHeartbeatResponse, MsgPropose, MsgRequestVote, MsgTimeoutNow};
-        let stranger = |m: &mut Message| m.from = 9;
-        assert_eq!(refused(MsgRequestVote, stranger), None);
+        let unknown_sender = |m: &mut Message| m.from = 9;
+        assert_eq!(drop_reason(MsgRequestVote, unknown_sender), None);
         let append = |m: &mut Message| (m.from, m.index, m.log_term) = (9, 5, 2);
-        assert_eq!(refused(MsgAppend, append), None);
-        assert_eq!(refused(MsgHeartbeatResponse, stranger), Some(Refusal::Address));
-        assert_eq!(refused(MsgPropose, stranger), Some(Refusal::Address));
-        assert_eq!(refused(MsgTimeoutNow, |_| ()), None);
-        assert_eq!(refused(MsgTimeoutNow, |m| m.term = 4), Some(Refusal::NotLeader));
-        assert_eq!(refused(MsgTimeoutNow, |m| m.from = 3), Some(Refusal::NotLeader));
+        assert_eq!(drop_reason(MsgAppend, append), None);
+        assert_eq!(
+            drop_reason(MsgHeartbeatResponse, unknown_sender),
+            Some(DropReason::Address)
+        );
+        assert_eq!(drop_reason(MsgPropose, unknown_sender), Some(DropReason::Address));
+        assert_eq!(drop_reason(MsgTimeoutNow, |_| ()), None);
+        assert_eq!(
+            drop_reason(MsgTimeoutNow, |m| m.term = 4),
+            Some(DropReason::NotLeader)
+        );
+        assert_eq!(
+            drop_reason(MsgTimeoutNow, |m| m.from = 3),
+            Some(DropReason::NotLeader)
+        );
     }
 
     #[test]
-    fn indices_that_would_panic() {
+    fn rejects_indexes_that_would_panic() {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat};
-        assert_eq!(refused(MsgHeartbeat, |m| m.commit = 5), None);
-        assert_eq!(refused(MsgHeartbeat, |m| m.commit = 6), Some(Refusal::Index));
-        assert_eq!(refused(MsgAppendResponse, |m| m.index = 6), Some(Refusal::Index));
+        assert_eq!(drop_reason(MsgHeartbeat, |m| m.commit = 5), None);
+        assert_eq!(
+            drop_reason(MsgHeartbeat, |m| m.commit = 6),
+            Some(DropReason::Index)
+        );
+        assert_eq!(
+            drop_reason(MsgAppendResponse, |m| m.index = 6),
+            Some(DropReason::Index)
+        );
         let append = |m: &mut Message, from: u64, indices: &[u64]| {
             m.index = from;
             m.log_term = 2;
@@ -295,41 +328,47 @@ mod tests {
                 })
                 .collect();
         };
-        assert_eq!(refused(MsgAppend, |m| append(m, 5, &[6, 7])), None);
-        assert_eq!(refused(MsgAppend, |m| append(m, 5, &[7])), Some(Refusal::Entries));
+        assert_eq!(drop_reason(MsgAppend, |m| append(m, 5, &[6, 7])), None);
         assert_eq!(
-            refused(MsgAppend, |m| append(m, 5, &[6, 6])),
-            Some(Refusal::Entries)
+            drop_reason(MsgAppend, |m| append(m, 5, &[7])),
+            Some(DropReason::Entries)
         );
         assert_eq!(
-            refused(MsgAppend, |m| append(m, u64::MAX, &[0])),
-            Some(Refusal::Entries)
+            drop_reason(MsgAppend, |m| append(m, 5, &[6, 6])),
+            Some(DropReason::Entries)
         );
-        let timeless = |m: &mut Message| (m.index, m.log_term) = (9, 0);
-        assert_eq!(refused(MsgAppend, timeless), Some(Refusal::Index));
+        assert_eq!(
+            drop_reason(MsgAppend, |m| append(m, u64::MAX, &[0])),
+            Some(DropReason::Entries)
+        );
+        let zero_term = |m: &mut Message| (m.index, m.log_term) = (9, 0);
+        assert_eq!(drop_reason(MsgAppend, zero_term), Some(DropReason::Index));
         let change = |m: &mut Message, change: fn(&mut Entry)| {
             append(m, 5, &[6]);
             m.entries.iter_mut().for_each(change);
         };
         let unknown = |m: &mut Message| change(m, |entry| entry.entry_type = 3);
-        assert_eq!(refused(MsgAppend, unknown), Some(Refusal::Entries));
+        assert_eq!(drop_reason(MsgAppend, unknown), Some(DropReason::Entries));
         let first = |m: &mut Message| {
             append(m, 0, &[1]);
             m.log_term = 0;
             m.entries[0].term = 0;
         };
-        assert_eq!(refused(MsgAppend, first), Some(Refusal::Entries));
+        assert_eq!(drop_reason(MsgAppend, first), Some(DropReason::Entries));
         let old = |m: &mut Message| (m.index, m.log_term) = (4, 1);
-        assert_eq!(refused(MsgAppend, old), Some(Refusal::Index));
+        assert_eq!(drop_reason(MsgAppend, old), Some(DropReason::Index));
     }
 
     #[test]
-    fn reads_forwards_and_snapshots() {
+    fn validates_reads_forwarded_proposals_and_snapshots() {
         use MessageType::{MsgPropose, MsgReadIndex, MsgReadIndexResp, MsgSnapshot};
-        assert_eq!(refused(MsgReadIndex, |m| m.term = 0), Some(Refusal::NotLeader));
-        assert_eq!(refused(MsgReadIndexResp, |_| ()), Some(Refusal::Entries));
-        assert_eq!(refused(MsgPropose, |_| ()), Some(Refusal::NotLeader));
-        assert_eq!(refused(MsgSnapshot, |_| ()), Some(Refusal::Snapshot));
+        assert_eq!(
+            drop_reason(MsgReadIndex, |m| m.term = 0),
+            Some(DropReason::NotLeader)
+        );
+        assert_eq!(drop_reason(MsgReadIndexResp, |_| ()), Some(DropReason::Entries));
+        assert_eq!(drop_reason(MsgPropose, |_| ()), Some(DropReason::NotLeader));
+        assert_eq!(drop_reason(MsgSnapshot, |_| ()), Some(DropReason::Snapshot));
         let snapshot = |voters: &[u64], index: u64| {
             let conf_state = Some(ConfState {
                 voters: voters.to_vec(),
@@ -347,16 +386,16 @@ mod tests {
             })
         };
         assert_eq!(
-            refused(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 9)),
+            drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 9)),
             None
         );
         assert_eq!(
-            refused(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 0)),
-            Some(Refusal::Snapshot)
+            drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 0)),
+            Some(DropReason::Snapshot)
         );
         assert_eq!(
-            refused(MsgSnapshot, |m| m.snapshot = snapshot(&[2], 9)),
-            Some(Refusal::Snapshot)
+            drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[2], 9)),
+            Some(DropReason::Snapshot)
         );
     }
 }

@@ -6,25 +6,25 @@
 
 mod error;
 mod files;
-mod generations;
 mod journal;
 mod reader;
 mod record;
 mod recovery;
 mod replay;
+mod retention;
 mod segment;
 mod spare;
 
 pub use error::WalError;
 pub use files::Files;
-pub use generations::{Generations, Position};
 pub use journal::{Journal, remove};
 pub use reader::{OpenedJournal, open};
-pub use record::{ALIGN, HEADER_BYTES, Header, Kind, Offset, Record, write as write_record};
+pub use record::{ALIGN, HEADER_BYTES, Header, Kind, Record, RecordPosition, write as write_record};
 pub use recovery::{SavedSnapshots, recover};
-pub use replay::{Kept, Replay};
+pub use replay::{LogSuffix, Replay};
+pub use retention::{Position, RetainedSnapshots};
 pub use segment::{
-    Found, MAX_SEGMENT_BYTES, SEGMENT_HEADER, SEGMENT_VERSION, Scan, check_header, header, is_blank, number,
-    path, scan, seed,
+    MAX_SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_VERSION, Scan, ScannedRecord, check_header, header,
+    is_blank, number, path, scan, seed,
 };
-pub use spare::{DRAFT, Spare, make};
+pub use spare::{SpareSegment, TEMP_SEGMENT_NAME, preallocate};

@@ -1,7 +1,7 @@
 //! The open watches of this member: what the keyspace's registry says, as effects.
 
 use crate::effect::Effect;
-use berth_store::{Applied, Key, Registered, Store, WatchId, Watches};
+use berth_store::{Applied, Key, RegisterOutcome, Store, WatchId, Watches};
 
 /// Where answers stand in the log.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ impl WatchTable {
             since,
         } = request;
         let registered = self.open.register(id, key, recursive, stream, since, store);
-        if !matches!(registered, Registered::Cleared { .. }) {
+        if !matches!(registered, RegisterOutcome::Cleared { .. }) {
             effects.push(Effect::WatchOpened {
                 watch: id,
                 index: store.index(),
@@ -57,7 +57,7 @@ impl WatchTable {
     }
 
     pub(crate) fn notify(&mut self, applied: &Applied, effects: &mut Vec<Effect>) {
-        let notices = self.open.hear(applied);
+        let notices = self.open.dispatch(applied);
         effects.extend(notices.into_iter().map(|notice| Effect::Notify {
             watch: notice.watch,
             event: notice.event,
@@ -66,16 +66,22 @@ impl WatchTable {
     }
 
     /// After the state jumped ahead (`seen` was its index before): what each watch missed, or that it cannot be known.
-    pub(crate) fn jump(&mut self, seen: u64, store: &Store, effects: &mut Vec<Effect>) {
-        for (id, outcome) in self.open.catch_up(seen, store) {
+    pub(crate) fn catch_up(&mut self, previous_index: u64, store: &Store, effects: &mut Vec<Effect>) {
+        for (id, outcome) in self.open.catch_up(previous_index, store) {
             self.push_events(id, outcome, store, effects);
         }
     }
 
-    fn push_events(&self, id: WatchId, registered: Registered, store: &Store, effects: &mut Vec<Effect>) {
+    fn push_events(
+        &self,
+        id: WatchId,
+        registered: RegisterOutcome,
+        store: &Store,
+        effects: &mut Vec<Effect>,
+    ) {
         match registered {
-            Registered::Waiting => {}
-            Registered::Now(events) => {
+            RegisterOutcome::Waiting => {}
+            RegisterOutcome::FromHistory(events) => {
                 let last = !self.open.is_open(id);
                 effects.extend(events.into_iter().map(|event| Effect::Notify {
                     watch: id,
@@ -83,11 +89,11 @@ impl WatchTable {
                     last,
                 }));
             }
-            Registered::Cleared { oldest, asked } => {
+            RegisterOutcome::Cleared { oldest, requested } => {
                 effects.push(Effect::WatchCleared {
                     watch: id,
                     oldest,
-                    asked,
+                    requested,
                     index: store.index(),
                 });
             }
@@ -102,7 +108,7 @@ mod tests {
     use berth_store::{Key, Store, WatchId};
 
     #[test]
-    fn a_watch_opens_at_the_present_and_is_told_so() {
+    fn opening_a_watch_reports_the_current_index() {
         let (mut table, store, mut effects) = (WatchTable::default(), Store::new(), Vec::new());
         let request = WatchRequest {
             id: WatchId(1),
@@ -124,7 +130,7 @@ mod tests {
             panic!("{effects:?}");
         };
         assert_eq!(*index, store.index());
-        table.jump(store.index(), &store, &mut effects);
+        table.catch_up(store.index(), &store, &mut effects);
         assert_eq!(effects.len(), 1);
     }
 }

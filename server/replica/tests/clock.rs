@@ -2,7 +2,7 @@
 //! knows no wall clock, so setting one can change nothing; its own clock may begin anywhere, and that of a follower may leap.
 
 use berth_replica::{
-    Effect, Input, LeaseQuestion, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role,
+    Effect, Input, LeaseQuery, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role,
 };
 use berth_store::{Caller, Key, Kind, Put, V3Command, V3Write, WatchId};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +12,7 @@ const MEMBERS: u64 = 3;
 const RUN_MS: u64 = 60_000;
 const TICK_MS: u64 = 100;
 /// An expiry is proposed at the first tick at which its key is due.
-const LATEST_MS: u64 = 2 * TICK_MS;
+const MAX_EXPIRY_DELAY_MS: u64 = 2 * TICK_MS;
 const HOUR_MS: u64 = 3_600_000;
 /// A lease of v3, and the ticks that it lives.
 const LEASE: i64 = 7;
@@ -21,7 +21,7 @@ const LEASE_TICKS: u64 = 20;
 struct Machine {
     replica: Replica,
     /// What its clock shows beside the time since the beginning.
-    ahead: u64,
+    clock_offset: u64,
     /// Index, action and key of all events, with the true time.
     events: Vec<(u64, &'static str, String, u64)>,
     /// For each read of a lease of v3 that was answered: whether the lease was there.
@@ -30,13 +30,13 @@ struct Machine {
 
 struct Cluster {
     machines: BTreeMap<u64, Machine>,
-    wire: VecDeque<Message>,
+    in_flight: VecDeque<Message>,
     true_ms: u64,
     requests: u64,
 }
 
 impl Cluster {
-    fn new(seed: u64, ahead: impl Fn(u64) -> u64) -> Cluster {
+    fn new(seed: u64, clock_offset: impl Fn(u64) -> u64) -> Cluster {
         let voters: Vec<u64> = (1..=MEMBERS).collect();
         let machine = |id: u64| Machine {
             replica: Replica::new(
@@ -50,13 +50,13 @@ impl Cluster {
                 Recovered::default(),
             )
             .expect("a sound start"),
-            ahead: ahead(id),
+            clock_offset: clock_offset(id),
             events: Vec::new(),
             renewals: Vec::new(),
         };
         let mut cluster = Cluster {
             machines: voters.iter().map(|id| (*id, machine(*id))).collect(),
-            wire: VecDeque::new(),
+            in_flight: VecDeque::new(),
             true_ms: 0,
             requests: 0,
         };
@@ -78,14 +78,14 @@ impl Cluster {
         let Some(machine) = self.machines.get_mut(&id) else {
             return;
         };
-        let now = self.true_ms + machine.ahead;
+        let now = self.true_ms + machine.clock_offset;
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             for effect in machine.replica.step(input, now) {
                 if let Effect::Send(message) = effect {
-                    self.wire.push_back(message);
+                    self.in_flight.push_back(message);
                 } else if let Effect::Persist(persist) = effect {
-                    self.wire.extend(persist.after);
+                    self.in_flight.extend(persist.send_after);
                     inputs.push_back(Input::Persisted {
                         number: persist.number,
                     });
@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     fn deliver(&mut self) {
-        while let Some(message) = self.wire.pop_front() {
+        while let Some(message) = self.in_flight.pop_front() {
             self.step(message.to, Input::Message(message));
         }
     }
@@ -151,35 +151,35 @@ impl Cluster {
 #[derive(Clone, Copy, PartialEq)]
 enum Clocks {
     /// All show the true time.
-    True,
+    Accurate,
     /// Each begins anywhere, and those of followers leap ahead by hours again and again.
-    Wild,
+    Skewed,
 }
 
 /// A run with writes and changes of the leader, the same for the same seed. Gives the members, and when each key was written
 /// with how many milliseconds to live.
 fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
     let mut random = fastrand::Rng::with_seed(seed);
-    let begins: Vec<u64> = (0..=MEMBERS).map(|_| random.u64(..1 << 44)).collect();
+    let offsets: Vec<u64> = (0..=MEMBERS).map(|_| random.u64(..1 << 44)).collect();
     let mut cluster = Cluster::new(seed, |id| match (clocks, usize::try_from(id)) {
-        (Clocks::Wild, Ok(id)) => begins[id],
-        (Clocks::Wild | Clocks::True, _) => 0,
+        (Clocks::Skewed, Ok(id)) => offsets[id],
+        (Clocks::Skewed | Clocks::Accurate, _) => 0,
     });
     let mut written = BTreeMap::new();
     while cluster.true_ms < RUN_MS {
         let leader = cluster.await_leader();
-        let (what, which, hours) = (random.u64(..20), 1 + random.u64(..MEMBERS), 1 + random.u64(..100));
-        match what {
+        let (action, target, hours) = (random.u64(..20), 1 + random.u64(..MEMBERS), 1 + random.u64(..100));
+        match action {
             0..4 => {
                 let key = format!("/k{}", written.len());
                 let ttl = 1 + random.u64(..10);
                 written.insert(key.clone(), (cluster.true_ms, ttl * 1_000));
                 cluster.put(leader, &key, ttl);
             }
-            4 => cluster.step(leader, Input::TransferLeader { to: Some(which) }),
-            5..8 if which != leader && clocks == Clocks::Wild => {
-                if let Some(machine) = cluster.machines.get_mut(&which) {
-                    machine.ahead += hours * HOUR_MS;
+            4 => cluster.step(leader, Input::TransferLeader { to: Some(target) }),
+            5..8 if target != leader && clocks == Clocks::Skewed => {
+                if let Some(machine) = cluster.machines.get_mut(&target) {
+                    machine.clock_offset += hours * HOUR_MS;
                 }
             }
             _ => {}
@@ -190,21 +190,21 @@ fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
 }
 
 #[test]
-fn no_clock_but_the_passing_of_time_at_the_leader_counts() {
+fn expiry_depends_only_on_elapsed_time_at_the_leader() {
     let mut expired = 0;
     for seed in 0..30 {
-        let (calm, written) = run(seed, Clocks::True);
-        let (wild, _) = run(seed, Clocks::Wild);
+        let (accurate, written) = run(seed, Clocks::Accurate);
+        let (skewed, _) = run(seed, Clocks::Skewed);
         for id in 1..=MEMBERS {
-            let (calm, wild) = (&calm.machines[&id], &wild.machines[&id]);
-            assert_eq!(calm.events, wild.events, "seed {seed}, member {id}");
-            assert_eq!(calm.replica.store().digest(), wild.replica.store().digest());
-            for (index, _, key, at) in wild.events.iter().filter(|event| event.1 == "expire") {
-                let (from, life) = written[key];
+            let (accurate, skewed) = (&accurate.machines[&id], &skewed.machines[&id]);
+            assert_eq!(accurate.events, skewed.events, "seed {seed}, member {id}");
+            assert_eq!(accurate.replica.store().digest(), skewed.replica.store().digest());
+            for (index, _, key, at) in skewed.events.iter().filter(|event| event.1 == "expire") {
+                let (from, ttl_ms) = written[key];
                 assert!(
-                    *at >= from + life,
+                    *at >= from + ttl_ms,
                     "seed {seed}: member {id} expired {key} with index {index} {} ms early",
-                    from + life - at
+                    from + ttl_ms - at
                 );
                 expired += 1;
             }
@@ -214,7 +214,7 @@ fn no_clock_but_the_passing_of_time_at_the_leader_counts() {
 }
 
 #[test]
-fn under_one_leader_keys_expire_in_time() {
+fn keys_expire_on_time_under_a_stable_leader() {
     let mut cluster = Cluster::new(1, |id| id << 40);
     let leader = cluster.await_leader();
     let mut random = fastrand::Rng::with_seed(7);
@@ -229,38 +229,38 @@ fn under_one_leader_keys_expire_in_time() {
         cluster.tick();
     }
     for machine in cluster.machines.values() {
-        let gone = machine.events.iter().filter(|event| event.1 == "expire");
-        let late: Vec<u64> = gone.map(|(_, _, key, at)| at - written[key]).collect();
+        let expired = machine.events.iter().filter(|event| event.1 == "expire");
+        let late: Vec<u64> = expired.map(|(_, _, key, at)| at - written[key]).collect();
         assert_eq!(late.len(), 200);
-        assert!(late.iter().all(|late| *late <= LATEST_MS), "{late:?}");
+        assert!(late.iter().all(|late| *late <= MAX_EXPIRY_DELAY_MS), "{late:?}");
     }
 }
 
 /// The test above measures something: a leader's clock is what the others follow.
 #[test]
-fn time_stands_still_with_the_clock_of_the_leader() {
+fn keys_do_not_expire_while_the_leader_clock_is_frozen() {
     let mut cluster = Cluster::new(2, |id| id << 30);
     let leader = cluster.await_leader();
     cluster.put(leader, "/k", 5);
-    let gone = |cluster: &Cluster| {
+    let expired = |cluster: &Cluster| {
         let events = cluster.machines.values().map(|machine| &machine.events);
         events.flatten().filter(|event| event.1 == "expire").count()
     };
     for _ in 0..200 {
         if let Some(machine) = cluster.machines.get_mut(&leader) {
-            machine.ahead -= TICK_MS;
+            machine.clock_offset -= TICK_MS;
         }
         cluster.tick();
     }
-    assert_eq!((gone(&cluster), cluster.leader()), (0, Some(leader)));
+    assert_eq!((expired(&cluster), cluster.leader()), (0, Some(leader)));
     for _ in 0..49 {
         cluster.tick();
     }
-    assert_eq!(gone(&cluster), 0);
+    assert_eq!(expired(&cluster), 0);
     for _ in 0..3 {
         cluster.tick();
     }
-    assert_eq!(gone(&cluster), 3, "at each of the members");
+    assert_eq!(expired(&cluster), 3, "at each of the members");
 }
 
 /// As where the disk of the leader is full: nobody can renew a key, and none may go for that.
@@ -269,7 +269,7 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     let mut cluster = Cluster::new(3, |id| id << 30);
     let leader = cluster.await_leader();
     cluster.put(leader, "/k", 5);
-    let gone = |cluster: &Cluster| {
+    let expired = |cluster: &Cluster| {
         let events = cluster.machines.values().map(|machine| &machine.events);
         events.flatten().filter(|event| event.1 == "expire").count()
     };
@@ -277,18 +277,18 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     ticks(&mut cluster, 20);
     cluster.step(leader, Input::Renewals { possible: false });
     ticks(&mut cluster, 1_000);
-    assert_eq!((gone(&cluster), cluster.leader()), (0, Some(leader)));
-    assert!(cluster.machines[&leader].replica.held_time().is_some());
+    assert_eq!((expired(&cluster), cluster.leader()), (0, Some(leader)));
+    assert!(cluster.machines[&leader].replica.paused_cluster_time().is_some());
     cluster.step(leader, Input::Renewals { possible: true });
     // What was left of its life, and no more.
     ticks(&mut cluster, 29);
-    assert_eq!(gone(&cluster), 0);
+    assert_eq!(expired(&cluster), 0);
     ticks(&mut cluster, 3);
-    assert_eq!(gone(&cluster), 3, "at each of the members");
+    assert_eq!(expired(&cluster), 3, "at each of the members");
 }
 
 /// For how long a key of five seconds outlives a leader that dies three seconds after the write, without the election.
-fn left_after_the_leaders_death(seed: u64, prepare: impl Fn(&mut Cluster)) -> u64 {
+fn remaining_ttl_after_failover(seed: u64, prepare: impl Fn(&mut Cluster)) -> u64 {
     let mut cluster = Cluster::new(seed, |id| id << 30);
     let leader = cluster.await_leader();
     cluster.put(leader, "/k", 5);
@@ -305,19 +305,19 @@ fn left_after_the_leaders_death(seed: u64, prepare: impl Fn(&mut Cluster)) -> u6
 }
 
 #[test]
-fn a_new_leader_counts_the_time_for_which_it_heard_the_old_one() {
+fn new_leader_counts_time_elapsed_under_the_old_leader() {
     for seed in 0..20 {
-        let left = left_after_the_leaders_death(seed, |_| {});
+        let left = remaining_ttl_after_failover(seed, |_| {});
         assert!((2_000..=2_400).contains(&left), "seed {seed}: {left} ms");
     }
 }
 
 #[test]
-fn a_new_leader_does_not_count_the_time_in_which_nobody_could_renew() {
-    let left = left_after_the_leaders_death(1, |cluster| {
+fn new_leader_does_not_count_time_when_renewals_were_impossible() {
+    let left = remaining_ttl_after_failover(1, |cluster| {
         (1..=MEMBERS).for_each(|id| cluster.step(id, Input::Renewals { possible: false }));
     });
-    assert!((5_000..=5_000 + LATEST_MS).contains(&left), "{left} ms");
+    assert!((5_000..=5_000 + MAX_EXPIRY_DELAY_MS).contains(&left), "{left} ms");
 }
 
 impl Cluster {
@@ -347,28 +347,28 @@ impl Cluster {
 
     fn renew(&mut self, at: u64) {
         self.requests += 1;
-        let (id, question) = (
+        let (id, query) = (
             RequestId(self.requests),
-            LeaseQuestion {
+            LeaseQuery {
                 lease: LEASE,
                 renews: true,
             },
         );
-        self.step(at, Input::LeaseRead { id, question });
+        self.step(at, Input::LeaseRead { id, query });
     }
 
     /// Ticks until the lease has ended.
-    fn outlive_lease(&mut self, at: u64) -> u64 {
-        let ended = (1..100).find(|_| {
+    fn ticks_until_lease_expires(&mut self, at: u64) -> u64 {
+        let ticks = (1..100).find(|_| {
             self.tick();
             self.machines[&at].replica.store().v3().lease(LEASE).is_none()
         });
-        ended.expect("the lease ends")
+        ticks.expect("the lease ends")
     }
 }
 
 #[test]
-fn a_lease_of_v3_lives_its_whole_time_after_a_renewal_that_is_in_no_log() {
+fn v3_lease_renewal_resets_the_ttl_without_a_log_entry() {
     let (mut cluster, leader, follower) = Cluster::with_lease();
     let last = cluster.machines[&leader].replica.status().last;
     (0..LEASE_TICKS).for_each(|_| cluster.tick());
@@ -376,22 +376,22 @@ fn a_lease_of_v3_lives_its_whole_time_after_a_renewal_that_is_in_no_log() {
     cluster.deliver();
     assert_eq!(cluster.machines[&follower].renewals, [true]);
     assert_eq!(cluster.machines[&leader].replica.status().last, last);
-    assert_eq!(cluster.outlive_lease(follower), LEASE_TICKS + 1);
+    assert_eq!(cluster.ticks_until_lease_expires(follower), LEASE_TICKS + 1);
 }
 
 #[test]
-fn a_lease_whose_end_is_proposed_is_not_called_renewed() {
+fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
     let (mut cluster, leader, follower) = Cluster::with_lease();
     (0..LEASE_TICKS).for_each(|_| cluster.tick());
     cluster.true_ms += TICK_MS;
     cluster.step(leader, Input::Tick);
     // The entry is slow; heartbeats, which confirm a round, are not.
-    let slow = std::mem::take(&mut cluster.wire);
+    let slow = std::mem::take(&mut cluster.in_flight);
     assert!(slow.iter().any(|message| !message.entries.is_empty()));
     cluster.renew(follower);
     cluster.renew(leader);
     cluster.deliver();
-    cluster.wire = slow;
+    cluster.in_flight = slow;
     cluster.deliver();
     assert_eq!(
         [leader, follower].map(|at| cluster.machines[&at].renewals.clone()),
@@ -401,8 +401,8 @@ fn a_lease_whose_end_is_proposed_is_not_called_renewed() {
 
 /// etcd-io/etcd#15247.
 #[test]
-fn time_in_which_the_leader_stood_still_does_not_count_against_a_lease() {
+fn leader_stall_does_not_expire_a_lease() {
     let (mut cluster, leader, _) = Cluster::with_lease();
     cluster.true_ms += HOUR_MS;
-    assert_eq!(cluster.outlive_lease(leader), LEASE_TICKS);
+    assert_eq!(cluster.ticks_until_lease_expires(leader), LEASE_TICKS);
 }

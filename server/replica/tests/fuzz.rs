@@ -19,7 +19,7 @@ use raft::eraftpb::{ConfState, Snapshot, SnapshotMetadata};
 const VOTERS: [u64; 3] = [1, 2, 3];
 
 /// A cluster is made anew after so many strange messages: states grow odd, but not for ever.
-const LIFE: u64 = 200;
+const ROUNDS_PER_CLUSTER: u64 = 200;
 
 fn member(id: u64, incarnation: u64) -> Replica {
     let config = ReplicaConfig {
@@ -42,8 +42,8 @@ struct Cluster {
     now: u64,
     sent: Vec<Message>,
     /// Members that said they cannot go on.
-    ended: u64,
-    lives: u64,
+    fatal_errors: u64,
+    incarnations: u64,
 }
 
 impl Cluster {
@@ -52,18 +52,18 @@ impl Cluster {
             members: VOTERS.iter().map(|id| member(*id, *id)).collect(),
             now: 0,
             sent: Vec::new(),
-            ended: 0,
-            lives: 3,
+            fatal_errors: 0,
+            incarnations: 3,
         }
     }
 
-    fn place(id: u64) -> usize {
+    fn index_of(id: u64) -> usize {
         usize::try_from(id - 1).unwrap()
     }
 
-    fn renew(&mut self, at: usize) {
-        self.lives += 1;
-        self.members[at] = member(VOTERS[at], self.lives);
+    fn recreate(&mut self, at: usize) {
+        self.incarnations += 1;
+        self.members[at] = member(VOTERS[at], self.incarnations);
     }
 
     /// One input to one member; gives the messages it sends. What it asks its disk for is done at once.
@@ -74,7 +74,7 @@ impl Cluster {
             for effect in self.members[at].step(input, self.now) {
                 match effect {
                     Effect::Persist(persist) => {
-                        out.extend(persist.after);
+                        out.extend(persist.send_after);
                         let number = persist.number;
                         inputs.push(Input::Persisted { number });
                     }
@@ -84,25 +84,25 @@ impl Cluster {
                         inputs.push(Input::SnapshotSent { to, index, delivered });
                         out.push(message);
                     }
-                    Effect::TakeSnapshot { mark, .. } => {
+                    Effect::TakeSnapshot { meta: mark, .. } => {
                         inputs.push(Input::SnapshotSaved { index: mark.index });
                     }
                     Effect::Fatal(_) => {
-                        self.ended += 1;
-                        self.renew(at);
+                        self.fatal_errors += 1;
+                        self.recreate(at);
                         return Vec::new();
                     }
                     Effect::Reply(_)
                     | Effect::ReadReady { .. }
                     | Effect::LeaseReady { .. }
-                    | Effect::Retired(_)
+                    | Effect::PreCompactionKeyspace(_)
                     | Effect::ReadFailed { .. }
                     | Effect::WatchOpened { .. }
                     | Effect::Notify { .. }
                     | Effect::WatchCleared { .. }
                     | Effect::Compact { .. }
                     | Effect::ChangeReply(_)
-                    | Effect::RosterChanged
+                    | Effect::MembershipChanged
                     | Effect::NotifyRemoved { .. }
                     | Effect::Removed
                     | Effect::LeaderChanged { .. } => {}
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// An election, writes and reads through each member.
-    fn work(&mut self) {
+    fn run_workload(&mut self) {
         for round in 0..60 {
             self.tick();
             let path = Key::parse(format!("/k/{}", round % 7)).unwrap();
@@ -145,7 +145,7 @@ impl Cluster {
                 });
             }
             let command = kind.into();
-            let at = Cluster::place(1 + round % 3);
+            let at = Cluster::index_of(1 + round % 3);
             let id = RequestId(round);
             let messages = self.input(at, Input::Propose { id, command });
             self.run(messages);
@@ -157,7 +157,7 @@ impl Cluster {
 }
 
 fn member_of(to: u64) -> Option<usize> {
-    (1..=3).contains(&to).then(|| Cluster::place(to))
+    (1..=3).contains(&to).then(|| Cluster::index_of(to))
 }
 
 fn deliver(message: Message) -> Input {
@@ -170,10 +170,10 @@ fn deliver(message: Message) -> Input {
 }
 
 /// Real messages of every kind that members send.
-fn honest() -> Vec<Message> {
+fn valid_messages() -> Vec<Message> {
     let mut cluster = Cluster::new();
-    cluster.work();
-    assert_eq!(cluster.ended, 0);
+    cluster.run_workload();
+    assert_eq!(cluster.fatal_errors, 0);
     let mut messages = cluster.sent;
     // Those with content are worth more than the heartbeats.
     messages.sort_by_key(|message| (message.msg_type, message.entries.len(), message.index));
@@ -223,7 +223,7 @@ fn some_bytes(noise: &mut Noise, bound: usize) -> Vec<u8> {
 }
 
 /// Changes one field in a way that a confused or hostile member might.
-fn distort(noise: &mut Noise, message: &mut Message, others: &[Message]) {
+fn mutate_message(noise: &mut Noise, message: &mut Message, others: &[Message]) {
     match noise.below(17) {
         0 => message.term = near(noise, message.term),
         1 => message.index = near(noise, message.index),
@@ -244,11 +244,11 @@ fn distort(noise: &mut Noise, message: &mut Message, others: &[Message]) {
             message.snapshot = Some(snapshot_at(voters, noise.next() % 60, noise.next() % 6));
         }
         15 => message.priority = i64::from(noise.byte()),
-        _ => distort_entry(noise, message),
+        _ => mutate_entry(noise, message),
     }
 }
 
-fn distort_entry(noise: &mut Noise, message: &mut Message) {
+fn mutate_entry(noise: &mut Noise, message: &mut Message) {
     if message.entries.is_empty() {
         message.entries.push(Entry::default());
     }
@@ -264,11 +264,11 @@ fn distort_entry(noise: &mut Noise, message: &mut Message) {
 }
 
 /// Mostly to and from members, of a term and a place in the log that count: others are dropped at the first look.
-fn address(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
+fn make_plausible(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
     if noise.once_in(50) {
         (message.from, message.to) = (noise.edge(), noise.edge());
     } else if noise.once_in(2) {
-        let leads = |id: &&u64| cluster.members[Cluster::place(**id)].status().role == Role::Leader;
+        let leads = |id: &&u64| cluster.members[Cluster::index_of(**id)].status().role == Role::Leader;
         let leader = VOTERS.iter().find(leads).filter(|_| noise.once_in(2));
         message.to = *leader.unwrap_or(noise.pick(&VOTERS));
         message.from = 1 + (message.to + noise.next() % 2) % 3;
@@ -288,24 +288,24 @@ fn address(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
 }
 
 #[test]
-fn no_distorted_message_makes_a_member_panic() {
-    let honest = honest();
+fn mutated_messages_never_cause_a_panic() {
+    let valid_messages = valid_messages();
     let mut noise = Noise::new("distorted messages");
     let mut cluster = Cluster::new();
-    let (mut answered, mut led, mut ended) = (0_u64, 0_u64, 0);
+    let (mut responses, mut to_leaders, mut fatal_errors) = (0_u64, 0_u64, 0);
     for round in 0..rounds(ROUNDS) {
-        let mut message = noise.pick(&honest).clone();
+        let mut message = noise.pick(&valid_messages).clone();
         for _ in 0..noise.below(4) {
-            distort(&mut noise, &mut message, &honest);
+            mutate_message(&mut noise, &mut message, &valid_messages);
         }
-        address(&mut noise, &mut message, &cluster);
+        make_plausible(&mut noise, &mut message, &cluster);
         let bytes = encode_message(&message);
         let _naming = Naming { round, input: &bytes };
         assert_eq!(decode_message(&bytes).unwrap(), message);
         let at = member_of(message.to).unwrap_or(0);
-        led += u64::from(cluster.members[at].status().role == Role::Leader);
+        to_leaders += u64::from(cluster.members[at].status().role == Role::Leader);
         let messages = cluster.input(at, deliver(message));
-        answered += messages.len() as u64;
+        responses += messages.len() as u64;
         if noise.once_in(8) {
             // Some of what members answer reaches the others, and time goes on.
             cluster.run(messages);
@@ -314,18 +314,18 @@ fn no_distorted_message_makes_a_member_panic() {
             cluster.tick();
         }
         cluster.sent.clear();
-        if round % LIFE == 0 {
-            ended += cluster.ended;
+        if round % ROUNDS_PER_CLUSTER == 0 {
+            fatal_errors += cluster.fatal_errors;
             cluster = Cluster::new();
-            cluster.work();
+            cluster.run_workload();
         }
     }
-    println!("{answered} answers, {led} messages to leaders, {ended} members ended");
-    assert!(answered > rounds(ROUNDS) / 50 && led > rounds(ROUNDS) / 50);
+    println!("{responses} answers, {to_leaders} messages to leaders, {fatal_errors} members ended");
+    assert!(responses > rounds(ROUNDS) / 50 && to_leaders > rounds(ROUNDS) / 50);
 }
 
 #[test]
-fn kept_messages_still_decode() {
+fn corpus_messages_still_decode() {
     let mut cluster = Cluster::new();
     for (name, bytes) in corpus("message") {
         let decoded = decode_message(&bytes);
@@ -339,19 +339,19 @@ fn kept_messages_still_decode() {
 }
 
 #[test]
-fn no_bytes_make_a_decoder_or_a_member_panic() {
-    let honest = honest();
-    let mut seeds: Vec<Vec<u8>> = honest.iter().map(encode_message).collect();
-    let entries = honest.iter().flat_map(|message| &message.entries);
+fn arbitrary_bytes_never_panic_a_decoder_or_a_member() {
+    let valid_messages = valid_messages();
+    let mut seeds: Vec<Vec<u8>> = valid_messages.iter().map(encode_message).collect();
+    let entries = valid_messages.iter().flat_map(|message| &message.entries);
     seeds.extend(entries.map(encode_entry));
-    let words: &[&[u8]] = &[
+    let tokens: &[&[u8]] = &[
         b"\x08\x03",
         b"\x3a\x00",
         b"\xff\xff\xff\xff\x0f",
         b"\x4a\x00",
         b"\x12\x04",
     ];
-    let mut inputs = Mutator::new("message", seeds, words, 4 << 10);
+    let mut inputs = Mutator::new("message", seeds, tokens, 4 << 10);
     let mut cluster = Cluster::new();
     let mut stepped = 0_u64;
     for round in 0..rounds(ROUNDS) {
@@ -366,17 +366,17 @@ fn no_bytes_make_a_decoder_or_a_member_panic() {
         stepped += 1;
         let at = member_of(message.to).unwrap_or(0);
         cluster.input(at, deliver(message));
-        if round % LIFE == 0 {
-            cluster.renew(inputs.noise.below(3));
-            cluster.work();
+        if round % ROUNDS_PER_CLUSTER == 0 {
+            cluster.recreate(inputs.noise.below(3));
+            cluster.run_workload();
         }
     }
-    println!("{stepped} decoded, {} members ended", cluster.ended);
+    println!("{stepped} decoded, {} members ended", cluster.fatal_errors);
     assert!(stepped > rounds(ROUNDS) / 10, "only {stepped} decoded");
 }
 
 #[test]
-fn sizes_of_entries_and_messages_have_limits() {
+fn entry_and_message_size_limits_are_enforced() {
     let entry = |bytes: usize| {
         encode_entry(&Entry {
             data: vec![7; bytes].into(),
@@ -392,12 +392,12 @@ fn sizes_of_entries_and_messages_have_limits() {
     // What stands around the bytes is as long as at the limit.
     let largest_entry = 2 * MAX_ENTRY_BYTES - 64 - entry(MAX_ENTRY_BYTES - 64).len();
     let largest_message = 2 * MAX_MESSAGE_BYTES - 64 - message(MAX_MESSAGE_BYTES - 64).len();
-    for (more, taken) in [(-1, true), (0, true), (1, false)] {
-        let bytes = entry(largest_entry.saturating_add_signed(more));
-        assert_eq!(bytes.len(), MAX_ENTRY_BYTES.saturating_add_signed(more));
-        assert_eq!(decode_entry(&bytes).is_ok(), taken, "entry {more}");
-        let bytes = message(largest_message.saturating_add_signed(more));
-        assert_eq!(bytes.len(), MAX_MESSAGE_BYTES.saturating_add_signed(more));
-        assert_eq!(decode_message(&bytes).is_ok(), taken, "message {more}");
+    for (delta, accepted) in [(-1, true), (0, true), (1, false)] {
+        let bytes = entry(largest_entry.saturating_add_signed(delta));
+        assert_eq!(bytes.len(), MAX_ENTRY_BYTES.saturating_add_signed(delta));
+        assert_eq!(decode_entry(&bytes).is_ok(), accepted, "entry {delta}");
+        let bytes = message(largest_message.saturating_add_signed(delta));
+        assert_eq!(bytes.len(), MAX_MESSAGE_BYTES.saturating_add_signed(delta));
+        assert_eq!(decode_message(&bytes).is_ok(), accepted, "message {delta}");
     }
 }

@@ -29,12 +29,12 @@ impl Members {
             now: 0,
             down: BTreeSet::new(),
         };
-        members.pass(4_000);
+        members.advance(4_000);
         let leader = members.leader().expect("a leader");
         (members, leader)
     }
 
-    fn give(&mut self, id: u64, input: Input) {
+    fn step(&mut self, id: u64, input: Input) {
         let mut waiting = VecDeque::from([(id, Some(input))]);
         while let Some((id, input)) = waiting.pop_front() {
             if self.down.contains(&id) {
@@ -52,7 +52,7 @@ impl Members {
                 } else if let Effect::Persist(persist) = effect {
                     let number = persist.number;
                     waiting.push_back((id, Some(Input::Persisted { number })));
-                    let after = persist.after.into_iter();
+                    let after = persist.send_after.into_iter();
                     waiting.extend(after.map(|message| (message.to, Some(Input::Message(message)))));
                 }
             }
@@ -60,16 +60,16 @@ impl Members {
     }
 
     /// Time goes by: ticks, and what the members asked to be woken for.
-    fn pass(&mut self, millis: Millis) {
+    fn advance(&mut self, millis: Millis) {
         for _ in 0..millis {
             self.now += 1;
             for id in 1..=3 {
                 let at = usize::try_from(id - 1).expect("a small number");
                 if self.now.is_multiple_of(Limits::default().tick_ms) {
-                    self.give(id, Input::Tick);
-                } else if self.replicas[at].wakes_at().is_some_and(|due| due <= self.now) {
+                    self.step(id, Input::Tick);
+                } else if self.replicas[at].next_wakeup().is_some_and(|due| due <= self.now) {
                     // Any input would do; this one says nothing.
-                    self.give(id, Input::Gone { peer: 0 });
+                    self.step(id, Input::PeerDown { peer: 0 });
                 }
             }
         }
@@ -95,37 +95,37 @@ impl Members {
 }
 
 #[test]
-fn a_leader_that_is_gone_is_replaced_at_once() {
+fn dead_leader_is_replaced_immediately() {
     let (mut members, leader) = Members::elected();
     members.down.insert(leader);
     for id in (1..=3).filter(|id| *id != leader) {
-        members.give(id, Input::Gone { peer: leader });
+        members.step(id, Input::PeerDown { peer: leader });
     }
-    members.pass(150);
+    members.advance(150);
     assert!(members.leader().is_some_and(|next| next != leader));
 }
 
 #[test]
-fn a_silent_leader_is_waited_for() {
+fn unresponsive_leader_is_replaced_only_after_the_election_timeout() {
     let (mut members, leader) = Members::elected();
     members.down.insert(leader);
-    members.pass(800);
+    members.advance(800);
     assert_eq!(members.leader(), None);
-    members.pass(3_000);
+    members.advance(3_000);
     assert!(members.leader().is_some());
 }
 
 #[test]
-fn a_living_leader_that_one_member_takes_for_gone_stays() {
+fn live_leader_survives_a_false_down_report_from_one_member() {
     let (mut members, leader) = Members::elected();
     let terms = members.terms();
     for _ in 0..20 {
         for id in (1..=3).filter(|id| *id != leader) {
-            members.give(id, Input::Gone { peer: leader });
-            members.pass(130);
+            members.step(id, Input::PeerDown { peer: leader });
+            members.advance(130);
         }
     }
-    members.pass(2_000);
+    members.advance(2_000);
     assert_eq!((members.leader(), members.terms()), (Some(leader), terms));
     assert!(
         members
@@ -136,22 +136,22 @@ fn a_living_leader_that_one_member_takes_for_gone_stays() {
 }
 
 #[test]
-fn only_the_end_of_the_leader_matters() {
+fn peer_down_is_ignored_unless_the_peer_is_the_leader() {
     let (mut members, leader) = Members::elected();
     let follower = leader % 3 + 1;
     let other = follower % 3 + 1;
-    members.give(follower, Input::Gone { peer: other });
-    members.give(leader, Input::Gone { peer: other });
-    members.give(other, Input::Gone { peer: 0 });
+    members.step(follower, Input::PeerDown { peer: other });
+    members.step(leader, Input::PeerDown { peer: other });
+    members.step(other, Input::PeerDown { peer: 0 });
     let quiet = members.replicas.iter().all(|replica| {
         let status = replica.status();
-        status.leader == leader && replica.wakes_at().is_none()
+        status.leader == leader && replica.next_wakeup().is_none()
     });
     assert!(quiet);
 }
 
 #[test]
-fn a_write_that_was_taken_before_the_news_is_not_refused() {
+fn write_queued_before_the_leader_down_report_is_not_rejected() {
     let (mut members, leader) = Members::elected();
     let at = usize::try_from(leader % 3).expect("a small number");
     let follower = &mut members.replicas[at];
@@ -161,9 +161,9 @@ fn a_write_that_was_taken_before_the_news_is_not_refused() {
         command: Kind::Set(put).into(),
     };
     follower.queue(write, members.now);
-    follower.queue(Input::Gone { peer: leader }, members.now);
+    follower.queue(Input::PeerDown { peer: leader }, members.now);
     let effects = follower.flush(members.now);
     // It leaves for the old leader; the driver knows that it does not arrive, and gives it back.
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Reply(_))));
-    assert_eq!(follower.waiting(), 1);
+    assert_eq!(follower.pending_requests(), 1);
 }

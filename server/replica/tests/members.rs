@@ -1,8 +1,8 @@
 //! Changes of the membership asked of a replica: what it answers, when, and how often.
 
 use berth_replica::{
-    Change, ChangeError, Effect, Input, Limits, Member, Persist, Recovered, Replica, ReplicaConfig,
-    ReplyError, RequestId, Role, Roster, SnapshotMark,
+    Change, ChangeError, Effect, Input, Limits, Member, Membership, Persist, Recovered, Replica,
+    ReplicaConfig, ReplyError, RequestId, Role, SnapshotMeta,
 };
 use berth_store::{Key, Kind, Put, Store, Transaction};
 
@@ -46,18 +46,18 @@ fn change(id: u64, change: Change) -> Input {
     }
 }
 
-fn answers(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
-    let answer = |effect: &Effect| {
+fn change_replies(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
+    let to_reply = |effect: &Effect| {
         if let Effect::ChangeReply(reply) = effect {
             return Some((reply.id.0, reply.outcome.clone()));
         }
         None
     };
-    effects.iter().filter_map(answer).collect()
+    effects.iter().filter_map(to_reply).collect()
 }
 
 /// The only member of a cluster, which leads.
-fn alone() -> Replica {
+fn single_member_leader() -> Replica {
     let mut replica = replica(1, &[1], Recovered::default());
     step(&mut replica, Input::Tick);
     assert_eq!(replica.status().role, Role::Leader);
@@ -65,12 +65,12 @@ fn alone() -> Replica {
 }
 
 #[test]
-fn a_change_is_answered_once_and_only_when_it_is_applied() {
-    let mut leader = alone();
-    let early = leader.step(change(1, Change::AddLearner(Member::bare(2))), 0);
-    assert!(answers(&early).is_empty() && leader.waiting() == 1);
-    let second = leader.step(change(2, Change::AddLearner(Member::bare(3))), 0);
-    assert_eq!(answers(&second), [(2, Err(ChangeError::InProgress))]);
+fn change_gets_one_reply_after_it_is_applied() {
+    let mut leader = single_member_leader();
+    let early = leader.step(change(1, Change::AddLearner(Member::with_id(2))), 0);
+    assert!(change_replies(&early).is_empty() && leader.pending_requests() == 1);
+    let second = leader.step(change(2, Change::AddLearner(Member::with_id(3))), 0);
+    assert_eq!(change_replies(&second), [(2, Err(ChangeError::InProgress))]);
     let mut effects = Vec::new();
     for effect in early {
         if let Effect::Persist(persist) = effect {
@@ -78,33 +78,44 @@ fn a_change_is_answered_once_and_only_when_it_is_applied() {
             effects.extend(step(&mut leader, Input::Persisted { number }).0);
         }
     }
-    assert_eq!(answers(&effects), [(1, Ok(()))]);
+    assert_eq!(change_replies(&effects), [(1, Ok(()))]);
     assert!(
         effects
             .iter()
-            .any(|effect| matches!(effect, Effect::RosterChanged))
+            .any(|effect| matches!(effect, Effect::MembershipChanged))
     );
-    assert_eq!(leader.waiting(), 0);
-    assert!(leader.roster().learners.contains(&2) && !leader.roster().votes(2));
+    assert_eq!(leader.pending_requests(), 0);
+    assert!(leader.membership().learners.contains(&2) && !leader.membership().is_voter(2));
     let late = step(&mut leader, change(3, Change::Promote { id: 2 })).0;
-    let [(3, Err(ChangeError::NotCaughtUp { id: 2, has: 0, .. }))] = answers(&late)[..] else {
+    let [
+        (
+            3,
+            Err(ChangeError::NotCaughtUp {
+                id: 2, matched: 0, ..
+            }),
+        ),
+    ] = change_replies(&late)[..]
+    else {
         panic!("{late:?}");
     };
     assert_eq!(
-        answers(&step(&mut leader, change(4, Change::Remove { id: 2 })).0),
+        change_replies(&step(&mut leader, change(4, Change::Remove { id: 2 })).0),
         [(4, Ok(()))]
     );
-    let again = step(&mut leader, change(5, Change::AddLearner(Member::bare(2)))).0;
-    assert_eq!(answers(&again), [(5, Err(ChangeError::Removed { id: 2 }))]);
+    let again = step(&mut leader, change(5, Change::AddLearner(Member::with_id(2)))).0;
+    assert_eq!(change_replies(&again), [(5, Err(ChangeError::Removed { id: 2 }))]);
     let last = step(&mut leader, change(6, Change::Remove { id: 1 })).0;
-    assert_eq!(answers(&last), [(6, Err(ChangeError::LastVoter { id: 1 }))]);
+    assert_eq!(
+        change_replies(&last),
+        [(6, Err(ChangeError::LastVoter { id: 1 }))]
+    );
 }
 
 #[test]
 fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
     let mut leader = replica(1, &[1], Recovered::default());
     let mut recovered = Recovered::default();
-    for input in [Input::Tick, change(1, Change::AddLearner(Member::bare(2)))] {
+    for input in [Input::Tick, change(1, Change::AddLearner(Member::with_id(2)))] {
         for write in step(&mut leader, input).1 {
             recovered.entries.extend(write.entries);
             recovered.hard_state = write.hard_state.unwrap_or(recovered.hard_state);
@@ -112,14 +123,14 @@ fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
     }
     let mut restarted = replica(1, &[1], recovered);
     step(&mut restarted, Input::Tick);
-    assert!(restarted.roster().learners.contains(&2));
-    assert!(restarted.status().reads_alone(), "{:?}", restarted.status());
+    assert!(restarted.membership().learners.contains(&2));
+    assert!(restarted.status().can_read_locally(), "{:?}", restarted.status());
 }
 
 #[test]
 fn the_commit_of_a_change_is_durable_at_once() {
-    let mut leader = alone();
-    let (_, writes) = step(&mut leader, change(1, Change::AddLearner(Member::bare(2))));
+    let mut leader = single_member_leader();
+    let (_, writes) = step(&mut leader, change(1, Change::AddLearner(Member::with_id(2))));
     let commit = leader.status().commit;
     let durable = writes.iter().filter(|write| write.must_sync);
     let commits = durable.filter_map(|write| write.hard_state.as_ref());
@@ -131,16 +142,16 @@ fn only_the_leader_changes_the_membership() {
     let mut follower = replica(2, &[1, 2, 3], Recovered::default());
     let refused = step(&mut follower, change(1, Change::Remove { id: 3 })).0;
     assert_eq!(
-        answers(&refused),
+        change_replies(&refused),
         [(1, Err(ChangeError::NotLeader { leader: 0 }))]
     );
 }
 
 #[test]
-fn a_restart_proves_the_commit_of_all_changes_but_the_last() {
-    let mut leader = alone();
-    let (_, first) = step(&mut leader, change(1, Change::AddLearner(Member::bare(2))));
-    let (_, second) = step(&mut leader, change(2, Change::AddLearner(Member::bare(3))));
+fn restart_infers_that_all_changes_but_the_last_are_committed() {
+    let mut leader = single_member_leader();
+    let (_, first) = step(&mut leader, change(1, Change::AddLearner(Member::with_id(2))));
+    let (_, second) = step(&mut leader, change(2, Change::AddLearner(Member::with_id(3))));
     let mut entries = vec![berth_replica::Entry {
         index: 1,
         term: 1,
@@ -159,34 +170,34 @@ fn a_restart_proves_the_commit_of_all_changes_but_the_last() {
     };
     let mut restarted = replica(1, &[1, 9], recovered);
     restarted.flush(0);
-    assert!(restarted.roster().learners.contains(&2));
-    assert!(!restarted.roster().learners.contains(&3));
+    assert!(restarted.membership().learners.contains(&2));
+    assert!(!restarted.membership().learners.contains(&3));
 }
 
 #[test]
-fn the_membership_comes_back_with_the_snapshot_and_old_snapshots_have_their_voters() {
-    let mut roster = Roster::founding(&[1, 2]);
-    roster.removed.insert(3);
-    let start = |roster: Roster| {
-        let mark = SnapshotMark {
+fn membership_is_restored_from_snapshot_and_old_snapshots_fall_back_to_voters() {
+    let mut membership = Membership::bootstrap(&[1, 2]);
+    membership.removed.insert(3);
+    let start = |membership: Membership| {
+        let meta = SnapshotMeta {
             index: 5,
             term: 2,
             voters: vec![1, 2],
-            roster,
-            ..SnapshotMark::default()
+            membership,
+            ..SnapshotMeta::default()
         };
         let recovered = Recovered {
-            snapshot: Some((mark, Store::new())),
+            snapshot: Some((meta, Store::new())),
             ..Recovered::default()
         };
-        replica(1, &[1, 2, 3], recovered).roster().clone()
+        replica(1, &[1, 2, 3], recovered).membership().clone()
     };
-    assert_eq!(start(roster.clone()), roster);
-    assert_eq!(start(Roster::default()), Roster::founding(&[1, 2]));
+    assert_eq!(start(membership.clone()), membership);
+    assert_eq!(start(Membership::default()), Membership::bootstrap(&[1, 2]));
 }
 
 #[test]
-fn a_removed_member_answers_everybody_and_ends() {
+fn removed_member_fails_pending_requests_and_stops() {
     let mut follower = replica(2, &[1, 2, 3], Recovered::default());
     let put = Put::file(Key::parse("/a").expect("a key"), b"x".to_vec());
     let id = RequestId(1);
@@ -214,7 +225,7 @@ fn a_removed_member_answers_everybody_and_ends() {
 
 /// What was written once proves that all members know it: after a restart too, and to a member that gets a snapshot only.
 #[test]
-fn the_level_of_commands_follows_what_is_committed_and_goes_with_snapshots() {
+fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
     let limits = Limits {
         snapshot_count: 3,
         ..Limits::default()
@@ -236,24 +247,24 @@ fn the_level_of_commands_follows_what_is_committed_and_goes_with_snapshots() {
     let (effects, _) = step(&mut leader, propose(2, transaction));
     assert_eq!(leader.level(), 2);
     let saved = effects.into_iter().find_map(|effect| {
-        if let Effect::TakeSnapshot { mark, store } = effect {
-            Some((mark, *store))
+        if let Effect::TakeSnapshot { meta, store } = effect {
+            Some((meta, *store))
         } else {
             None
         }
     });
-    let (mark, store) = saved.expect("a snapshot");
-    assert_eq!(mark.level, 2);
+    let (meta, store) = saved.expect("a snapshot");
+    assert_eq!(meta.level, 2);
     assert_eq!(store.level(), 1, "the state does not tell");
     let recovered = Recovered {
-        snapshot: Some((mark, store)),
+        snapshot: Some((meta, store)),
         ..Recovered::default()
     };
     assert_eq!(replica(1, &[1], recovered).level(), 2);
 }
 
 #[test]
-fn a_member_that_joins_an_only_one_gets_a_snapshot_though_none_was_saved() {
+fn learner_joining_a_single_member_gets_a_snapshot_although_none_was_saved() {
     let limits = Limits {
         catch_up_entries: 3,
         ..Limits::default()
@@ -263,11 +274,11 @@ fn a_member_that_joins_an_only_one_gets_a_snapshot_though_none_was_saved() {
         let (id, command) = (RequestId(id), berth_store::Command::bump());
         step(&mut leader, Input::Propose { id, command });
     }
-    let mut effects = step(&mut leader, change(10, Change::AddLearner(Member::bare(2)))).0;
+    let mut effects = step(&mut leader, change(10, Change::AddLearner(Member::with_id(2)))).0;
     let mut learner = replica(2, &[], Recovered::default());
     let mut snapshots = 0;
     for _ in 0..10 {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for effect in std::mem::take(&mut effects) {
             assert!(!matches!(effect, Effect::TakeSnapshot { .. }));
             let input = if let Effect::SendSnapshot { message, store, .. } = effect {
@@ -279,11 +290,11 @@ fn a_member_that_joins_an_only_one_gets_a_snapshot_though_none_was_saved() {
                 continue;
             };
             let (sent, writes) = step(&mut learner, input);
-            let after = writes.into_iter().flat_map(|write| write.after);
-            answers.extend(sent.into_iter().chain(after.map(Effect::Send)));
+            let after = writes.into_iter().flat_map(|write| write.send_after);
+            responses.extend(sent.into_iter().chain(after.map(Effect::Send)));
         }
-        for answer in answers {
-            if let Effect::Send(message) = answer {
+        for response in responses {
+            if let Effect::Send(message) = response {
                 effects.extend(step(&mut leader, Input::Message(message)).0);
             }
         }

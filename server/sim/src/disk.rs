@@ -5,11 +5,11 @@ mod planted;
 use crate::model::{LogState, Model};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
-use crate::sim_fs::{CrashLeaves, DiskContent, DiskError, ForgottenSyncs, Shared};
+use crate::sim_fs::{CrashMode, DiskContent, DiskError, SimFs, SkippedSyncs};
 use crate::snapshots::SnapshotFiles;
-use crate::tears::Tears;
-use berth_replica::wal::{self, Header, Journal, OpenedJournal, SEGMENT_HEADER, Spare};
-use berth_replica::{Message, Persist, Recovered, SnapshotMark};
+use crate::torn_writes::TornWrites;
+use berth_replica::wal::{self, Header, Journal, OpenedJournal, SEGMENT_HEADER_BYTES, SpareSegment};
+use berth_replica::{Message, Persist, Recovered, SnapshotMeta};
 use berth_store::Store;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -25,58 +25,58 @@ const RECOVERY_STEPS: u64 = 24;
 
 /// The log of a member that runs.
 #[derive(Debug)]
-struct Running {
-    journal: Journal<Shared>,
-    spares: VecDeque<Spare<u64>>,
+struct OpenWal {
+    journal: Journal<SimFs>,
+    spares: VecDeque<SpareSegment<u64>>,
     next: u64,
     segment_bytes: u64,
 }
 
-impl Running {
+impl OpenWal {
     /// The next segment, made now if none is ready.
-    fn supply(
-        spares: &mut VecDeque<Spare<u64>>,
+    fn next_segment(
+        spares: &mut VecDeque<SpareSegment<u64>>,
         next: &mut u64,
-        files: &Shared,
+        files: &SimFs,
         segment_bytes: u64,
-    ) -> Result<Spare<u64>, DiskError> {
+    ) -> Result<SpareSegment<u64>, DiskError> {
         if let Some(spare) = spares.pop_front() {
             return Ok(spare);
         }
-        let spare = wal::make(files, Path::new(DIR), *next, segment_bytes)?;
+        let spare = wal::preallocate(files, Path::new(DIR), *next, segment_bytes)?;
         *next += 1;
         Ok(spare)
     }
 
-    fn prepare(&mut self, files: &Shared) -> Result<(), DiskError> {
+    fn prepare(&mut self, files: &SimFs) -> Result<(), DiskError> {
         if !self.spares.is_empty() {
             return Ok(());
         }
-        match wal::make(files, Path::new(DIR), self.next, self.segment_bytes) {
+        match wal::preallocate(files, Path::new(DIR), self.next, self.segment_bytes) {
             Ok(spare) => {
                 self.next += 1;
                 self.spares.push_back(spare);
                 Ok(())
             }
             // It is tried again.
-            Err(DiskError::NoRoom) => Ok(()),
+            Err(DiskError::NoSpace) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn append(&mut self, files: &Shared, persist: &Persist) -> Result<(), DiskError> {
-        let Running {
+    fn append(&mut self, files: &SimFs, persist: &Persist) -> Result<(), DiskError> {
+        let OpenWal {
             journal,
             spares,
             next,
             segment_bytes,
         } = self;
-        let mark = persist.snapshot.as_ref().map(|(mark, _)| mark);
-        let must_sync = persist.must_sync || mark.is_some();
+        let meta = persist.snapshot.as_ref().map(|(meta, _)| meta);
+        let must_sync = persist.must_sync || meta.is_some();
         let hard_state = persist.hard_state.as_ref();
         journal.append(
-            &mut || Running::supply(spares, next, files, *segment_bytes),
-            mark,
+            &mut || OpenWal::next_segment(spares, next, files, *segment_bytes),
+            meta,
             &persist.entries,
             hard_state,
             must_sync,
@@ -94,22 +94,22 @@ struct BitFlip {
 
 #[derive(Debug)]
 pub(crate) struct Disk {
-    files: Shared,
+    files: SimFs,
     snapshot_files: SnapshotFiles,
-    running: Option<Running>,
+    running: Option<OpenWal>,
     model: Model,
     /// Handed out to be written, not begun.
     queue: VecDeque<Persist>,
     /// A snapshot that is being written.
-    snapshot: Option<(SnapshotMark, Store)>,
+    snapshot: Option<(SnapshotMeta, Store)>,
     /// The next write is not done before this time.
     busy_until: u64,
     segment_bytes: u64,
     /// The member has its identity: a log that is gone is damage from now on.
-    founded: bool,
-    rot: Option<BitFlip>,
+    initialized: bool,
+    bit_flip: Option<BitFlip>,
     /// Damage was found and refused.
-    refused: bool,
+    corruption_detected: bool,
     /// The last write handed to the log.
     written: u64,
     plant: Option<PlantedBug>,
@@ -123,15 +123,15 @@ impl Disk {
         tears_between: bool,
     ) -> Disk {
         let mut disk = DiskContent::new(salts);
-        disk.tears_between = tears_between;
-        disk.forgets = ForgottenSyncs {
+        disk.tear_at_boundaries = tears_between;
+        disk.skipped_syncs = SkippedSyncs {
             segments: plant == Some(PlantedBug::SyncForgotten),
-            drafts: plant == Some(PlantedBug::SegmentNamedBeforeSync),
+            temp_segments: plant == Some(PlantedBug::SegmentNamedBeforeSync),
             snapshots: plant == Some(PlantedBug::SnapshotNamedBeforeSync),
-            names: plant == Some(PlantedBug::NamesNotSynced),
+            directories: plant == Some(PlantedBug::NamesNotSynced),
             errors: plant == Some(PlantedBug::SyncErrorIgnored),
         };
-        let files = Shared(Rc::new(RefCell::new(disk)));
+        let files = SimFs(Rc::new(RefCell::new(disk)));
         Disk {
             snapshot_files: SnapshotFiles::new(files.clone()),
             files,
@@ -141,9 +141,9 @@ impl Disk {
             snapshot: None,
             busy_until: 0,
             segment_bytes,
-            founded: false,
-            rot: None,
-            refused: false,
+            initialized: false,
+            bit_flip: None,
+            corruption_detected: false,
             written: 0,
             plant,
         }
@@ -154,9 +154,9 @@ impl Disk {
     }
 
     /// Begins a write that takes so long; gives the time when it is done.
-    pub(crate) fn write(&mut self, persist: Persist, now_us: u64, takes_us: u64) -> u64 {
+    pub(crate) fn write(&mut self, persist: Persist, now_us: u64, duration_us: u64) -> u64 {
         self.queue.push_back(persist);
-        self.busy_until = self.busy_until.max(now_us) + takes_us;
+        self.busy_until = self.busy_until.max(now_us) + duration_us;
         self.busy_until
     }
 
@@ -165,27 +165,27 @@ impl Disk {
         let Some(mut persist) = self.queue.pop_front() else {
             return Ok(None);
         };
-        let after = std::mem::take(&mut persist.after);
-        self.carry_out(&persist)?;
+        let after = std::mem::take(&mut persist.send_after);
+        self.execute(&persist)?;
         if let Some(running) = &mut self.running {
             running.prepare(&self.files)?;
         }
         Ok(Some((persist.number, after)))
     }
 
-    fn carry_out(&mut self, persist: &Persist) -> Result<(), DiskError> {
+    fn execute(&mut self, persist: &Persist) -> Result<(), DiskError> {
         self.model.begin(persist);
-        let mark_first = self.plant == Some(PlantedBug::MarkBeforeSnapshot);
-        if let Some((mark, store)) = persist.snapshot.as_ref().filter(|_| !mark_first) {
-            self.snapshot_files.save(mark, store)?;
+        let record_first = self.plant == Some(PlantedBug::MarkBeforeSnapshot);
+        if let Some((meta, store)) = persist.snapshot.as_ref().filter(|_| !record_first) {
+            self.snapshot_files.save(meta, store)?;
         }
-        let spoilt = self.spoil(persist);
+        let faulty = self.faulty_write(persist);
         if let Some(running) = &mut self.running {
-            running.append(&self.files, spoilt.as_ref().unwrap_or(persist))?;
+            running.append(&self.files, faulty.as_ref().unwrap_or(persist))?;
         }
         self.written = persist.entries.last().map_or(self.written, |last| last.index);
-        if let Some((mark, store)) = persist.snapshot.as_ref().filter(|_| mark_first) {
-            self.snapshot_files.save(mark, store)?;
+        if let Some((meta, store)) = persist.snapshot.as_ref().filter(|_| record_first) {
+            self.snapshot_files.save(meta, store)?;
         }
         if persist.must_sync || persist.snapshot.is_some() {
             self.model.sync();
@@ -194,18 +194,18 @@ impl Disk {
     }
 
     /// A received snapshot is being written, to become the state.
-    pub(crate) fn installs(&self) -> bool {
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.queue.iter().any(|persist| persist.snapshot.is_some())
     }
 
     /// A snapshot of the member's own is being written.
-    pub(crate) fn saves_snapshot(&self) -> bool {
+    pub(crate) fn is_saving_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
     /// What crashes tore since this was asked last.
-    pub(crate) fn take_tears(&mut self) -> Tears {
-        std::mem::take(&mut self.files.0.borrow_mut().tears)
+    pub(crate) fn take_torn_writes(&mut self) -> TornWrites {
+        std::mem::take(&mut self.files.0.borrow_mut().torn_writes)
     }
 
     /// When everything under way is done.
@@ -214,18 +214,18 @@ impl Disk {
     }
 
     /// A snapshot is being written beside the log.
-    pub(crate) fn begin_snapshot(&mut self, mark: SnapshotMark, store: Store) {
-        self.snapshot = Some((mark, store));
+    pub(crate) fn begin_snapshot(&mut self, meta: SnapshotMeta, store: Store) {
+        self.snapshot = Some((meta, store));
     }
 
     /// That snapshot is written.
     pub(crate) fn save_snapshot(&mut self) -> Result<(), DiskError> {
-        let Some((mark, store)) = self.snapshot.take() else {
+        let Some((meta, store)) = self.snapshot.take() else {
             return Ok(());
         };
-        self.model.begin_snapshot(&mark, &store);
-        self.snapshot_files.save(&mark, &store)?;
-        self.model.save_snapshot(&mark, &store);
+        self.model.begin_snapshot(&meta, &store);
+        self.snapshot_files.save(&meta, &store)?;
+        self.model.save_snapshot(&meta, &store);
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl Disk {
         let mut keep_from = self.snapshot_files.keep_from();
         let mut through = through;
         if self.plant == Some(PlantedBug::LogCutTooFar) {
-            (keep_from, through) = (u64::MAX, self.model.synced.mark());
+            (keep_from, through) = (u64::MAX, self.model.synced.snapshot_index());
         }
         if let Some(running) = &mut self.running {
             for segment in running.journal.compact(through, keep_from)? {
@@ -260,7 +260,7 @@ impl Disk {
 
     /// A step of the disk fails, after so many more.
     pub(crate) fn fail_after(&mut self, steps: Option<u64>) {
-        self.files.0.borrow_mut().failure = steps;
+        self.files.0.borrow_mut().error_countdown = steps;
     }
 
     /// A step failed: nothing more is written.
@@ -269,11 +269,11 @@ impl Disk {
     }
 
     /// The member stops, somewhere in what is under way.
-    pub(crate) fn crash(&mut self, prng: &mut Prng, leaves: CrashLeaves) {
+    pub(crate) fn crash(&mut self, prng: &mut Prng, mode: CrashMode) {
         // Often right in the oldest write: before it, after it, after its sync.
         let steps = if prng.coin() { 3 } else { CRASH_STEPS };
-        self.files.0.borrow_mut().fuse = Some(prng.below(steps));
-        self.files.0.borrow_mut().failure = None;
+        self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(steps));
+        self.files.0.borrow_mut().error_countdown = None;
         if self.running.is_some() {
             // What an error ends matters to nobody any more.
             if steps == CRASH_STEPS && prng.coin() {
@@ -287,96 +287,97 @@ impl Disk {
         self.running = None;
         self.snapshot = None;
         self.queue.clear();
-        self.files.0.borrow_mut().crash(leaves, prng);
+        self.files.0.borrow_mut().crash(mode, prng);
         self.busy_until = 0;
     }
 
     /// What a member finds when it starts, compared with what it must find. `cut`: the power goes meanwhile, perhaps.
-    pub(crate) fn recover(&mut self, prng: &mut Prng, cut: bool) -> Result<Recovered, DiskError> {
-        if cut {
-            self.files.0.borrow_mut().fuse = Some(prng.below(RECOVERY_STEPS));
+    pub(crate) fn recover(&mut self, prng: &mut Prng, power_loss: bool) -> Result<Recovered, DiskError> {
+        if power_loss {
+            self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(RECOVERY_STEPS));
         }
         if let Some(plant) = self.plant {
             self.forge(plant);
         }
-        let mut found = self.read();
-        self.files.0.borrow_mut().fuse = None;
+        let mut recovered = self.read();
+        self.files.0.borrow_mut().power_loss_countdown = None;
         // Whoever runs it puts a good copy in place of what is damaged.
-        if matches!(found, Err(DiskError::Wal(_) | DiskError::Snapshot(_)))
-            && let Some(rot) = self.rot.take()
+        if matches!(recovered, Err(DiskError::Wal(_) | DiskError::Snapshot(_)))
+            && let Some(rot) = self.bit_flip.take()
         {
             self.files.0.borrow_mut().flip(&rot.path, rot.offset, rot.bits);
-            self.refused = true;
-            found = self.read();
+            self.corruption_detected = true;
+            recovered = self.read();
         }
-        let found = found?;
-        let rotten = self.rot.take().is_some();
-        self.model.judge(&found, self.segment_bytes, rotten)?;
+        let recovered = recovered?;
+        let corrupted = self.bit_flip.take().is_some();
+        self.model
+            .check_recovery(&recovered, self.segment_bytes, corrupted)?;
         self.written = self.model.synced.last();
-        Ok(found)
+        Ok(recovered)
     }
 
     /// Whether damage was found and refused since this was asked last.
-    pub(crate) fn take_refusal(&mut self) -> bool {
-        std::mem::take(&mut self.refused)
+    pub(crate) fn take_corruption_detected(&mut self) -> bool {
+        std::mem::take(&mut self.corruption_detected)
     }
 
     fn read(&mut self) -> Result<Recovered, DiskError> {
         self.snapshot_files.open()?;
         let files = self.files.clone();
-        let opened = wal::open(files, Path::new(DIR), self.segment_bytes, !self.founded)?;
+        let opened = wal::open(files, Path::new(DIR), self.segment_bytes, !self.initialized)?;
         let OpenedJournal {
             journal,
             replay,
             spares,
             next,
         } = opened;
-        let mut running = Running {
+        let mut running = OpenWal {
             journal,
             spares,
             next,
             segment_bytes: self.segment_bytes,
         };
-        let Running {
+        let OpenWal {
             journal,
             spares,
             next,
             segment_bytes,
         } = &mut running;
         let files = &self.files;
-        let found = wal::recover(
+        let recovered = wal::recover(
             journal,
-            &mut || Running::supply(spares, next, files, *segment_bytes),
+            &mut || OpenWal::next_segment(spares, next, files, *segment_bytes),
             replay,
             &self.snapshot_files,
         )?;
         self.running = Some(running);
-        self.founded = true;
-        Ok(found)
+        self.initialized = true;
+        Ok(recovered)
     }
 
     /// A bit of what is durable changes by itself, where that is noticed: the last batch of the log could as well be a
     /// write that was cut off, and nothing can tell.
-    pub(crate) fn rot(&mut self, prng: &mut Prng) {
+    pub(crate) fn flip_random_bit(&mut self, prng: &mut Prng) {
         let mut disk = self.files.0.borrow_mut();
-        let places: Vec<(PathBuf, usize)> = disk
-            .named()
+        let files: Vec<(PathBuf, usize)> = disk
+            .iter_files()
             .map(|(path, bytes)| (path.to_path_buf(), bytes.len()))
             .collect();
-        let at = usize::try_from(prng.below(places.len() as u64)).unwrap_or(0);
-        let Some((path, length)) = places.get(at) else {
+        let at = usize::try_from(prng.below(files.len() as u64)).unwrap_or(0);
+        let Some((path, length)) = files.get(at) else {
             return;
         };
         let near = if prng.coin() { 1_024 } else { *length };
         let offset = usize::try_from(prng.below(near.min(*length) as u64)).unwrap_or(0);
-        let bytes = disk.named().find(|(found, _)| *found == path.as_path());
+        let bytes = disk.iter_files().find(|(found, _)| *found == path.as_path());
         let blind = bytes.map_or(0..0, |(path, bytes)| blind_spot(path, bytes));
         if blind.contains(&offset) {
             return;
         }
         let bits = 1 << prng.below(8);
         disk.flip(path, offset, bits);
-        self.rot = Some(BitFlip {
+        self.bit_flip = Some(BitFlip {
             path: path.clone(),
             offset,
             bits,
@@ -397,5 +398,5 @@ fn blind_spot(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
     };
     let last = scan.records.last();
     let header = last.and_then(|last| Header::at(bytes, seed, last.offset));
-    header.map_or(SEGMENT_HEADER, |header| header.synced)..scan.end
+    header.map_or(SEGMENT_HEADER_BYTES, |header| header.synced)..scan.end
 }

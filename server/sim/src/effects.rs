@@ -1,27 +1,27 @@
 //! The driver's side of a member: carrying out what it asks for, and telling it what came of that.
 
-use crate::invariants::{Checked, Invariant, Violation, require};
+use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::sim_fs::DiskError;
-use crate::workload::{Outcome, failure, shown, success};
+use crate::workload::{Outcome, failure, read_result, success};
 use crate::world::{SimEvent, World};
 use berth_replica::{
-    Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, SnapshotMark, encode_message,
+    Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, SnapshotMeta, encode_message,
 };
 use berth_store::{Command, Kind, Store};
 
 /// Where a planted bug strikes now and then, it strikes once in so many times.
-const PLANT_RARITY: u64 = 40;
+const PLANTED_BUG_ONE_IN: u64 = 40;
 
 /// A forwarded write that could not leave waits so long at most for another leader.
-const LONGEST_HOLD_US: u64 = 4_000_000;
+const MAX_REPROPOSE_DELAY_US: u64 = 4_000_000;
 
 /// A write to the file without a sync.
-const CALL_US: u64 = 20;
+const UNSYNCED_WRITE_US: u64 = 20;
 
 impl World {
-    pub(crate) fn carry_out(&mut self, at: usize, effect: Effect) -> Checked {
-        if self.hear_v3(at, &effect).is_some() {
+    pub(crate) fn execute_effect(&mut self, at: usize, effect: Effect) -> CheckResult {
+        if self.handle_v3_reply(at, &effect).is_some() {
             return Ok(());
         }
         match effect {
@@ -34,40 +34,43 @@ impl World {
             } => self.send_snapshot(at, message, index, &store),
             Effect::Reply(reply) => self.reply(at, &reply),
             Effect::ReadReady { id } => self.read_ready(at, id),
-            Effect::LeaseReady { .. } | Effect::Retired(_) => Ok(()),
-            Effect::ReadFailed { id, error } => self.answer(at, id, failure(&error, self.now)),
+            Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
+            Effect::ReadFailed { id, error } => self.complete_request(at, id, failure(&error, self.now)),
             Effect::WatchOpened { watch, index, .. } => self.watches.opened(watch, index),
             Effect::Notify { watch, event, last } => {
-                if self.strikes(PlantedBug::NotifyLost) {
+                if self.bug_triggers(PlantedBug::NotifyLost) {
                     return Ok(());
                 }
                 self.count("events watched");
                 self.watches.notified(watch, &event, last, &self.oracle)
             }
             Effect::WatchCleared {
-                watch, oldest, asked, ..
+                watch,
+                oldest,
+                requested,
+                ..
             } => {
                 self.count("watches cleared");
-                self.watches.cleared(watch, oldest, asked, &self.oracle)
+                self.watches.cleared(watch, oldest, requested, &self.oracle)
             }
-            Effect::TakeSnapshot { mark, store } => self.take_snapshot(at, mark, store),
+            Effect::TakeSnapshot { meta: mark, store } => self.take_snapshot(at, mark, store),
             Effect::Compact { through } => self.compact(at, through),
             Effect::LeaderChanged { leader, term } => {
                 self.trace
-                    .note(self.now, "leader", &[self.members[at].id, leader, term]);
+                    .record(self.now, "leader", &[self.members[at].id, leader, term]);
                 self.count("leader changes");
                 let driven = !self.planted(PlantedBug::DriverPanics) || leader != 3;
                 assert!(driven, "planted: the driver knows no third member");
                 Ok(())
             }
-            Effect::ChangeReply(reply) => self.change_answered(at, &reply),
-            Effect::RosterChanged => {
+            Effect::ChangeReply(reply) => self.on_change_reply(at, &reply),
+            Effect::MembershipChanged => {
                 self.count("memberships applied");
-                self.ambush_roster(at);
+                self.inject_on_membership_change(at);
                 Ok(())
             }
             Effect::NotifyRemoved { to } => self.notify_removed(at, to),
-            Effect::Removed => self.removed(at),
+            Effect::Removed => self.on_removed(at),
             Effect::Fatal(error) => Err(Violation {
                 invariant: Invariant::Fatal,
                 detail: format!("member {}: {error}", self.members[at].id),
@@ -75,39 +78,39 @@ impl World {
         }
     }
 
-    fn take_snapshot(&mut self, at: usize, mark: SnapshotMark, store: Box<Store>) -> Checked {
-        let takes = self.disk_prng.long_tailed(self.faults.snapshot_us);
-        let fails = !self.is_calm && self.disk_prng.chance(self.faults.snapshot_loss);
-        let life = self.members[at].life;
+    fn take_snapshot(&mut self, at: usize, mark: SnapshotMeta, store: Box<Store>) -> CheckResult {
+        let duration = self.disk_prng.long_tailed(self.faults.snapshot_us);
+        let fails = !self.faults_stopped && self.disk_prng.chance(self.faults.snapshot_loss);
+        let generation = self.members[at].generation;
         if self.planted(PlantedBug::SnapshotReportedEarly) {
             let index = mark.index;
-            self.schedule(0, at, SimEvent::SnapshotReported { life, index });
+            self.schedule(0, at, SimEvent::SnapshotReported { generation, index });
         }
         self.members[at]
             .disk
             .begin_snapshot(mark.clone(), (*store).clone());
         let done = SimEvent::SnapshotWritten {
-            life,
-            mark: Box::new(mark),
+            generation,
+            meta: Box::new(mark),
             store,
             fails,
         };
-        self.schedule(takes, at, done);
-        self.ambush_saving(at);
+        self.schedule(duration, at, done);
+        self.inject_on_snapshot_save(at);
         Ok(())
     }
 
-    fn strikes(&mut self, plant: PlantedBug) -> bool {
-        self.planted(plant) && self.plant_prng.below(PLANT_RARITY) == 0
+    fn bug_triggers(&mut self, plant: PlantedBug) -> bool {
+        self.planted(plant) && self.plant_prng.below(PLANTED_BUG_ONE_IN) == 0
     }
 
-    fn persist(&mut self, at: usize, mut persist: Persist) -> Checked {
+    fn persist(&mut self, at: usize, mut persist: Persist) -> CheckResult {
         let installs = persist.snapshot.is_some();
-        let life = self.members[at].life;
-        self.ambush_batch(at, persist.entries.len());
+        let generation = self.members[at].generation;
+        self.inject_on_batch(at, persist.entries.len());
         let entries = persist.entries.len() as u64;
         self.trace
-            .note(self.now, "write", &[self.members[at].id, persist.number, entries]);
+            .record(self.now, "write", &[self.members[at].id, persist.number, entries]);
         if installs {
             self.count("snapshots installed");
             if self.watches.nth_of(self.members[at].id, 0).is_some() {
@@ -115,35 +118,35 @@ impl World {
             }
         }
         if self.planted(PlantedBug::SendBeforeSync) {
-            for message in std::mem::take(&mut persist.after) {
+            for message in std::mem::take(&mut persist.send_after) {
                 self.send(at, &message)?;
             }
         }
         if self.planted(PlantedBug::PersistedBeforeSync) {
             let number = persist.number;
-            self.schedule(0, at, SimEvent::WrittenEarly { life, number });
+            self.schedule(0, at, SimEvent::WrittenEarly { generation, number });
         }
         let usual = self.disk_prng.long_tailed(self.faults.sync_us);
         // What needs no sync costs no more than a call.
-        let takes = if persist.must_sync {
+        let duration = if persist.must_sync {
             usual * self.members[at].slowness
         } else {
-            CALL_US
+            UNSYNCED_WRITE_US
         };
-        let done = self.members[at].disk.write(persist, self.now, takes);
-        self.schedule_at(done, at, SimEvent::Written { life });
+        let done = self.members[at].disk.write(persist, self.now, duration);
+        self.schedule_at(done, at, SimEvent::Written { generation });
         if installs {
-            self.ambush_install(at);
+            self.inject_on_snapshot_install(at);
         }
         Ok(())
     }
 
     /// The oldest write of a member is done, and with one sync perhaps all that wait.
-    pub(crate) fn written(&mut self, at: usize, life: u64) -> Checked {
-        if self.members[at].living(life).is_none() {
+    pub(crate) fn complete_writes(&mut self, at: usize, generation: u64) -> CheckResult {
+        if self.members[at].replica_for_generation(generation).is_none() {
             return Ok(());
         }
-        if std::mem::take(&mut self.members[at].ends_in_write) {
+        if std::mem::take(&mut self.members[at].crash_on_write) {
             self.crash(at);
             return Ok(());
         }
@@ -156,10 +159,10 @@ impl World {
             };
             newest = Some(number);
             let member = &self.members[at];
-            self.oracle.durable(member.id, member.disk.synced());
-            self.trace.note(self.now, "written", &[member.id, number]);
+            self.oracle.record_synced(member.id, member.disk.synced());
+            self.trace.record(self.now, "written", &[member.id, number]);
             for message in after {
-                if self.members[at].burns_out() {
+                if self.members[at].should_crash() {
                     self.crash(at);
                     return Ok(());
                 }
@@ -170,22 +173,25 @@ impl World {
             }
         }
         match newest {
-            Some(number) => self.give(at, Input::Persisted { number }),
+            Some(number) => self.step(at, Input::Persisted { number }),
             None => Ok(()),
         }
     }
 
     /// The disk refused: the member ends, for nobody knows what is on the disk.
-    pub(crate) fn disk_failed(&mut self, at: usize, error: &DiskError) -> Checked {
+    pub(crate) fn disk_failed(&mut self, at: usize, error: &DiskError) -> CheckResult {
         match error {
             DiskError::Io => self.count("disk errors"),
-            DiskError::NoRoom => {
+            DiskError::NoSpace => {
                 self.count("disk full");
-                if self.leads(at) {
+                if self.is_leader(at) {
                     self.count("leader ended by a full disk");
                 }
             }
-            DiskError::Cut | DiskError::Wal(_) | DiskError::Snapshot(_) | DiskError::Differs(_) => {
+            DiskError::PowerLoss
+            | DiskError::Wal(_)
+            | DiskError::Snapshot(_)
+            | DiskError::ModelMismatch(_) => {
                 return require(false, Invariant::Fatal, || {
                     format!("member {}: {error}", self.members[at].id)
                 });
@@ -196,10 +202,10 @@ impl World {
         Ok(())
     }
 
-    fn send(&mut self, at: usize, message: &Message) -> Checked {
-        let spoilt = self.spoil_message(message);
-        let message = spoilt.as_ref().unwrap_or(message);
-        self.oracle.sent(message)?;
+    fn send(&mut self, at: usize, message: &Message) -> CheckResult {
+        let corrupted = self.corrupt_outgoing(message);
+        let message = corrupted.as_ref().unwrap_or(message);
+        self.oracle.check_sent(message)?;
         if self.is_hidden(message.to) && !message.entries.is_empty() {
             return Ok(());
         }
@@ -212,7 +218,7 @@ impl World {
         let arrivals = self.network.send(from, to);
         if arrivals == [None, None] {
             if message.get_msg_type() == MessageType::MsgPropose && self.schedule_prng.coin() {
-                self.give_back(at, message);
+                self.schedule_repropose(at, message);
             }
             return Ok(());
         }
@@ -226,12 +232,12 @@ impl World {
                 encoded.clone()
             };
             let Some(mut bytes) = own else { break };
-            let damage = self.network.damage(bytes.len());
-            if let Some(byte) = damage.and_then(|place| bytes.get_mut(place)) {
+            let damage = self.network.corruption_offset(bytes.len());
+            if let Some(byte) = damage.and_then(|offset| bytes.get_mut(offset)) {
                 *byte ^= 1 << (after % 8);
             }
             let damaged = damage.is_some();
-            if self.strikes(PlantedBug::FrameShort) {
+            if self.bug_triggers(PlantedBug::FrameShort) {
                 bytes.pop();
             }
             self.schedule(after, receiver, SimEvent::Message { bytes, damaged });
@@ -240,17 +246,17 @@ impl World {
     }
 
     /// The driver knows that a forwarded write did not leave, and proposes it once more when it can be carried out.
-    fn give_back(&mut self, at: usize, message: &Message) {
+    fn schedule_repropose(&mut self, at: usize, message: &Message) {
         self.count("forwards given back");
-        let (life, entries) = (self.members[at].life, message.entries.clone());
-        let rest = self.schedule_prng.below(LONGEST_HOLD_US);
-        self.schedule(rest, at, SimEvent::Reclaim { life, entries });
+        let (generation, entries) = (self.members[at].generation, message.entries.clone());
+        let delay = self.schedule_prng.below(MAX_REPROPOSE_DELAY_US);
+        self.schedule(delay, at, SimEvent::Repropose { generation, entries });
     }
 
-    fn compact(&mut self, at: usize, through: u64) -> Checked {
+    fn compact(&mut self, at: usize, through: u64) -> CheckResult {
         let member = &mut self.members[at];
         member.log.compact(through);
-        let safe = through <= member.disk.synced().mark();
+        let safe = through <= member.disk.synced().snapshot_index();
         // The driver may keep the log longer.
         if safe
             && self.disk_prng.coin()
@@ -261,52 +267,52 @@ impl World {
         self.count("compactions");
         require(safe, Invariant::Compaction, || {
             let member = &self.members[at];
-            let mark = member.disk.synced().mark();
+            let snapshot_index = member.disk.synced().snapshot_index();
             format!(
-                "member {} gives up {through}, its snapshot is at {mark}",
+                "member {} gives up {through}, its snapshot is at {snapshot_index}",
                 member.id
             )
         })
     }
 
-    pub(crate) fn propose(&mut self, at: usize, id: u64, command: Command) -> Checked {
-        let reign = self.reign(at);
-        self.members[at].taken_under.insert(id, reign);
+    pub(crate) fn propose(&mut self, at: usize, id: u64, command: Command) -> CheckResult {
+        let leadership = self.term_and_leader(at);
+        self.members[at].leadership_at_proposal.insert(id, leadership);
         let id = RequestId(id);
-        let command = if self.strikes(PlantedBug::IndexWithoutEvent) {
+        let command = if self.bug_triggers(PlantedBug::IndexWithoutEvent) {
             Kind::Bump.into()
         } else {
             command
         };
-        self.give(at, Input::Propose { id, command })
+        self.step(at, Input::Propose { id, command })
     }
 
-    pub(crate) fn read(&mut self, at: usize, id: u64) -> Checked {
+    pub(crate) fn read(&mut self, at: usize, id: u64) -> CheckResult {
         if self.planted(PlantedBug::ReadWithoutQuorum) {
             return self.read_ready(at, RequestId(id));
         }
-        self.give(at, Input::QuorumRead { id: RequestId(id) })
+        self.step(at, Input::QuorumRead { id: RequestId(id) })
     }
 
-    fn read_ready(&mut self, at: usize, id: RequestId) -> Checked {
+    fn read_ready(&mut self, at: usize, id: RequestId) -> CheckResult {
         let request = self.workload.request(id.0);
         let node = self.members[at]
             .replica
             .as_ref()
             .zip(request)
             .and_then(|(replica, request)| replica.view().get(&request.key, false).ok());
-        let answer = shown(node.as_ref());
+        let result = read_result(node.as_ref());
         self.count("reads answered");
-        self.answer(at, id, Outcome::Answered(self.now, answer))
+        self.complete_request(at, id, Outcome::Completed(self.now, result))
     }
 
-    fn reply(&mut self, at: usize, reply: &Reply) -> Checked {
-        if self.strikes(PlantedBug::ReplyLost) {
+    fn reply(&mut self, at: usize, reply: &Reply) -> CheckResult {
+        if self.bug_triggers(PlantedBug::ReplyLost) {
             return Ok(());
         }
         let mut id = reply.id;
         if self.planted(PlantedBug::ReplySwapped) {
-            let oldest = self.members[at].taken.iter().find(|id| self.is_write(**id));
+            let oldest = self.members[at].pending.iter().find(|id| self.is_write(**id));
             id = oldest.map_or(id, |oldest| RequestId(*oldest));
         }
         let index = self.oracle.index_at(reply.applied);
@@ -316,8 +322,8 @@ impl World {
         let outcome = match &reply.outcome {
             Ok(applied) => match applied.event() {
                 Some(event) => {
-                    let under = self.members[at].taken_under.get(&id.0).copied();
-                    self.sight_answer(at, under);
+                    let under = self.members[at].leadership_at_proposal.get(&id.0).copied();
+                    self.cover_write_reply(at, under);
                     self.check_event(id, event)?;
                     success(event, self.now)
                 }
@@ -326,16 +332,16 @@ impl World {
             Err(error) => {
                 self.count_error(error);
                 if self.planted(PlantedBug::RetriedByDriver) && *error == ReplyError::TimedOut {
-                    let again = self.workload.again(id.0);
+                    let again = self.workload.duplicate(id.0);
                     self.schedule(0, at, SimEvent::Request { id: again });
                 }
                 failure(error, self.now)
             }
         };
-        if self.strikes(PlantedBug::ReplyTwice) {
-            self.answer(at, id, outcome)?;
+        if self.bug_triggers(PlantedBug::ReplyTwice) {
+            self.complete_request(at, id, outcome)?;
         }
-        self.answer(at, id, outcome)
+        self.complete_request(at, id, outcome)
     }
 
     fn count_error(&mut self, error: &ReplyError) {
@@ -358,7 +364,7 @@ impl World {
     }
 
     /// The event of an answer is the one that was committed, and it is that of the request.
-    fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> Checked {
+    fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
         self.count("writes answered");
         let known = self
             .oracle
@@ -375,12 +381,13 @@ impl World {
         )
     }
 
-    fn answer(&mut self, at: usize, id: RequestId, outcome: Outcome) -> Checked {
-        let taken = self.members[at].taken.remove(&id.0);
-        self.members[at].taken_under.remove(&id.0);
+    fn complete_request(&mut self, at: usize, id: RequestId, outcome: Outcome) -> CheckResult {
+        let was_pending = self.members[at].pending.remove(&id.0);
+        self.members[at].leadership_at_proposal.remove(&id.0);
         let first = self.workload.finish(id.0, outcome);
-        self.trace.note(self.now, "answer", &[self.members[at].id, id.0]);
-        require(taken && first, Invariant::AnsweredOnce, || {
+        self.trace
+            .record(self.now, "answer", &[self.members[at].id, id.0]);
+        require(was_pending && first, Invariant::AnsweredOnce, || {
             format!("{id:?} {outcome:?}: {:?}", self.workload.request(id.0))
         })
     }

@@ -1,6 +1,6 @@
 //! Which faults a seed gets: a random subset with random rates, so that no fault always hides another.
 
-use crate::prng::{Prng, WHOLE};
+use crate::prng::{PROBABILITY_SCALE, Prng};
 use crate::reduction::Reduction;
 
 /// What a fault does when its turn comes.
@@ -42,7 +42,7 @@ pub enum Fault {
 const SLOWEST_TRANSFER_US: u64 = 4_000_000;
 
 /// What every cluster can suffer, and what takes more than one member.
-const ALONE: [Fault; 8] = [
+const MEMBER_FAULTS: [Fault; 8] = [
     Fault::Crash,
     Fault::CrashMidway,
     Fault::PowerCut,
@@ -52,7 +52,7 @@ const ALONE: [Fault; 8] = [
     Fault::FullDisk,
     Fault::Rot,
 ];
-const TOGETHER: [Fault; 7] = [
+const MULTI_MEMBER_FAULTS: [Fault; 7] = [
     Fault::Partition,
     Fault::OneWay,
     Fault::IsolateLeader,
@@ -65,11 +65,11 @@ const TOGETHER: [Fault; 7] = [
 impl Fault {
     /// All of them.
     pub fn all() -> impl Iterator<Item = Fault> {
-        ALONE.into_iter().chain(TOGETHER)
+        MEMBER_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
     }
 
     /// What it counts as.
-    pub fn title(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Fault::Crash => "fault: crash",
             Fault::CrashMidway => "fault: crash midway",
@@ -90,12 +90,12 @@ impl Fault {
     }
 
     /// The one of that name, as `Debug` writes it.
-    pub fn named(name: &str) -> Option<Fault> {
+    pub fn from_name(name: &str) -> Option<Fault> {
         Fault::all().find(|fault| format!("{fault:?}") == name)
     }
 }
 
-/// The draw of one seed. Chances are counted in [`WHOLE`].
+/// The draw of one seed. Chances are counted in [`PROBABILITY_SCALE`].
 #[derive(Clone, Debug)]
 pub(crate) struct Faults {
     pub(crate) enabled: Vec<Fault>,
@@ -108,7 +108,7 @@ pub(crate) struct Faults {
     pub(crate) transfer_loss: u64,
     pub(crate) transfer_us: u64,
     /// Snapshots take so much longer: while one is on its way, many others are written.
-    pub(crate) transfer_more_us: u64,
+    pub(crate) extra_transfer_us: u64,
     pub(crate) sync_us: u64,
     pub(crate) snapshot_us: u64,
     pub(crate) snapshot_loss: u64,
@@ -126,27 +126,27 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    pub(crate) fn draw(prng: &mut Prng, members: u64, reduction: &Reduction) -> Faults {
-        let mut possible = ALONE.to_vec();
+    pub(crate) fn random(prng: &mut Prng, members: u64, reduction: &Reduction) -> Faults {
+        let mut possible = MEMBER_FAULTS.to_vec();
         if members > 1 {
-            possible.extend(TOGETHER);
+            possible.extend(MULTI_MEMBER_FAULTS);
         }
         let enabled = possible.into_iter().filter(|_| prng.coin()).collect();
         let rate = |prng: &mut Prng, highest| if prng.coin() { prng.between(1, highest) } else { 0 };
         let mut faults = Faults {
             enabled,
             gap_us: prng.between(400_000, 4_000_000),
-            drop: rate(prng, WHOLE / 8),
-            duplicate: rate(prng, WHOLE / 10),
-            corrupt: rate(prng, WHOLE / 50),
+            drop: rate(prng, PROBABILITY_SCALE / 8),
+            duplicate: rate(prng, PROBABILITY_SCALE / 10),
+            corrupt: rate(prng, PROBABILITY_SCALE / 50),
             delay_us: prng.between(200, 8_000),
-            transfer_loss: rate(prng, WHOLE / 2),
+            transfer_loss: rate(prng, PROBABILITY_SCALE / 2),
             transfer_us: prng.between(2_000, 400_000),
-            transfer_more_us: 0,
+            extra_transfer_us: 0,
             sync_us: prng.between(50, 12_000),
             snapshot_us: prng.between(1_000, 900_000),
-            snapshot_loss: rate(prng, WHOLE / 3),
-            recovery_cut: rate(prng, WHOLE / 2),
+            snapshot_loss: rate(prng, PROBABILITY_SCALE / 3),
+            recovery_cut: rate(prng, PROBABILITY_SCALE / 2),
             drift_ppm: rate(prng, 50_000),
             batching: prng.coin(),
             group_commit: prng.coin(),
@@ -154,8 +154,8 @@ impl Faults {
             load_us: prng.between(12_000_000, 40_000_000),
         };
         // Drawn last, so that seeds of before get the other faults that they had.
-        if prng.chance(WHOLE / 4) {
-            faults.transfer_more_us = prng.between(500_000, SLOWEST_TRANSFER_US);
+        if prng.chance(PROBABILITY_SCALE / 4) {
+            faults.extra_transfer_us = prng.between(500_000, SLOWEST_TRANSFER_US);
         }
         faults.reduce(reduction);
         faults
@@ -164,15 +164,15 @@ impl Faults {
     /// Everything is drawn as without the reduction, so that what is left stays the same.
     fn reduce(&mut self, reduction: &Reduction) {
         self.load_us = self.load_us.min(reduction.load_us.unwrap_or(u64::MAX));
-        for rate in &reduction.quiet {
+        for rate in &reduction.disabled_faults {
             let own = match rate {
-                Rate::Drop => &mut self.drop,
-                Rate::Duplicate => &mut self.duplicate,
-                Rate::Corrupt => &mut self.corrupt,
-                Rate::TransferLoss => &mut self.transfer_loss,
-                Rate::SnapshotLoss => &mut self.snapshot_loss,
-                Rate::RecoveryCut => &mut self.recovery_cut,
-                Rate::Drift => &mut self.drift_ppm,
+                RandomFault::Drop => &mut self.drop,
+                RandomFault::Duplicate => &mut self.duplicate,
+                RandomFault::Corrupt => &mut self.corrupt,
+                RandomFault::TransferLoss => &mut self.transfer_loss,
+                RandomFault::SnapshotLoss => &mut self.snapshot_loss,
+                RandomFault::RecoveryCut => &mut self.recovery_cut,
+                RandomFault::Drift => &mut self.drift_ppm,
             };
             *own = 0;
         }
@@ -181,7 +181,7 @@ impl Faults {
 
 /// A fault that strikes by chance, not in turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rate {
+pub enum RandomFault {
     /// Messages are lost.
     Drop,
     /// Messages come twice.
@@ -198,20 +198,22 @@ pub enum Rate {
     Drift,
 }
 
-impl Rate {
+impl RandomFault {
     /// All of them.
-    pub const ALL: [Rate; 7] = [
-        Rate::Drop,
-        Rate::Duplicate,
-        Rate::Corrupt,
-        Rate::TransferLoss,
-        Rate::SnapshotLoss,
-        Rate::RecoveryCut,
-        Rate::Drift,
+    pub const ALL: [RandomFault; 7] = [
+        RandomFault::Drop,
+        RandomFault::Duplicate,
+        RandomFault::Corrupt,
+        RandomFault::TransferLoss,
+        RandomFault::SnapshotLoss,
+        RandomFault::RecoveryCut,
+        RandomFault::Drift,
     ];
 
     /// The one of that name, as `Debug` writes it.
-    pub fn named(name: &str) -> Option<Rate> {
-        Rate::ALL.into_iter().find(|rate| format!("{rate:?}") == name)
+    pub fn from_name(name: &str) -> Option<RandomFault> {
+        RandomFault::ALL
+            .into_iter()
+            .find(|rate| format!("{rate:?}") == name)
     }
 }

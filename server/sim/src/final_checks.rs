@@ -1,41 +1,41 @@
 //! The end of the faults, and what must hold at rest and over the whole history.
 
-use crate::checker::{Answer, Verdict, check};
-use crate::invariants::{Checked, Invariant, require};
+use crate::checker::{CallResult, Verdict, check};
+use crate::invariants::{CheckResult, Invariant, require};
 use crate::workload::{ClientCall, Outcome, Request, histories};
 use crate::world::World;
 use berth_replica::{Role, Status};
 
 impl Request {
     /// The keyspace answered it.
-    pub(crate) fn is_answered(&self) -> bool {
-        matches!(self.outcome, Outcome::Answered(..))
+    pub(crate) fn is_completed(&self) -> bool {
+        matches!(self.outcome, Outcome::Completed(..))
     }
 }
 
 impl World {
     /// No more faults, no more load; everything that is down starts.
-    pub(crate) fn calm(&mut self) -> Checked {
-        self.is_calm = true;
-        self.network.calm();
+    pub(crate) fn stop_faults(&mut self) -> CheckResult {
+        self.faults_stopped = true;
+        self.network.heal();
         for member in &mut self.members {
-            member.fuse = None;
-            member.ends_in_write = false;
+            member.crash_countdown = None;
+            member.crash_on_write = false;
             member.slowness = 1;
             member.disk.set_full(false);
             member.disk.fail_after(None);
         }
-        self.trace.note(self.now, "calm", &[]);
+        self.trace.record(self.now, "calm", &[]);
         // Where nobody could tell whether a member was added, the log can.
         for member in &mut self.members {
-            member.awaited &= !self.oracle.roster().contains(member.id);
+            member.awaiting_add &= !self.oracle.membership().contains(member.id);
         }
         self.start_all()
     }
 
     /// When the last of what was begun under faults is over: writes of slow disks, late copies of messages, for one of a
     /// dead leader keeps its followers from an election, and slow snapshots, without which a member cannot go on.
-    pub(crate) fn quiet_at(&self) -> u64 {
+    pub(crate) fn quiescent_at(&self) -> u64 {
         let busy = self.members.iter().map(|member| member.disk.busy_until());
         let behind = self.members.iter().map(|member| member.clock_behind_until);
         let last = busy.chain(behind).max().unwrap_or(0);
@@ -43,11 +43,11 @@ impl World {
     }
 
     /// A write and reads of everything through each member.
-    pub(crate) fn probe(&mut self) -> Checked<Vec<u64>> {
+    pub(crate) fn probe(&mut self) -> CheckResult<Vec<u64>> {
         let mut probes = Vec::new();
         for at in 0..self.members.len() {
             let id = self.members[at].id;
-            if !self.oracle.roster().contains(id) {
+            if !self.oracle.membership().contains(id) {
                 continue;
             }
             let mut own = vec![self.workload.probe(id, self.now)];
@@ -62,9 +62,12 @@ impl World {
     }
 
     pub(crate) fn statuses(&self) -> Vec<Status> {
-        let roster = self.oracle.roster();
-        let belong = self.members.iter().filter(|member| roster.contains(member.id));
-        let replicas = belong.filter_map(|member| member.replica.as_ref());
+        let membership = self.oracle.membership();
+        let current = self
+            .members
+            .iter()
+            .filter(|member| membership.contains(member.id));
+        let replicas = current.filter_map(|member| member.replica.as_ref());
         replicas.map(|replica| replica.status()).collect()
     }
 
@@ -74,7 +77,7 @@ impl World {
         terms.max().unwrap_or(0)
     }
 
-    pub(crate) fn check_elected(&self) -> Checked {
+    pub(crate) fn check_elected(&self) -> CheckResult {
         let statuses = self.statuses();
         let leader = statuses
             .iter()
@@ -88,23 +91,23 @@ impl World {
     }
 
     /// All requests are answered, all members are in one state, all watches have heard everything.
-    pub(crate) fn check_rest(&self) -> Checked {
+    pub(crate) fn check_quiescent(&self) -> CheckResult {
         let committed = self.oracle.committed();
         let statuses = self.statuses();
-        let together = statuses
+        let converged = statuses
             .iter()
             .all(|status| status.applied == committed && status.commit == committed);
-        require(together, Invariant::Convergence, || {
+        require(converged, Invariant::Convergence, || {
             format!("{committed} entries are committed: {statuses:?}")
         })?;
         for member in &self.members {
-            let (id, taken) = (member.id, &member.taken);
-            require(taken.is_empty(), Invariant::Answered, || {
-                let first = taken.first().and_then(|id| self.workload.request(*id));
-                format!("member {id} owes {taken:?}, first {first:?}")
+            let (id, pending) = (member.id, &member.pending);
+            require(pending.is_empty(), Invariant::Answered, || {
+                let first = pending.first().and_then(|id| self.workload.request(*id));
+                format!("member {id} owes {pending:?}, first {first:?}")
             })?;
             let Some(replica) = &member.replica else { continue };
-            if !self.oracle.roster().contains(id) {
+            if !self.oracle.membership().contains(id) {
                 continue;
             }
             let digest = replica.store().digest();
@@ -112,18 +115,18 @@ impl World {
             require(digest == expected, Invariant::Convergence, || {
                 format!("member {id} has digest {digest:x}, expected {expected:x}")
             })?;
-            require(replica.waiting() == 0, Invariant::Answered, || {
+            require(replica.pending_requests() == 0, Invariant::Answered, || {
                 format!("member {id} still has requests that nobody made")
             })?;
             self.oracle
-                .check_roster(id, replica.status().applied, replica.roster())?;
+                .check_membership(id, replica.status().applied, replica.membership())?;
             self.watches.check(id, replica.store().index(), &self.oracle)?;
         }
         self.check_members()
     }
 
     /// Long after the load no key is left that had a time to live.
-    pub(crate) fn check_leases(&self) -> Checked {
+    pub(crate) fn check_leases(&self) -> CheckResult {
         let left = self.oracle.reference().next_deadline();
         require(left.is_none(), Invariant::LateExpiry, || {
             format!("a key was due at {left:?} of cluster time")
@@ -131,9 +134,9 @@ impl World {
     }
 
     /// Every answer ever given, against the committed events and against one register for each key.
-    pub(crate) fn check_histories(&mut self) -> Checked {
+    pub(crate) fn check_histories(&mut self) -> CheckResult {
         for request in self.workload.requests() {
-            self.check_answer(request)?;
+            self.check_response(request)?;
         }
         let groups: Vec<&'static str> = self
             .workload
@@ -157,45 +160,45 @@ impl World {
         Ok(())
     }
 
-    fn check_answer(&self, request: &Request) -> Checked {
+    fn check_response(&self, request: &Request) -> CheckResult {
         let Some(value) = request.call.value() else {
             return Ok(());
         };
         let entry = self.oracle.committed_value(value);
         match request.outcome {
-            Outcome::Refused => require(entry.is_none(), Invariant::AppliedOnce, || {
+            Outcome::Rejected => require(entry.is_none(), Invariant::AppliedOnce, || {
                 format!("{request:?} was refused, but is committed as {entry:?}")
             }),
-            Outcome::Answered(_, Answer::Done { modified, .. }) => {
+            Outcome::Completed(_, CallResult::Done { modified, .. }) => {
                 let event = self.oracle.event(modified);
                 let same = event.is_some_and(|event| {
                     let in_order = matches!(request.call, ClientCall::InOrder(_));
-                    let place = if in_order {
-                        request.key.is_above(&event.node.key)
+                    let key_matches = if in_order {
+                        request.key.is_ancestor_of(&event.node.key)
                     } else {
                         request.key == event.node.key
                     };
                     let written = event.node.value.as_deref();
-                    place && written.and_then(crate::workload::value_of) == Some(value)
+                    key_matches && written.and_then(crate::workload::value_of) == Some(value)
                 });
                 require(same && entry.is_some(), Invariant::Answer, || {
                     format!("{request:?} is not what was committed: {event:?}")
                 })
             }
-            Outcome::Answered(..) => require(entry.is_some(), Invariant::Answer, || {
+            Outcome::Completed(..) => require(entry.is_some(), Invariant::Answer, || {
                 format!("{request:?} was answered, but is not committed")
             }),
-            Outcome::Open | Outcome::Unknown => Ok(()),
+            Outcome::Pending | Outcome::Unknown => Ok(()),
         }
     }
 }
 
 /// What became of a request for the keys that are written together.
 fn group_outcome(request: &Request) -> Option<&'static str> {
-    let done = matches!(request.outcome, Outcome::Answered(_, Answer::Done { .. }));
-    if matches!(request.call, ClientCall::Group { .. }) && request.is_answered() {
+    let done = matches!(request.outcome, Outcome::Completed(_, CallResult::Done { .. }));
+    if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {
         Some(if done { "groups written" } else { "groups refused" })
     } else {
-        (request.call == ClientCall::EndGroup && done).then_some("groups ended")
+        (request.call == ClientCall::DeleteGroup && done).then_some("groups ended")
     }
 }

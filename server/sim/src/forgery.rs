@@ -1,71 +1,71 @@
 //! Planted readers that are too trusting, played by making the bytes such that a careful reader takes them too.
 
-use berth_replica::wal::{ALIGN, HEADER_BYTES, Header, Kind, Offset, Record, write_record};
+use berth_replica::wal::{ALIGN, HEADER_BYTES, Header, Kind, Record, RecordPosition, write_record};
 
 /// A record with its place, by its fields.
-struct Raw {
-    at: usize,
+struct RawRecord {
+    offset: usize,
     synced: u32,
     record: Record,
 }
 
 /// Makes a batch of what stands after the last whole one; false if nothing does. `damaged`: also of records whose data is
 /// not what was written.
-pub(crate) fn make_whole(bytes: &mut [u8], seed: u32, end: usize, damaged: bool) -> bool {
+pub(crate) fn complete_torn_batch(bytes: &mut [u8], seed: u32, end: usize, damaged: bool) -> bool {
     let mut raws = Vec::new();
     let mut at = end;
-    while let Some(raw) = raw(bytes, seed, at, damaged) {
-        at += raw.record.stored();
+    while let Some(raw) = read_raw_record(bytes, seed, at, damaged) {
+        at += raw.record.disk_size();
         raws.push(raw);
     }
     let count = raws.len();
     for (number, raw) in raws.iter().enumerate() {
-        let place = Offset {
+        let position = RecordPosition {
             seed,
-            offset: u32::try_from(raw.at).unwrap_or(u32::MAX),
+            offset: u32::try_from(raw.offset).unwrap_or(u32::MAX),
             synced: raw.synced,
             last: number + 1 == count,
         };
         let mut out = Vec::new();
-        write_record(&mut out, &raw.record, &place);
-        if let Some(old) = bytes.get_mut(raw.at..raw.at + out.len()) {
+        write_record(&mut out, &raw.record, &position);
+        if let Some(old) = bytes.get_mut(raw.offset..raw.offset + out.len()) {
             old.copy_from_slice(&out);
         }
     }
     count > 0
 }
 
-fn raw(bytes: &[u8], seed: u32, at: usize, damaged: bool) -> Option<Raw> {
+fn read_raw_record(bytes: &[u8], seed: u32, at: usize, damaged: bool) -> Option<RawRecord> {
     if !damaged {
         let header = Header::at(bytes, seed, at)?;
         header.data(bytes, seed, at)?;
     }
-    let head = bytes.get(at..at + HEADER_BYTES)?;
-    let small = |at: usize| {
-        let field = head.get(at..at + 4)?.first_chunk()?;
+    let header_bytes = bytes.get(at..at + HEADER_BYTES)?;
+    let read_u32 = |at: usize| {
+        let field = header_bytes.get(at..at + 4)?.first_chunk()?;
         Some(u32::from_le_bytes(*field))
     };
-    let large = |at: usize| {
-        let field = head.get(at..at + 8)?.first_chunk()?;
+    let read_u64 = |at: usize| {
+        let field = header_bytes.get(at..at + 8)?.first_chunk()?;
         Some(u64::from_le_bytes(*field))
     };
-    let kind = match small(16)? {
+    let kind = match read_u32(16)? {
         1 => Kind::Entry,
         2 => Kind::HardState,
-        3 => Kind::Mark,
+        3 => Kind::Snapshot,
         _ => return None,
     };
     let start = at + HEADER_BYTES;
-    let length = usize::try_from(small(8)?).ok()?;
+    let length = usize::try_from(read_u32(8)?).ok()?;
     let data = bytes.get(start..start.checked_add(length)?)?.to_vec();
     bytes.get(start..start + length.next_multiple_of(ALIGN))?;
-    Some(Raw {
-        at,
-        synced: small(12)?,
+    Some(RawRecord {
+        offset: at,
+        synced: read_u32(12)?,
         record: Record {
             kind,
-            index: large(24)?,
-            term: large(32)?,
+            index: read_u64(24)?,
+            term: read_u64(32)?,
             data,
         },
     })

@@ -3,14 +3,14 @@
 use crate::membership_oracle::MembershipHistory;
 use crate::model::LogState;
 use crate::workload::{GROUP_LEASE, GROUP_MEMBERS, key, value_of};
-use berth_replica::{Change, Entry, Message, MessageType, Role, Roster, Status, membership_change};
+use berth_replica::{Change, Entry, Membership, Message, MessageType, Role, Status, membership_change};
 use berth_store::{Action, Command, Event, FIRST_LEVEL, Kind, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 /// The membership of a member is compared to the last letter each so many looks, and whenever it may be another one.
-const WHOLE_LOOKS: u64 = 32;
+const FULL_COMPARE_INTERVAL: u64 = 32;
 
 /// Clocks are read in whole milliseconds, once or twice for each change of leader.
 const CLOCK_SLACK_US: u64 = 100_000;
@@ -113,11 +113,11 @@ pub(crate) struct Violation {
     pub(crate) detail: String,
 }
 
-pub(crate) type Checked<T = ()> = Result<T, Violation>;
+pub(crate) type CheckResult<T = ()> = Result<T, Violation>;
 
 /// An error unless it holds; the detail is only made when it is needed.
-pub(crate) fn require(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Checked {
-    if holds {
+pub(crate) fn require(condition: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> CheckResult {
+    if condition {
         return Ok(());
     }
     Err(Violation {
@@ -134,7 +134,7 @@ impl fmt::Display for Violation {
 
 /// What one member shows after an event.
 #[derive(Debug)]
-pub(crate) struct Look<'a> {
+pub(crate) struct Observation<'a> {
     pub(crate) status: Status,
     pub(crate) level: u16,
     pub(crate) digest: u64,
@@ -142,16 +142,16 @@ pub(crate) struct Look<'a> {
     pub(crate) log: &'a LogState,
     /// The newest term that is on its disk for good.
     pub(crate) durable_term: u64,
-    pub(crate) roster: &'a Roster,
+    pub(crate) membership: &'a Membership,
     /// The member has not told of another membership since the last look.
-    pub(crate) roster_is_known: bool,
+    pub(crate) membership_unchanged: bool,
 }
 
 /// After one committed entry.
 #[derive(Clone, Copy, Debug)]
-struct Point {
+struct Checkpoint {
     term: u64,
-    entry: u64,
+    fingerprint: u64,
     digest: u64,
     index: u64,
     /// The highest level of a command so far.
@@ -159,7 +159,7 @@ struct Point {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct MemberProgress {
     term: u64,
     commit: u64,
     applied: u64,
@@ -168,13 +168,19 @@ struct Seen {
     durable_term: u64,
     durable_commit: u64,
     /// Which of all memberships its own was compared with last, and how often it was looked at.
-    step: Option<u64>,
-    looks: u64,
+    membership_index: Option<u64>,
+    observations: u64,
 }
 
 /// Whether the same members have the same parts.
-fn same_ids(one: &Roster, other: &Roster) -> bool {
-    let sets = |roster: &Roster| (roster.members.len(), roster.removed.len(), roster.auto_leave);
+fn same_ids(one: &Membership, other: &Membership) -> bool {
+    let sets = |membership: &Membership| {
+        (
+            membership.members.len(),
+            membership.removed.len(),
+            membership.auto_leave,
+        )
+    };
     sets(one) == sets(other)
         && one.voters == other.voters
         && one.learners == other.learners
@@ -194,8 +200,8 @@ struct Lease {
 pub(crate) struct Oracle {
     leaders: BTreeMap<u64, u64>,
     votes: BTreeMap<(u64, u64), u64>,
-    seen: BTreeMap<u64, Seen>,
-    points: Vec<Point>,
+    progress: BTreeMap<u64, MemberProgress>,
+    checkpoints: Vec<Checkpoint>,
     reference: Store,
     /// The highest level of a committed command.
     level: u16,
@@ -210,50 +216,52 @@ pub(crate) struct Oracle {
     pub(crate) v3_changes: Vec<(u64, Vec<berth_mvcc::Change>)>,
     history: MembershipHistory,
     /// Members that know that they left.
-    ended: BTreeSet<u64>,
-    nobody: Roster,
+    retired: BTreeSet<u64>,
+    empty_membership: Membership,
 }
 
 impl Oracle {
-    pub(crate) fn new(drift_ppm: u64, founders: &[u64]) -> Oracle {
+    pub(crate) fn new(drift_ppm: u64, initial_voters: &[u64]) -> Oracle {
         Oracle {
             drift_ppm,
-            history: MembershipHistory::new(founders),
+            history: MembershipHistory::new(initial_voters),
             level: FIRST_LEVEL,
             ..Oracle::default()
         }
     }
 
     /// A member starts again; what it promised by synced writes still binds it.
-    pub(crate) fn started(&mut self, status: &Status) -> Checked {
-        let seen = self.seen.entry(status.id).or_default();
-        let kept = status.term >= seen.durable_term && status.commit >= seen.durable_commit;
+    pub(crate) fn started(&mut self, status: &Status) -> CheckResult {
+        let progress = self.progress.entry(status.id).or_default();
+        let kept = status.term >= progress.durable_term && status.commit >= progress.durable_commit;
         require(kept, Invariant::Monotone, || {
             format!(
-                "member {} starts with {status:?}, durable were {seen:?}",
+                "member {} starts with {status:?}, durable were {progress:?}",
                 status.id
             )
         })?;
-        *seen = Seen {
-            durable_term: seen.durable_term,
-            durable_commit: seen.durable_commit,
-            ..Seen::default()
+        *progress = MemberProgress {
+            durable_term: progress.durable_term,
+            durable_commit: progress.durable_commit,
+            ..MemberProgress::default()
         };
         Ok(())
     }
 
     /// A member's disk has synced this much.
-    pub(crate) fn durable(&mut self, member: u64, log: &LogState) {
-        let seen = self.seen.entry(member).or_default();
-        seen.durable_term = seen.durable_term.max(log.hard_state.term);
-        seen.durable_commit = seen.durable_commit.max(log.hard_state.commit);
+    pub(crate) fn record_synced(&mut self, member: u64, log: &LogState) {
+        let progress = self.progress.entry(member).or_default();
+        progress.durable_term = progress.durable_term.max(log.hard_state.term);
+        progress.durable_commit = progress.durable_commit.max(log.hard_state.commit);
     }
 
     /// A member's message leaves it: what it votes for binds it for ever.
-    pub(crate) fn sent(&mut self, message: &Message) -> Checked {
-        require(!self.ended.contains(&message.from), Invariant::Membership, || {
-            format!("member {} has left and sends {message:?}", message.from)
-        })?;
+    pub(crate) fn check_sent(&mut self, message: &Message) -> CheckResult {
+        require(
+            !self.retired.contains(&message.from),
+            Invariant::Membership,
+            || format!("member {} has left and sends {message:?}", message.from),
+        )?;
         let kind = message.get_msg_type();
         let candidate = if kind == MessageType::MsgRequestVoteResponse && !message.reject {
             message.to
@@ -276,75 +284,79 @@ impl Oracle {
     /// member, an index and a term whether the entry is on that member's synced disk.
     pub(crate) fn observe(
         &mut self,
-        look: &Look<'_>,
+        observation: &Observation<'_>,
         now_us: u64,
-        holds: impl Fn(u64, u64, u64) -> bool,
-    ) -> Checked {
-        self.progress(&look.status, look.durable_term)?;
-        self.commits(look, now_us, holds)?;
-        self.membership(look)?;
-        self.state(look)
+        is_synced: impl Fn(u64, u64, u64) -> bool,
+    ) -> CheckResult {
+        self.check_progress(&observation.status, observation.durable_term)?;
+        self.check_commits(observation, now_us, is_synced)?;
+        self.observe_membership(observation)?;
+        self.check_state(observation)
     }
 
-    fn membership(&mut self, look: &Look<'_>) -> Checked {
-        let (member, applied) = (look.status.id, look.status.applied);
+    fn observe_membership(&mut self, observation: &Observation<'_>) -> CheckResult {
+        let (member, applied) = (observation.status.id, observation.status.applied);
         let (step, expected) = self.history.at(applied).unzip();
-        let seen = self.seen.entry(member).or_default();
+        let progress = self.progress.entry(member).or_default();
         // Names and addresses are many strings, and hardly ever others than at the last look: between whole comparisons
         // the members themselves are enough.
-        seen.looks += 1;
-        if seen.step == step && !seen.looks.is_multiple_of(WHOLE_LOOKS) && look.roster_is_known {
-            let alike = expected.is_some_and(|expected| same_ids(expected, look.roster));
+        progress.observations += 1;
+        if progress.membership_index == step
+            && !progress.observations.is_multiple_of(FULL_COMPARE_INTERVAL)
+            && observation.membership_unchanged
+        {
+            let alike = expected.is_some_and(|expected| same_ids(expected, observation.membership));
             if alike {
                 return Ok(());
             }
         }
-        seen.step = step;
+        progress.membership_index = step;
         // Who joins knows nothing before it hears of itself.
-        let joins = look.roster.is_empty() && expected.is_none_or(|roster| !roster.contains(member));
+        let joins = observation.membership.is_empty()
+            && expected.is_none_or(|membership| !membership.contains(member));
         require(
-            joins || expected == Some(look.roster),
+            joins || expected == Some(observation.membership),
             Invariant::Membership,
             || {
                 format!(
                     "member {member} at {applied} has {:?}, not {expected:?}",
-                    look.roster
+                    observation.membership
                 )
             },
         )
     }
 
     /// Compares the membership of a member with what is expected of it, to the last letter.
-    pub(crate) fn check_roster(&self, member: u64, applied: u64, roster: &Roster) -> Checked {
+    pub(crate) fn check_membership(&self, member: u64, applied: u64, membership: &Membership) -> CheckResult {
         let expected = self.history.at(applied).map(|(_, expected)| expected);
-        require(expected == Some(roster), Invariant::Membership, || {
-            format!("member {member} at {applied} rests with {roster:?}, not {expected:?}")
+        require(expected == Some(membership), Invariant::Membership, || {
+            format!("member {member} at {applied} rests with {membership:?}, not {expected:?}")
         })
     }
 
     /// The membership by all that is committed.
-    pub(crate) fn roster(&self) -> &Roster {
-        self.history.newest().unwrap_or(&self.nobody)
+    pub(crate) fn membership(&self) -> &Membership {
+        self.history.newest().unwrap_or(&self.empty_membership)
     }
 
-    pub(crate) fn has_made(&self, change: &Change) -> bool {
-        self.history.has_made(change)
+    pub(crate) fn has_committed(&self, change: &Change) -> bool {
+        self.history.has_committed(change)
     }
 
-    pub(crate) fn has_known(&self, id: u64) -> bool {
-        self.history.has_known(id)
+    pub(crate) fn was_ever_member(&self, id: u64) -> bool {
+        self.history.was_ever_member(id)
     }
 
-    pub(crate) fn has_ended(&self, id: u64) -> bool {
-        self.ended.contains(&id)
+    pub(crate) fn is_retired(&self, id: u64) -> bool {
+        self.retired.contains(&id)
     }
 
     /// A member has said that it left: it sends nothing any more.
-    pub(crate) fn ended(&mut self, id: u64) {
-        self.ended.insert(id);
+    pub(crate) fn retire(&mut self, id: u64) {
+        self.retired.insert(id);
     }
 
-    fn progress(&mut self, status: &Status, durable_term: u64) -> Checked {
+    fn check_progress(&mut self, status: &Status, durable_term: u64) -> CheckResult {
         // An only voter leads before that is on its disk, and nobody hears of it: after a crash it never was.
         if status.role == Role::Leader && durable_term >= status.term {
             let leader = *self.leaders.entry(status.term).or_insert(status.id);
@@ -352,33 +364,49 @@ impl Oracle {
                 format!("{leader} and {} lead in term {}", status.id, status.term)
             })?;
         }
-        let seen = self.seen.entry(status.id).or_default();
-        let forward =
-            status.term >= seen.term && status.commit >= seen.commit && status.applied >= seen.applied;
+        let progress = self.progress.entry(status.id).or_default();
+        let forward = status.term >= progress.term
+            && status.commit >= progress.commit
+            && status.applied >= progress.applied;
         require(forward, Invariant::Monotone, || {
-            format!("{status:?} after {seen:?}")
+            format!("{status:?} after {progress:?}")
         })?;
-        seen.term = status.term;
-        seen.commit = status.commit;
-        seen.applied = status.applied;
+        progress.term = status.term;
+        progress.commit = status.commit;
+        progress.applied = status.applied;
         let ordered = status.applied <= status.commit && status.commit <= status.last;
         require(ordered, Invariant::Bounds, || format!("{status:?}"))
     }
 
-    fn commits(&mut self, look: &Look<'_>, now_us: u64, holds: impl Fn(u64, u64, u64) -> bool) -> Checked {
-        let member = look.status.id;
-        let compared = self.seen.get(&member).map_or(0, |seen| seen.compared);
-        if look.status.commit <= compared {
+    fn check_commits(
+        &mut self,
+        observation: &Observation<'_>,
+        now_us: u64,
+        is_synced: impl Fn(u64, u64, u64) -> bool,
+    ) -> CheckResult {
+        let member = observation.status.id;
+        let compared = self.progress.get(&member).map_or(0, |progress| progress.compared);
+        if observation.status.commit <= compared {
             return Ok(());
         }
-        let mark = look.log.mark();
-        require(mark <= self.committed(), Invariant::CommittedPrefix, || {
-            format!("the snapshot of member {member} at {mark} is beyond what was ever committed")
-        })?;
-        let first = look.log.entries.front().map_or(mark + 1, |entry| entry.index);
-        for index in first.max(compared + 1)..=look.status.commit {
-            let Some(entry) = look.log.entry(index) else {
-                require(index <= mark, Invariant::CommittedPrefix, || {
+        let snapshot_index = observation.log.snapshot_index();
+        require(
+            snapshot_index <= self.committed(),
+            Invariant::CommittedPrefix,
+            || {
+                format!(
+                    "the snapshot of member {member} at {snapshot_index} is beyond what was ever committed"
+                )
+            },
+        )?;
+        let first = observation
+            .log
+            .entries
+            .front()
+            .map_or(snapshot_index + 1, |entry| entry.index);
+        for index in first.max(compared + 1)..=observation.status.commit {
+            let Some(entry) = observation.log.entry(index) else {
+                require(index <= snapshot_index, Invariant::CommittedPrefix, || {
                     format!("member {member} committed {index}, which is not in its log")
                 })?;
                 continue;
@@ -387,7 +415,9 @@ impl Oracle {
                 self.compare(member, entry)?;
                 continue;
             }
-            let quorum = self.history.is_quorum(index, |id| holds(id, index, entry.term));
+            let quorum = self
+                .history
+                .is_quorum(index, |id| is_synced(id, index, entry.term));
             require(quorum, Invariant::Durable, || {
                 format!(
                     "entry {index} of term {} is committed at member {member}, but not on the disks of a majority",
@@ -396,20 +426,21 @@ impl Oracle {
             })?;
             self.commit(entry, now_us)?;
         }
-        self.seen.entry(member).or_default().compared = look.status.commit;
+        self.progress.entry(member).or_default().compared = observation.status.commit;
         Ok(())
     }
 
-    fn compare(&self, member: u64, entry: &Entry) -> Checked {
-        let known = self.point(entry.index);
-        let same = known.is_some_and(|point| point.term == entry.term && point.entry == fingerprint(entry));
+    fn compare(&self, member: u64, entry: &Entry) -> CheckResult {
+        let known = self.checkpoint(entry.index);
+        let same =
+            known.is_some_and(|point| point.term == entry.term && point.fingerprint == fingerprint(entry));
         require(same, Invariant::CommittedPrefix, || {
             format!("member {member} committed another entry {}", entry.index)
         })
     }
 
     /// The next entry is committed for the first time.
-    fn commit(&mut self, entry: &Entry, now_us: u64) -> Checked {
+    fn commit(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
         require(
             entry.index == self.committed() + 1,
             Invariant::CommittedPrefix,
@@ -426,9 +457,9 @@ impl Oracle {
                 self.apply(entry, &command, now_us)?;
             }
         }
-        self.points.push(Point {
+        self.checkpoints.push(Checkpoint {
             term: entry.term,
-            entry: fingerprint(entry),
+            fingerprint: fingerprint(entry),
             digest: self.reference.digest(),
             index: self.reference.index(),
             level: self.level,
@@ -436,7 +467,7 @@ impl Oracle {
         Ok(())
     }
 
-    fn apply(&mut self, entry: &Entry, command: &Command, now_us: u64) -> Checked {
+    fn apply(&mut self, entry: &Entry, command: &Command, now_us: u64) -> CheckResult {
         let at = entry.index;
         self.level = self.level.max(command.kind.level());
         if let Some(value) = written_value(&command.kind) {
@@ -473,7 +504,7 @@ impl Oracle {
     }
 
     /// Keys that are written together are there together, for as long as their lease is.
-    fn check_group(&self) -> Checked {
+    fn check_group(&self) -> CheckResult {
         let view = self.reference.view();
         let value = |path| view.get(&key(path), false).ok().and_then(|node| node.value);
         let members = GROUP_MEMBERS.map(value);
@@ -494,11 +525,11 @@ impl Oracle {
     fn outlived_leader(&self, event: &Event, term: u64) -> bool {
         let expired = event.prev.as_ref().filter(|_| event.action == Action::Expire);
         let value = expired.and_then(|prev| value_of(prev.value.as_deref()?));
-        let written = value.and_then(|value| self.point(*self.values.get(&value)?));
+        let written = value.and_then(|value| self.checkpoint(*self.values.get(&value)?));
         written.is_some_and(|written| written.term < term)
     }
 
-    fn check_expiry(&self, event: &Event, now_us: u64) -> Checked {
+    fn check_expiry(&self, event: &Event, now_us: u64) -> CheckResult {
         let Some(prev) = event.prev.as_ref().filter(|_| event.action == Action::Expire) else {
             return Ok(());
         };
@@ -515,41 +546,41 @@ impl Oracle {
         })
     }
 
-    fn state(&self, look: &Look<'_>) -> Checked {
-        let applied = look.status.applied;
-        let level = self.point(applied).map_or(FIRST_LEVEL, |point| point.level);
-        require(look.level == level, Invariant::Level, || {
-            let member = look.status.id;
+    fn check_state(&self, observation: &Observation<'_>) -> CheckResult {
+        let applied = observation.status.applied;
+        let level = self.checkpoint(applied).map_or(FIRST_LEVEL, |point| point.level);
+        require(observation.level == level, Invariant::Level, || {
+            let member = observation.status.id;
             format!(
                 "member {member} has level {} at {applied}, expected {level}",
-                look.level
+                observation.level
             )
         })?;
         let expected = match applied {
             0 => Store::new().digest(),
-            _ => self.point(applied).map_or(0, |point| point.digest),
+            _ => self.checkpoint(applied).map_or(0, |point| point.digest),
         };
-        require(look.digest == expected, Invariant::State, || {
-            let member = look.status.id;
+        require(observation.digest == expected, Invariant::State, || {
+            let member = observation.status.id;
             format!(
                 "member {member} has digest {:x} at {applied}, expected {expected:x}",
-                look.digest
+                observation.digest
             )
         })
     }
 
     /// A client asks for a key that is to live so long.
-    pub(crate) fn lease(&mut self, value: u64, since_us: u64, ttl_seconds: u64) {
+    pub(crate) fn record_lease(&mut self, value: u64, since_us: u64, ttl_seconds: u64) {
         let ttl_us = ttl_seconds * 1_000_000;
         self.leases.insert(value, Lease { since_us, ttl_us });
     }
 
     pub(crate) fn committed(&self) -> u64 {
-        self.points.len() as u64
+        self.checkpoints.len() as u64
     }
 
-    fn point(&self, index: u64) -> Option<&Point> {
-        self.points.get(usize::try_from(index.checked_sub(1)?).ok()?)
+    fn checkpoint(&self, index: u64) -> Option<&Checkpoint> {
+        self.checkpoints.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }
 
     /// The store's index after a committed entry.
@@ -557,7 +588,7 @@ impl Oracle {
         if entry == 0 {
             Some(0)
         } else {
-            self.point(entry).map(|point| point.index)
+            self.checkpoint(entry).map(|point| point.index)
         }
     }
 

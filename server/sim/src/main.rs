@@ -5,7 +5,7 @@
 
 mod table;
 
-use berth_sim::{Invariant, Options, Outcome, PlantedBug, Rate, Reduction, run, shrink};
+use berth_sim::{Invariant, Options, Outcome, PlantedBug, RandomFault, Reduction, run, shrink};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,10 +19,10 @@ const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [-
 [--threads N] [--keep-going] [--coverage] | --zoo [--plant NAME]";
 
 /// A planted bug is found within so many seeds.
-const ZOO_SEEDS: u64 = 2_000;
+const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// A line tells of so many seeds that were played.
-const PROGRESS: u64 = 1_000;
+const PROGRESS_INTERVAL: u64 = 1_000;
 
 thread_local! {
     /// The seed being played, for a build in which a panic ends the process.
@@ -51,14 +51,14 @@ struct Arguments {
 
 impl Arguments {
     fn options(&self, seed: u64) -> Options {
-        let in_turn = [3, 1, 5, 3][usize::try_from(seed % 4).unwrap_or(0)];
+        let default_members = [3, 1, 5, 3][usize::try_from(seed % 4).unwrap_or(0)];
         Options {
             churn: self.churn || self.mix && seed / 4 % 2 == 1,
             v3: self.v3,
             plant: self.plant,
             reduction: self.reduction.clone(),
             trace: self.trace,
-            ..Options::new(seed, self.members.unwrap_or(in_turn))
+            ..Options::new(seed, self.members.unwrap_or(default_members))
         }
     }
 }
@@ -74,53 +74,55 @@ fn main() -> ExitCode {
         earlier(info);
     }));
     if arguments.zoo {
-        zoo(arguments.plant)
+        check_planted_bugs(arguments.plant)
     } else {
-        play(&arguments)
+        run_seeds(&arguments)
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
+fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
     let mut arguments = Arguments::default();
     let reduction = &mut arguments.reduction;
-    while let Some(word) = words.next() {
-        match word.as_str() {
+    while let Some(arg) = args.next() {
+        match arg.as_str() {
             "--seed" => {
-                let seed = words.next()?.parse().ok()?;
+                let seed = args.next()?.parse().ok()?;
                 arguments.seeds = seed..seed + 1;
             }
             "--seeds" => {
-                let range = words.next()?;
+                let range = args.next()?;
                 let (first, end) = range.split_once("..")?;
                 arguments.seeds = first.parse().ok()?..end.parse().ok()?;
             }
             "--members" => {
-                let count = words.next()?.parse().ok();
+                let count = args.next()?.parse().ok();
                 arguments.members = Some(count.filter(|count| (1..=9).contains(count))?);
             }
-            "--plant" => arguments.plant = Some(PlantedBug::named(&words.next()?)?),
+            "--plant" => arguments.plant = Some(PlantedBug::from_name(&args.next()?)?),
             "--trace" => arguments.trace = true,
             "--churn" => arguments.churn = true,
             "--v3" => arguments.v3 = true,
             "--mix" => arguments.mix = true,
             "--no-shrink" => arguments.no_shrink = true,
-            "--threads" => arguments.threads = Some(words.next()?.parse().ok()?),
+            "--threads" => arguments.threads = Some(args.next()?.parse().ok()?),
             "--keep-going" => arguments.keep_going = true,
             "--coverage" => arguments.coverage = true,
             "--no-groups" => reduction.no_groups = true,
-            "--no-ambush" => reduction.no_ambush = true,
-            "--no-endings" => reduction.no_endings = true,
-            "--no-holds" => reduction.no_holds = true,
+            "--no-ambush" => reduction.no_targeted_faults = true,
+            "--no-endings" => reduction.no_peer_down = true,
+            "--no-holds" => reduction.no_expiry_pause = true,
             "--zoo" => arguments.zoo = true,
-            "--until" => reduction.until = Some(words.next()?.parse().ok()?),
-            "--load-us" => reduction.load_us = Some(words.next()?.parse().ok()?),
+            "--until" => reduction.until = Some(args.next()?.parse().ok()?),
+            "--load-us" => reduction.load_us = Some(args.next()?.parse().ok()?),
             "--only-faults" => {
-                let list = words.next()?;
-                let turns = list.split(',').filter(|turn| !turn.is_empty());
-                reduction.only_faults = Some(turns.map(|turn| turn.parse().ok()).collect::<Option<_>>()?);
+                let list = args.next()?;
+                let rounds = list.split(',').filter(|round| !round.is_empty());
+                reduction.only_faults = Some(rounds.map(|round| round.parse().ok()).collect::<Option<_>>()?);
             }
-            "--quiet" => reduction.quiet.push(Rate::named(&words.next()?)?),
-            "--thin" => reduction.thin = words.next()?.parse().ok()?,
+            "--quiet" => reduction
+                .disabled_faults
+                .push(RandomFault::from_name(&args.next()?)?),
+            "--thin" => reduction.request_stride = args.next()?.parse().ok()?,
             "--no-watches" => reduction.no_watches = true,
             _ => return None,
         }
@@ -129,7 +131,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
 }
 
 /// Plays the seeds on some threads; the outcomes come in any order.
-fn play_all(arguments: &Arguments, mut on_outcome: impl FnMut(&Options, Outcome) -> bool) {
+fn run_parallel(arguments: &Arguments, mut on_outcome: impl FnMut(&Options, Outcome) -> bool) {
     let next = AtomicU64::new(arguments.seeds.start);
     let stop = AtomicBool::new(false);
     let (sender, outcomes) = mpsc::channel();
@@ -161,18 +163,18 @@ fn play_all(arguments: &Arguments, mut on_outcome: impl FnMut(&Options, Outcome)
     });
 }
 
-fn play(arguments: &Arguments) -> ExitCode {
-    let (mut events, mut committed, mut played, mut failed) = (0, 0, 0, 0);
+fn run_seeds(arguments: &Arguments) -> ExitCode {
+    let (mut events, mut committed, mut completed, mut failed) = (0, 0, 0, 0);
     let mut coverage = Coverage::default();
     let single = arguments.seeds.end - arguments.seeds.start == 1;
-    play_all(arguments, |options, outcome| {
+    run_parallel(arguments, |options, outcome| {
         outcome.trace.iter().for_each(|line| println!("{line}"));
         events += outcome.events;
         committed += outcome.committed;
-        played += 1;
+        completed += 1;
         coverage.add(&outcome.coverage);
-        if played % PROGRESS == 0 {
-            println!("{played} seeds, {events} events, {committed} entries committed, {failed} failed");
+        if completed % PROGRESS_INTERVAL == 0 {
+            println!("{completed} seeds, {events} events, {committed} entries committed, {failed} failed");
         }
         if outcome.failure.is_some() {
             failed += 1;
@@ -190,7 +192,7 @@ fn play(arguments: &Arguments) -> ExitCode {
     if arguments.coverage {
         coverage.lines().iter().for_each(|line| println!("{line}"));
     }
-    println!("{played} seeds, {events} events, {committed} entries committed: {failed} failed");
+    println!("{completed} seeds, {events} events, {committed} entries committed: {failed} failed");
     if failed == 0 {
         ExitCode::SUCCESS
     } else {
@@ -206,16 +208,16 @@ fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
         options.seed, options.members
     );
     println!("again: {}", options.command());
-    let small = (!arguments.no_shrink && !arguments.keep_going).then(|| shrink(options, outcome));
-    if let Some((small, failure)) = small.flatten() {
+    let shrunk = (!arguments.no_shrink && !arguments.keep_going).then(|| shrink(options, outcome));
+    if let Some((shrunk, failure)) = shrunk.flatten() {
         println!("made small: {failure}");
-        println!("again: {} --no-shrink", small.command());
+        println!("again: {} --no-shrink", shrunk.command());
     }
 }
 
 /// Every planted bug, or the one asked for, must be found, and every invariant must be broken by one. Not in a release build: there a panic, which
 /// finds some of them, ends the process.
-fn zoo(only: Option<PlantedBug>) -> ExitCode {
+fn check_planted_bugs(only: Option<PlantedBug>) -> ExitCode {
     let (mut missed, mut all) = (0, 0);
     let mut unbroken: BTreeSet<String> = Invariant::ALL
         .iter()
@@ -223,7 +225,7 @@ fn zoo(only: Option<PlantedBug>) -> ExitCode {
         .collect();
     for plant in PlantedBug::all().filter(|plant| only.is_none_or(|only| only == *plant)) {
         all += 1;
-        let found = (0..ZOO_SEEDS).find_map(|seed| {
+        let found = (0..MAX_SEEDS_PER_BUG).find_map(|seed| {
             SEED.set(seed);
             let options = Options {
                 churn: plant.needs_churn(),
@@ -233,13 +235,13 @@ fn zoo(only: Option<PlantedBug>) -> ExitCode {
             };
             let failure = run(&options).failure?;
             unbroken.remove(&format!("{:?}", failure.invariant));
-            plant.is_found_by(failure.invariant).then_some((seed, failure))
+            plant.is_detected_by(failure.invariant).then_some((seed, failure))
         });
         match found {
             Some((seed, failure)) => println!("{plant:?}: found by seed {seed}: {:?}", failure.invariant),
             None => {
                 missed += 1;
-                println!("{plant:?}: not found within {ZOO_SEEDS} seeds");
+                println!("{plant:?}: not found within {MAX_SEEDS_PER_BUG} seeds");
             }
         }
     }

@@ -15,24 +15,24 @@ pub(crate) struct Clock {
     rate: u64,
 }
 
-const TRUE_RATE: u64 = 1_000_000;
+const NOMINAL_RATE: u64 = 1_000_000;
 
 impl Clock {
-    pub(crate) fn draw(prng: &mut Prng, drift_ppm: u64, now_us: u64) -> Clock {
+    pub(crate) fn random(prng: &mut Prng, drift_ppm: u64, now_us: u64) -> Clock {
         Clock {
             offset_ms: prng.below(1 << 40),
             since_us: now_us,
-            rate: prng.between(TRUE_RATE - drift_ppm, TRUE_RATE + drift_ppm),
+            rate: prng.between(NOMINAL_RATE - drift_ppm, NOMINAL_RATE + drift_ppm),
         }
     }
 
     pub(crate) fn millis(&self, now_us: u64) -> Millis {
-        self.offset_ms + (now_us - self.since_us) * self.rate / TRUE_RATE / 1_000
+        self.offset_ms + (now_us - self.since_us) * self.rate / NOMINAL_RATE / 1_000
     }
 
     /// The true time that passes while the clock shows so much.
-    pub(crate) fn true_us(&self, shown_ms: u64) -> u64 {
-        shown_ms * 1_000 * TRUE_RATE / self.rate.max(1)
+    pub(crate) fn to_sim_us(&self, clock_ms: u64) -> u64 {
+        clock_ms * 1_000 * NOMINAL_RATE / self.rate.max(1)
     }
 
     /// The clock is set back, and shows again what it has shown.
@@ -52,7 +52,7 @@ pub(crate) struct Member {
     /// None while it is down.
     pub(crate) replica: Option<Replica>,
     /// Rises with each start: what was meant for an earlier life does not reach a later one.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     pub(crate) disk: Disk,
     /// The log as handed out to be written.
     pub(crate) log: LogState,
@@ -63,25 +63,25 @@ pub(crate) struct Member {
     pub(crate) clock_behind_until: u64,
     pub(crate) flush_due: bool,
     /// It stops after so many more effects.
-    pub(crate) fuse: Option<u64>,
+    pub(crate) crash_countdown: Option<u64>,
     /// It stops when the next write should be done.
-    pub(crate) ends_in_write: bool,
+    pub(crate) crash_on_write: bool,
     /// It was told that renewals cannot be written.
-    pub(crate) holds_time: bool,
+    pub(crate) expiry_paused: bool,
     /// How many times slower than usual its disk is.
     pub(crate) slowness: u64,
     /// Requests that this life took and has not answered.
-    pub(crate) taken: BTreeSet<u64>,
+    pub(crate) pending: BTreeSet<u64>,
     /// The term and the leader under which it took each write of them.
-    pub(crate) taken_under: BTreeMap<u64, (u64, u64)>,
+    pub(crate) leadership_at_proposal: BTreeMap<u64, (u64, u64)>,
     /// When it was last told that another member cannot be reached.
     pub(crate) reported_unreachable: BTreeMap<u64, u64>,
     /// To whom it sends a snapshot, and until when.
-    pub(crate) sending: BTreeMap<u64, u64>,
+    pub(crate) snapshot_transfers: BTreeMap<u64, u64>,
     /// It was there from the beginning.
-    pub(crate) founder: bool,
+    pub(crate) is_initial: bool,
     /// It is not started before it is certain, or at least possible, that it was added.
-    pub(crate) awaited: bool,
+    pub(crate) awaiting_add: bool,
     /// It was removed, knows it and does not start again.
     pub(crate) retired: bool,
 }
@@ -91,23 +91,23 @@ impl Member {
         Member {
             id,
             replica: None,
-            life: 0,
+            generation: 0,
             disk,
             log: LogState::default(),
             clock: Clock::default(),
             paused_until: 0,
             clock_behind_until: 0,
             flush_due: false,
-            fuse: None,
-            ends_in_write: false,
-            holds_time: false,
+            crash_countdown: None,
+            crash_on_write: false,
+            expiry_paused: false,
             slowness: 1,
-            taken: BTreeSet::new(),
-            taken_under: BTreeMap::new(),
+            pending: BTreeSet::new(),
+            leadership_at_proposal: BTreeMap::new(),
             reported_unreachable: BTreeMap::new(),
-            sending: BTreeMap::new(),
-            founder: true,
-            awaited: false,
+            snapshot_transfers: BTreeMap::new(),
+            is_initial: true,
+            awaiting_add: false,
             retired: false,
         }
     }
@@ -115,15 +115,15 @@ impl Member {
     /// A member that is to be added.
     pub(crate) fn joining(id: u64, disk: Disk) -> Member {
         Member {
-            founder: false,
-            awaited: true,
+            is_initial: false,
+            awaiting_add: true,
             ..Member::new(id, disk)
         }
     }
 
     /// Whether there is a process that may be started.
     pub(crate) fn may_start(&self) -> bool {
-        !self.is_up() && !self.awaited && !self.retired
+        !self.is_up() && !self.awaiting_add && !self.retired
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -131,13 +131,13 @@ impl Member {
     }
 
     /// The machine of this life.
-    pub(crate) fn living(&mut self, life: u64) -> Option<&mut Replica> {
-        self.replica.as_mut().filter(|_| self.life == life)
+    pub(crate) fn replica_for_generation(&mut self, generation: u64) -> Option<&mut Replica> {
+        self.replica.as_mut().filter(|_| self.generation == generation)
     }
 
     /// One more effect is carried out; true if the member stops instead.
-    pub(crate) fn burns_out(&mut self) -> bool {
-        match &mut self.fuse {
+    pub(crate) fn should_crash(&mut self) -> bool {
+        match &mut self.crash_countdown {
             Some(0) => true,
             Some(left) => {
                 *left -= 1;
@@ -157,10 +157,10 @@ mod tests {
     fn clocks_go_forward_within_their_drift() {
         let mut prng = Prng::new(5, "clocks");
         for _ in 0..100 {
-            let clock = Clock::draw(&mut prng, 50_000, 1_000);
+            let clock = Clock::random(&mut prng, 50_000, 1_000);
             let passed = clock.millis(10_001_000) - clock.millis(1_000);
             assert!((9_500..=10_500).contains(&passed), "{clock:?}");
-            assert!(clock.true_us(passed).abs_diff(10_000_000) < 2_000);
+            assert!(clock.to_sim_us(passed).abs_diff(10_000_000) < 2_000);
         }
     }
 }

@@ -1,97 +1,101 @@
 //! The membership by every committed change, worked out once more and by other means than the members do it.
 
-use crate::invariants::{Checked, Invariant, require};
-use berth_replica::{Change, Roster};
+use crate::invariants::{CheckResult, Invariant, require};
+use berth_replica::{Change, Membership};
 use std::collections::BTreeSet;
 
 /// All memberships so far.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipHistory {
     /// Each with the index of the entry that led to it; the first is the founders'.
-    steps: Vec<(u64, Roster)>,
-    made: Vec<Change>,
-    known: BTreeSet<u64>,
+    steps: Vec<(u64, Membership)>,
+    committed: Vec<Change>,
+    used_ids: BTreeSet<u64>,
 }
 
 impl MembershipHistory {
-    pub(crate) fn new(founders: &[u64]) -> MembershipHistory {
+    pub(crate) fn new(initial_voters: &[u64]) -> MembershipHistory {
         MembershipHistory {
-            steps: vec![(0, Roster::founding(founders))],
-            made: Vec::new(),
-            known: founders.iter().copied().collect(),
+            steps: vec![(0, Membership::bootstrap(initial_voters))],
+            committed: Vec::new(),
+            used_ids: initial_voters.iter().copied().collect(),
         }
     }
 
     /// As of an applied entry, with the index of the entry that led to it.
-    pub(crate) fn at(&self, index: u64) -> Option<(u64, &Roster)> {
+    pub(crate) fn at(&self, index: u64) -> Option<(u64, &Membership)> {
         let later = self.steps.partition_point(|(at, _)| *at <= index);
         let step = self.steps.get(later.checked_sub(1)?);
-        step.map(|(at, roster)| (*at, roster))
+        step.map(|(at, membership)| (*at, membership))
     }
 
-    pub(crate) fn newest(&self) -> Option<&Roster> {
-        self.steps.last().map(|(_, roster)| roster)
+    pub(crate) fn newest(&self) -> Option<&Membership> {
+        self.steps.last().map(|(_, membership)| membership)
     }
 
-    pub(crate) fn has_made(&self, change: &Change) -> bool {
-        self.made.contains(change)
+    pub(crate) fn has_committed(&self, change: &Change) -> bool {
+        self.committed.contains(change)
     }
 
-    pub(crate) fn has_known(&self, id: u64) -> bool {
-        self.known.contains(&id)
+    pub(crate) fn was_ever_member(&self, id: u64) -> bool {
+        self.used_ids.contains(&id)
     }
 
     /// Whether these holders are enough to commit an entry: a majority by the membership before it, or by the one before
     /// that, for a leader may commit a change together with what follows it.
-    pub(crate) fn is_quorum(&self, index: u64, holds: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, index: u64, has_entry: impl Fn(u64) -> bool) -> bool {
         let before = self.steps.partition_point(|(at, _)| *at < index);
         let in_force = &self.steps[before.saturating_sub(2)..before];
-        in_force.iter().any(|(_, roster)| roster.is_quorum(&holds))
+        in_force
+            .iter()
+            .any(|(_, membership)| membership.is_quorum(&has_entry))
     }
 
     /// An entry that changes the membership is committed; none ends a joint state.
-    pub(crate) fn commit(&mut self, index: u64, change: Option<Change>) -> Checked {
-        let mut roster = self.newest().cloned().unwrap_or_default();
-        let joint = roster.is_joint();
+    pub(crate) fn commit(&mut self, index: u64, change: Option<Change>) -> CheckResult {
+        let mut membership = self.newest().cloned().unwrap_or_default();
+        let joint = membership.is_joint();
         let legal = match &change {
             None => {
-                roster.outgoing.clear();
-                roster.auto_leave = false;
+                membership.outgoing.clear();
+                membership.auto_leave = false;
                 true
             }
             Some(Change::AddLearner(member)) => {
-                roster.members.insert(member.id, member.clone());
-                roster.learners.insert(member.id) && self.known.insert(member.id)
+                membership.members.insert(member.id, member.clone());
+                membership.learners.insert(member.id) && self.used_ids.insert(member.id)
             }
-            Some(Change::Promote { id }) => roster.learners.remove(id) && roster.voters.insert(*id),
+            Some(Change::Promote { id }) => membership.learners.remove(id) && membership.voters.insert(*id),
             Some(Change::Remove { id }) => {
-                let there = roster.learners.remove(id) || roster.voters.remove(id);
-                there && !roster.voters.is_empty()
+                let existed = membership.learners.remove(id) || membership.voters.remove(id);
+                existed && !membership.voters.is_empty()
             }
             Some(Change::Replace { old, new }) => {
-                roster.outgoing = roster.voters.clone();
-                roster.auto_leave = true;
-                roster.voters.remove(old) && roster.learners.remove(new) && roster.voters.insert(*new)
+                membership.outgoing = membership.voters.clone();
+                membership.auto_leave = true;
+                membership.voters.remove(old)
+                    && membership.learners.remove(new)
+                    && membership.voters.insert(*new)
             }
-            Some(Change::Update(member)) => roster.members.insert(member.id, member.clone()).is_some(),
+            Some(Change::Update(member)) => membership.members.insert(member.id, member.clone()).is_some(),
         };
         require(
             legal && (change.is_none() || !joint),
             Invariant::Membership,
             || format!("{change:?} is committed at {index} after {:?}", self.newest()),
         )?;
-        let gone: Vec<u64> = roster
+        let removed: Vec<u64> = membership
             .members
             .keys()
             .copied()
-            .filter(|id| !roster.contains(*id))
+            .filter(|id| !membership.contains(*id))
             .collect();
-        for id in gone {
-            roster.members.remove(&id);
-            roster.removed.insert(id);
+        for id in removed {
+            membership.members.remove(&id);
+            membership.removed.insert(id);
         }
-        self.made.extend(change);
-        self.steps.push((index, roster));
+        self.committed.extend(change);
+        self.steps.push((index, membership));
         Ok(())
     }
 }
@@ -102,10 +106,10 @@ mod tests {
     use berth_replica::{Change, Member};
 
     #[test]
-    fn a_replacement_counts_in_both_sets_and_no_id_comes_back() {
+    fn replacement_uses_joint_consensus_and_ids_are_not_reused() {
         let mut history = MembershipHistory::new(&[1, 2, 3]);
         history
-            .commit(5, Some(Change::AddLearner(Member::bare(4))))
+            .commit(5, Some(Change::AddLearner(Member::with_id(4))))
             .unwrap();
         history
             .commit(6, Some(Change::Replace { old: 1, new: 4 }))
@@ -117,7 +121,7 @@ mod tests {
         assert!(history.newest().unwrap().removed.contains(&1));
         assert!(
             history
-                .commit(9, Some(Change::AddLearner(Member::bare(1))))
+                .commit(9, Some(Change::AddLearner(Member::with_id(1))))
                 .is_err()
         );
     }

@@ -1,7 +1,7 @@
 //! Who asks for what when, and which fault strikes when.
 
 use crate::faults::Fault;
-use crate::invariants::Checked;
+use crate::invariants::CheckResult;
 use crate::network::{ring, split};
 use crate::prng::Prng;
 use crate::watches::Watch;
@@ -20,25 +20,25 @@ const MAX_SLOWNESS: u64 = 30;
 /// A disk that fails does so within so many steps on files.
 const FAILURE_STEPS: u64 = 40;
 /// A member that stops midway does so within so many effects.
-const FUSE_EFFECTS: u64 = 60;
+const MAX_EFFECTS_BEFORE_CRASH: u64 = 60;
 
 impl World {
     /// The clients' turn.
-    pub(crate) fn clients(&mut self) -> Checked {
-        if self.is_calm {
+    pub(crate) fn run_clients(&mut self) -> CheckResult {
+        if self.faults_stopped {
             return Ok(());
         }
         let gap = self.workload.gap_us;
-        let rest = self.workload.prng().below(2 * gap);
-        self.schedule(rest, 0, SimEvent::Clients);
+        let delay = self.workload.prng().below(2 * gap);
+        self.schedule(delay, 0, SimEvent::Clients);
         for _ in 0..self.workload.burst() {
             let at = self.any_member();
-            let id = self.workload.draw(self.members[at].id, self.now);
-            self.note_lease(id);
-            if self.reduction.takes_request(id) {
+            let id = self.workload.random_request(self.members[at].id, self.now);
+            self.record_ttl(id);
+            if self.reduction.includes_request(id) {
                 self.send_request(at, id);
             } else {
-                self.workload.finish(id, Outcome::Refused);
+                self.workload.finish(id, Outcome::Rejected);
             }
         }
         self.write_groups();
@@ -53,12 +53,12 @@ impl World {
     }
 
     /// What a request writes is to live so long.
-    fn note_lease(&mut self, id: u64) {
+    fn record_ttl(&mut self, id: u64) {
         let call = self.workload.request(id).map(|request| request.call);
         if let Some(call) = call
             && let (Some(value), Some(ttl)) = (call.value(), call.ttl())
         {
-            self.oracle.lease(value, self.now, ttl);
+            self.oracle.record_lease(value, self.now, ttl);
         }
     }
 
@@ -69,13 +69,13 @@ impl World {
         }
         let count = self.members.len() as u64;
         let at = usize::try_from(self.workload.group_prng().below(count)).unwrap_or(0);
-        let id = self.workload.draw_group(self.members[at].id, self.now);
-        self.note_lease(id);
-        if self.reduction.takes_request(id) {
-            let rest = self.workload.group_prng().below(REQUEST_US);
-            self.schedule(rest, at, SimEvent::Request { id });
+        let id = self.workload.random_group_request(self.members[at].id, self.now);
+        self.record_ttl(id);
+        if self.reduction.includes_request(id) {
+            let delay = self.workload.group_prng().below(REQUEST_US);
+            self.schedule(delay, at, SimEvent::Request { id });
         } else {
-            self.workload.finish(id, Outcome::Refused);
+            self.workload.finish(id, Outcome::Rejected);
         }
     }
 
@@ -84,12 +84,12 @@ impl World {
         usize::try_from(self.workload.prng().below(count)).unwrap_or(0)
     }
 
-    fn watch(&mut self) -> Checked {
+    fn watch(&mut self) -> CheckResult {
         let at = self.any_member();
         self.watch_at(at)
     }
 
-    pub(crate) fn watch_at(&mut self, at: usize) -> Checked {
+    pub(crate) fn watch_at(&mut self, at: usize) -> CheckResult {
         let member = &self.members[at];
         let (true, id) = (self.watches.len() < MAX_WATCHES, member.id) else {
             return Ok(());
@@ -120,11 +120,11 @@ impl World {
         let watch = Watch::new(id, key.clone(), recursive, stream, since);
         let id = self.watches.add(watch);
         self.count("watches");
-        if self.members[at].disk.installs() {
+        if self.members[at].disk.is_installing_snapshot() {
             self.count("watch opened while a snapshot is installed");
         }
-        self.trace.note(self.now, "watch", &[id.0]);
-        self.give(
+        self.trace.record(self.now, "watch", &[id.0]);
+        self.step(
             at,
             Input::Watch {
                 id,
@@ -136,9 +136,9 @@ impl World {
         )
     }
 
-    fn unwatch(&mut self) -> Checked {
+    fn unwatch(&mut self) -> CheckResult {
         let at = self.any_member();
-        let draw = self.workload.prng().draw();
+        let draw = self.workload.prng().next_u64();
         let Some(id) = self.watches.nth_of(self.members[at].id, draw) else {
             return Ok(());
         };
@@ -147,20 +147,20 @@ impl World {
             return Ok(());
         }
         self.watches.remove(id);
-        self.give(at, Input::Unwatch { id })
+        self.step(at, Input::Unwatch { id })
     }
 
     /// A fault's turn.
-    pub(crate) fn fault(&mut self) -> Checked {
-        if self.is_calm {
+    pub(crate) fn fault(&mut self) -> CheckResult {
+        if self.faults_stopped {
             return Ok(());
         }
-        let turn = self.fault_turns;
-        self.fault_turns += 1;
-        self.fault_prng = Prng::new(self.seed, &format!("fault {turn}"));
-        let rest = self.fault_prng.below(2 * self.faults.gap_us);
-        self.schedule(rest, 0, SimEvent::Fault);
-        if !self.reduction.takes_fault(turn) {
+        let round = self.fault_rounds;
+        self.fault_rounds += 1;
+        self.fault_prng = Prng::new(self.seed, &format!("fault {round}"));
+        let delay = self.fault_prng.below(2 * self.faults.gap_us);
+        self.schedule(delay, 0, SimEvent::Fault);
+        if !self.reduction.includes_fault(round) {
             return Ok(());
         }
         let Some(fault) = self.fault_prng.pick(&self.faults.enabled) else {
@@ -169,27 +169,29 @@ impl World {
         let count = self.members.len() as u64;
         let at = usize::try_from(self.fault_prng.below(count)).unwrap_or(0);
         self.trace
-            .note(self.now, "fault", &[fault as u64, self.members[at].id]);
-        self.count(fault.title());
+            .record(self.now, "fault", &[fault as u64, self.members[at].id]);
+        self.count(fault.label());
         match fault {
             Fault::Crash if self.fault_prng.coin() => self.crash(at),
             // It stops with the next write under way.
-            Fault::Crash => self.members[at].ends_in_write = true,
-            Fault::CrashMidway => self.members[at].fuse = Some(self.fault_prng.below(FUSE_EFFECTS)),
+            Fault::Crash => self.members[at].crash_on_write = true,
+            Fault::CrashMidway => {
+                self.members[at].crash_countdown = Some(self.fault_prng.below(MAX_EFFECTS_BEFORE_CRASH))
+            }
             Fault::PowerCut => self.power_cut(),
             Fault::Partition
             | Fault::OneWay
             | Fault::IsolateLeader
             | Fault::Storm
             | Fault::Ring
-            | Fault::Clog => self.disturb(fault),
-            Fault::DiskError | Fault::FullDisk | Fault::Rot => self.spoil_disk(at, fault),
+            | Fault::Clog => self.inject_network_fault(fault),
+            Fault::DiskError | Fault::FullDisk | Fault::Rot => self.inject_disk_fault(at, fault),
             Fault::HandOver => {
                 self.count("leadership handed on");
-                if self.network.is_disturbed() {
+                if self.network.has_fault() {
                     self.count("hand-over during a network fault");
                 }
-                return self.give(at, Input::TransferLeader { to: None });
+                return self.step(at, Input::TransferLeader { to: None });
             }
             Fault::Pause => {
                 let end = self.now + self.fault_prng.below(SLOW_US);
@@ -198,29 +200,29 @@ impl World {
             }
             Fault::SlowDisk => {
                 self.members[at].slowness = self.fault_prng.between(2, MAX_SLOWNESS);
-                let lasts = self.fault_prng.below(SLOW_US);
-                self.schedule(lasts, at, SimEvent::SlowDiskEnds);
+                let duration = self.fault_prng.below(SLOW_US);
+                self.schedule(duration, at, SimEvent::SlowDiskEnds);
                 self.count("slow disks");
             }
         }
         Ok(())
     }
 
-    fn spoil_disk(&mut self, at: usize, fault: Fault) {
+    fn inject_disk_fault(&mut self, at: usize, fault: Fault) {
         if fault == Fault::DiskError {
             let steps = self.fault_prng.below(FAILURE_STEPS);
             self.members[at].disk.fail_after(Some(steps));
         } else if fault == Fault::FullDisk {
-            if self.leads(at) {
+            if self.is_leader(at) {
                 self.count("disk full at a leader");
             }
             self.members[at].disk.set_full(true);
-            let lasts = self.fault_prng.long_tailed(PARTITION_US);
-            self.schedule(lasts, at, SimEvent::FullDiskEnds);
+            let duration = self.fault_prng.long_tailed(PARTITION_US);
+            self.schedule(duration, at, SimEvent::FullDiskEnds);
             self.count("full disks");
         } else if self.members[at].is_up() {
             self.crash(at);
-            self.members[at].disk.rot(&mut self.fault_prng);
+            self.members[at].disk.flip_random_bit(&mut self.fault_prng);
             self.count("bits changed");
         }
     }
@@ -232,14 +234,14 @@ impl World {
     }
 
     /// Nobody and this member hear each other for a while.
-    pub(crate) fn cut_off(&mut self, id: u64) {
+    pub(crate) fn isolate(&mut self, id: u64) {
         let links = split(&self.ids(), &[id]);
         self.network.block(links);
-        let lasts = self.fault_prng.long_tailed(PARTITION_US);
-        self.schedule(lasts, 0, SimEvent::NetworkHeals);
+        let duration = self.fault_prng.long_tailed(PARTITION_US);
+        self.schedule(duration, 0, SimEvent::NetworkHeals);
     }
 
-    pub(crate) fn disturb(&mut self, fault: Fault) {
+    pub(crate) fn inject_network_fault(&mut self, fault: Fault) {
         let ids = self.ids();
         let links = match fault {
             Fault::IsolateLeader => {
@@ -281,14 +283,14 @@ impl World {
             | Fault::FullDisk
             | Fault::Rot
             | Fault::HandOver => {
-                self.network.set_storm(true);
+                self.network.set_heavy_loss(true);
                 Vec::new()
             }
         };
         self.network.block(links);
         self.count("network faults");
-        self.ambush_links();
-        let lasts = self.fault_prng.long_tailed(PARTITION_US);
-        self.schedule(lasts, 0, SimEvent::NetworkHeals);
+        self.inject_on_network_fault();
+        let duration = self.fault_prng.long_tailed(PARTITION_US);
+        self.schedule(duration, 0, SimEvent::NetworkHeals);
     }
 }

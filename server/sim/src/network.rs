@@ -1,17 +1,17 @@
 //! The network between the members: what is lost, late, doubled or overtaken, and who cannot hear whom.
 
 use crate::faults::Faults;
-use crate::prng::{Prng, WHOLE};
+use crate::prng::{PROBABILITY_SCALE, Prng};
 use std::collections::BTreeSet;
 
 /// A second copy may come this much later, when elections and restarts lie between.
-const LATE_COPY_US: u64 = 6_000_000;
+const MAX_DUPLICATE_DELAY_US: u64 = 6_000_000;
 
 /// How much longer a clogged link takes: longer than an election time-out, and out of order with what comes after.
 const CLOG_US: u64 = 2_500_000;
 
 /// A snapshot takes about so long when nothing is wrong, so that the slowest is there before a request that needs it is given up.
-const CALM_TRANSFER_US: u64 = 8_000;
+const HEALTHY_TRANSFER_US: u64 = 8_000;
 
 /// What becomes of one transfer of a snapshot.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ pub(crate) struct Network {
     transfer_loss: u64,
     transfer_us: u64,
     /// Snapshots take so much longer.
-    transfer_more_us: u64,
+    extra_transfer_us: u64,
     /// One link takes so much longer.
     clogged: Option<(u64, u64)>,
     /// Links from one member to another that lose everything.
     blocked: BTreeSet<(u64, u64)>,
-    storm: bool,
+    heavy_loss: bool,
 }
 
 impl Network {
@@ -51,15 +51,19 @@ impl Network {
             delay_us: faults.delay_us,
             transfer_loss: faults.transfer_loss,
             transfer_us: faults.transfer_us,
-            transfer_more_us: faults.transfer_more_us,
+            extra_transfer_us: faults.extra_transfer_us,
             blocked: BTreeSet::new(),
-            storm: false,
+            heavy_loss: false,
         }
     }
 
     /// After how long the message arrives and a copy of it; none is a loss.
     pub(crate) fn send(&mut self, from: u64, to: u64) -> [Option<u64>; 2] {
-        let lost = if self.storm { WHOLE / 2 } else { self.drop };
+        let lost = if self.heavy_loss {
+            PROBABILITY_SCALE / 2
+        } else {
+            self.drop
+        };
         let mut arrivals = [None, None];
         if !self.prng.chance(lost) && !self.blocks(from, to) {
             let clogged = self.clogged == Some((from, to));
@@ -67,13 +71,13 @@ impl Network {
             arrivals[0] = Some(clog + self.prng.long_tailed(self.delay_us));
         }
         if self.prng.chance(self.duplicate) && !self.blocks(from, to) {
-            arrivals[1] = Some(self.prng.below(LATE_COPY_US));
+            arrivals[1] = Some(self.prng.below(MAX_DUPLICATE_DELAY_US));
         }
         arrivals
     }
 
     /// Whether a message is damaged on its way, and which of its bytes.
-    pub(crate) fn damage(&mut self, length: usize) -> Option<usize> {
+    pub(crate) fn corruption_offset(&mut self, length: usize) -> Option<usize> {
         if !self.prng.chance(self.corrupt) {
             return None;
         }
@@ -81,14 +85,14 @@ impl Network {
     }
 
     pub(crate) fn transfer(&mut self, from: u64, to: u64) -> Transfer {
-        let takes = self.transfer_more_us + self.prng.long_tailed(self.transfer_us);
+        let duration = self.extra_transfer_us + self.prng.long_tailed(self.transfer_us);
         let back = self.prng.long_tailed(self.delay_us);
         let cut = self.prng.chance(self.transfer_loss) || self.blocks(from, to);
         // The connection can also break when everything has arrived: the sender only sees that it broke.
-        let arrives = !cut || !self.blocks(from, to) && self.prng.chance(WHOLE / 4);
+        let arrives = !cut || !self.blocks(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
         Transfer {
-            arrival: arrives.then_some(takes),
-            report: (takes + back, !cut),
+            arrival: arrives.then_some(duration),
+            report: (duration + back, !cut),
         }
     }
 
@@ -97,12 +101,12 @@ impl Network {
     }
 
     /// Some link is not as it should be.
-    pub(crate) fn is_disturbed(&self) -> bool {
-        self.storm || self.clogged.is_some() || !self.blocked.is_empty()
+    pub(crate) fn has_fault(&self) -> bool {
+        self.heavy_loss || self.clogged.is_some() || !self.blocked.is_empty()
     }
 
     /// Nothing that this member says arrives anywhere it should.
-    pub(crate) fn cuts_off(&self, member: u64) -> bool {
+    pub(crate) fn has_blocked_link_from(&self, member: u64) -> bool {
         self.blocked.iter().any(|(from, _)| *from == member)
     }
 
@@ -116,21 +120,21 @@ impl Network {
         self.clogged = link;
     }
 
-    pub(crate) fn set_storm(&mut self, storm: bool) {
-        self.storm = storm;
+    pub(crate) fn set_heavy_loss(&mut self, heavy_loss: bool) {
+        self.heavy_loss = heavy_loss;
     }
 
     /// From now on nothing is lost or doubled.
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.blocked.clear();
-        self.storm = false;
+        self.heavy_loss = false;
         self.clogged = None;
         self.drop = 0;
         self.corrupt = 0;
         self.duplicate = 0;
         self.transfer_loss = 0;
-        self.transfer_more_us = 0;
-        self.transfer_us = self.transfer_us.min(CALM_TRANSFER_US);
+        self.extra_transfer_us = 0;
+        self.transfer_us = self.transfer_us.min(HEALTHY_TRANSFER_US);
     }
 }
 
@@ -170,14 +174,14 @@ mod tests {
     use crate::reduction::Reduction;
 
     #[test]
-    fn blocked_links_lose_all_and_calm_ends_it() {
-        let faults = Faults::draw(&mut Prng::new(3, "faults"), 3, &Reduction::default());
+    fn blocked_links_drop_everything_until_healed() {
+        let faults = Faults::random(&mut Prng::new(3, "faults"), 3, &Reduction::default());
         let mut network = Network::new(3, &faults);
         network.block(split(&[1, 2, 3], &[1]));
         let lost = |arrivals: [Option<u64>; 2]| arrivals == [None, None];
         assert!((0..100).all(|_| lost(network.send(1, 2)) && lost(network.send(3, 1))));
         assert!((0..100).all(|_| network.transfer(1, 3).arrival.is_none()));
-        network.calm();
+        network.heal();
         assert!((0..100).all(|_| matches!(network.send(1, 2), [Some(_), None])));
         assert!((0..100).all(|_| {
             let transfer = network.transfer(1, 2);

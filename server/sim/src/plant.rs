@@ -101,7 +101,7 @@ pub enum PlantedBug {
 
 impl PlantedBug {
     /// Those of the driver and the network.
-    pub const OF_DRIVER: [PlantedBug; 12] = [
+    pub const DRIVER_BUGS: [PlantedBug; 12] = [
         PlantedBug::SendBeforeSync,
         PlantedBug::PersistedBeforeSync,
         PlantedBug::HardStateLost,
@@ -117,7 +117,7 @@ impl PlantedBug {
     ];
 
     /// Those that matter when the membership changes.
-    pub const OF_MEMBERS: [PlantedBug; 4] = [
+    pub const MEMBERSHIP_BUGS: [PlantedBug; 4] = [
         PlantedBug::PromoteEarly,
         PlantedBug::RemovedRestarts,
         PlantedBug::IdReused,
@@ -125,7 +125,7 @@ impl PlantedBug {
     ];
 
     /// Those of the durable half.
-    pub const OF_DISK: [PlantedBug; 12] = [
+    pub const STORAGE_BUGS: [PlantedBug; 12] = [
         PlantedBug::SyncForgotten,
         PlantedBug::SyncErrorIgnored,
         PlantedBug::SegmentNamedBeforeSync,
@@ -141,7 +141,7 @@ impl PlantedBug {
     ];
 
     /// Those for the checks that none of the others comes to.
-    pub const OF_CHECKS: [PlantedBug; 14] = [
+    pub const INVARIANT_COVERAGE_BUGS: [PlantedBug; 14] = [
         PlantedBug::RefusalTakenForVote,
         PlantedBug::VoteGivenTwice,
         PlantedBug::LogShownShort,
@@ -159,7 +159,7 @@ impl PlantedBug {
     ];
 
     /// Those of the v3 API.
-    pub const OF_V3: [PlantedBug; 4] = [
+    pub const V3_BUGS: [PlantedBug; 4] = [
         PlantedBug::V3ReadWithoutQuorum,
         PlantedBug::V3RenewalNotNoted,
         PlantedBug::V3RevisionDivided,
@@ -168,16 +168,16 @@ impl PlantedBug {
 
     /// All of them.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
-        PlantedBug::OF_DRIVER
+        PlantedBug::DRIVER_BUGS
             .into_iter()
-            .chain(PlantedBug::OF_MEMBERS)
-            .chain(PlantedBug::OF_DISK)
-            .chain(PlantedBug::OF_CHECKS)
-            .chain(PlantedBug::OF_V3)
+            .chain(PlantedBug::MEMBERSHIP_BUGS)
+            .chain(PlantedBug::STORAGE_BUGS)
+            .chain(PlantedBug::INVARIANT_COVERAGE_BUGS)
+            .chain(PlantedBug::V3_BUGS)
     }
 
     /// The check that has to find it, where any other one would not do.
-    pub fn proves(self) -> Option<Invariant> {
+    pub fn expected_invariant(self) -> Option<Invariant> {
         let pairs = [
             (PlantedBug::FrameUnchecked, Invariant::CommittedPrefix),
             (PlantedBug::FrameShort, Invariant::Fatal),
@@ -204,22 +204,23 @@ impl PlantedBug {
     }
 
     /// Whether a run with this failure found it.
-    pub fn is_found_by(self, invariant: Invariant) -> bool {
-        self.proves().is_none_or(|proved| proved == invariant)
+    pub fn is_detected_by(self, invariant: Invariant) -> bool {
+        self.expected_invariant()
+            .is_none_or(|expected| expected == invariant)
     }
 
     /// The one of that name, as `Debug` writes it.
-    pub fn named(name: &str) -> Option<PlantedBug> {
+    pub fn from_name(name: &str) -> Option<PlantedBug> {
         PlantedBug::all().find(|plant| format!("{plant:?}") == name)
     }
 
     /// Whether it only matters to clients of v3.
     pub fn needs_v3(self) -> bool {
-        PlantedBug::OF_V3.contains(&self)
+        PlantedBug::V3_BUGS.contains(&self)
     }
 
     /// Whether it only matters when the membership changes.
     pub fn needs_churn(self) -> bool {
-        PlantedBug::OF_MEMBERS.contains(&self)
+        PlantedBug::MEMBERSHIP_BUGS.contains(&self)
     }
 }

@@ -1,7 +1,7 @@
 //! What is left out of a seed, so that a failure is found with less around it. What is left out is drawn all the same:
 //! nothing else moves.
 
-use crate::faults::Rate;
+use crate::faults::RandomFault;
 use std::fmt;
 
 /// What is left out of a seed.
@@ -12,30 +12,30 @@ pub struct Reduction {
     /// Only these turns of faults are taken, counted from 0.
     pub only_faults: Option<Vec<u64>>,
     /// Faults that do not strike by chance.
-    pub quiet: Vec<Rate>,
+    pub disabled_faults: Vec<RandomFault>,
     /// Only every so manieth request is made; 0 and 1: all.
-    pub thin: u64,
+    pub request_stride: u64,
     /// No watch is opened.
     pub no_watches: bool,
     /// No keys are written together.
     pub no_groups: bool,
     /// No fault waits for a rare state.
-    pub no_ambush: bool,
+    pub no_targeted_faults: bool,
     /// Nobody hears that the process of another member is gone.
-    pub no_endings: bool,
+    pub no_peer_down: bool,
     /// Time passes for keys also where a full disk takes no renewals.
-    pub no_holds: bool,
+    pub no_expiry_pause: bool,
     /// The run ends after so many things that happened, without a verdict.
     pub until: Option<u64>,
 }
 
 impl Reduction {
-    pub(crate) fn takes_fault(&self, turn: u64) -> bool {
-        self.only_faults.as_ref().is_none_or(|only| only.contains(&turn))
+    pub(crate) fn includes_fault(&self, round: u64) -> bool {
+        self.only_faults.as_ref().is_none_or(|only| only.contains(&round))
     }
 
-    pub(crate) fn takes_request(&self, number: u64) -> bool {
-        number.is_multiple_of(self.thin.max(1))
+    pub(crate) fn includes_request(&self, number: u64) -> bool {
+        number.is_multiple_of(self.request_stride.max(1))
     }
 }
 
@@ -46,14 +46,14 @@ impl fmt::Display for Reduction {
             write!(f, " --load-us {load_us}")?;
         }
         if let Some(only) = &self.only_faults {
-            let turns: Vec<String> = only.iter().map(u64::to_string).collect();
-            write!(f, " --only-faults {},", turns.join(","))?;
+            let rounds: Vec<String> = only.iter().map(u64::to_string).collect();
+            write!(f, " --only-faults {},", rounds.join(","))?;
         }
-        for rate in &self.quiet {
+        for rate in &self.disabled_faults {
             write!(f, " --quiet {rate:?}")?;
         }
-        if self.thin > 1 {
-            write!(f, " --thin {}", self.thin)?;
+        if self.request_stride > 1 {
+            write!(f, " --thin {}", self.request_stride)?;
         }
         if self.no_watches {
             write!(f, " --no-watches")?;
@@ -61,13 +61,13 @@ impl fmt::Display for Reduction {
         if self.no_groups {
             write!(f, " --no-groups")?;
         }
-        if self.no_ambush {
+        if self.no_targeted_faults {
             write!(f, " --no-ambush")?;
         }
-        if self.no_endings {
+        if self.no_peer_down {
             write!(f, " --no-endings")?;
         }
-        if self.no_holds {
+        if self.no_expiry_pause {
             write!(f, " --no-holds")?;
         }
         match self.until {

@@ -1,7 +1,7 @@
 //! One run from its seed to its verdict.
 
 use crate::faults::Faults;
-use crate::invariants::{Checked, Invariant, Violation, require};
+use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::reduction::Reduction;
@@ -15,7 +15,7 @@ const ELECTION_US: u64 = 5_000_000;
 /// So many elections may fail in that time because candidates stand at the same moment; then there is as much time again.
 const SPLIT_TERMS: u64 = 2;
 /// A write or read in a healed cluster is answered within this.
-const ANSWER_US: u64 = 1_500_000;
+const RESPONSE_TIMEOUT_US: u64 = 1_500_000;
 /// More than the longest time to live, and the time to notice.
 const EXPIRY_US: u64 = (crate::workload::MAX_TTL + 2) * 1_000_000;
 
@@ -48,7 +48,7 @@ pub struct Outcome {
     /// How many entries were committed.
     pub committed: u64,
     /// How many turns faults had, whether or not they were taken.
-    pub fault_turns: u64,
+    pub fault_rounds: u64,
     /// How often what was exercised.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The trace, if it was asked for.
@@ -111,14 +111,14 @@ impl Options {
 
 /// Plays one seed.
 pub fn run(options: &Options) -> Outcome {
-    let faults = Faults::draw(
+    let faults = Faults::random(
         &mut Prng::new(options.seed, "faults"),
         options.members,
         &options.reduction,
     );
     let mut world = World::new(options, faults);
-    let played = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
-    let result = played.unwrap_or_else(|panic| {
+    let caught = catch_unwind(AssertUnwindSafe(|| simulate(&mut world)));
+    let result = caught.unwrap_or_else(|panic| {
         Err(Violation {
             invariant: Invariant::Panic,
             detail: panic_text(panic.as_ref()),
@@ -140,7 +140,7 @@ pub fn run(options: &Options) -> Outcome {
     Outcome {
         hash: world.trace.hash(),
         events: world.trace.events(),
-        fault_turns: world.fault_turns,
+        fault_rounds: world.fault_rounds,
         committed: world.oracle.committed(),
         coverage: world.coverage,
         failure,
@@ -155,24 +155,24 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
         .unwrap_or_else(|| "a panic without a text".to_owned())
 }
 
-fn play(world: &mut World) -> Checked {
-    world.begin()?;
+fn simulate(world: &mut World) -> CheckResult {
+    world.start_simulation()?;
     let load_us = world.faults.load_us;
     world.run_until(load_us)?;
-    world.calm()?;
-    heal(world)?;
+    world.stop_faults()?;
+    check_liveness(world)?;
     world.check_histories()?;
     world.power_cut();
     world.start_all()?;
-    heal(world)?;
+    check_liveness(world)?;
     world.check_leases()?;
     world.check_v3()?;
     world.check_histories()
 }
 
 /// After all was healed: a leader, writes and reads that work, and one state.
-fn heal(world: &mut World) -> Checked {
-    let quiet = world.quiet_at();
+fn check_liveness(world: &mut World) -> CheckResult {
+    let quiet = world.quiescent_at();
     world.run_until(quiet)?;
     let before = world.highest_term();
     world.run_until(quiet + ELECTION_US)?;
@@ -183,16 +183,16 @@ fn heal(world: &mut World) -> Checked {
     }
     world.check_elected()?;
     // What waits from before may still hold all places.
-    let patience = world.limits.request_timeout_ms * 1_000 * 11 / 10;
-    let rested = quiet + ELECTION_US.max(patience).max(EXPIRY_US);
-    world.run_until(rested.max(world.now))?;
+    let request_timeout = world.limits.request_timeout_ms * 1_000 * 11 / 10;
+    let drained_at = quiet + ELECTION_US.max(request_timeout).max(EXPIRY_US);
+    world.run_until(drained_at.max(world.now))?;
     let probes = world.probe()?;
-    let until = world.now + ANSWER_US;
+    let until = world.now + RESPONSE_TIMEOUT_US;
     world.run_until(until)?;
     for id in &probes {
         let request = world.workload.request(*id).cloned();
-        let works = request.as_ref().is_some_and(|request| request.is_answered());
+        let works = request.as_ref().is_some_and(|request| request.is_completed());
         require(works, Invariant::CalmWrite, || format!("{request:?}"))?;
     }
-    world.check_rest()
+    world.check_quiescent()
 }

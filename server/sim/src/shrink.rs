@@ -1,6 +1,6 @@
 //! Makes a failing run smaller: less time, fewer faults, fewer requests, as long as the same invariant breaks.
 
-use crate::faults::Rate;
+use crate::faults::RandomFault;
 use crate::reduction::Reduction;
 use crate::run::{Failure, Options, Outcome, run};
 
@@ -11,7 +11,7 @@ const MAX_RUNS: u64 = 160;
 struct Shrinker {
     best: Options,
     failure: Failure,
-    turns: u64,
+    fault_rounds: u64,
     runs: u64,
 }
 
@@ -24,14 +24,14 @@ pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)
             ..options.clone()
         },
         failure: outcome.failure.clone()?,
-        turns: outcome.fault_turns,
+        fault_rounds: outcome.fault_rounds,
         runs: 0,
     };
-    shrinker.cut_load();
+    shrinker.shorten_load();
     shrinker.drop_faults();
-    shrinker.quiet();
+    shrinker.disable_features();
     shrinker.thin();
-    shrinker.cut_load();
+    shrinker.shorten_load();
     let Shrinker { best, failure, .. } = shrinker;
     Some((best, failure))
 }
@@ -51,13 +51,13 @@ impl Shrinker {
             .filter(|failure| failure.invariant == self.failure.invariant);
         let Some(failure) = same else { return false };
         self.failure = failure;
-        self.turns = outcome.fault_turns;
+        self.fault_rounds = outcome.fault_rounds;
         self.best = options;
         true
     }
 
     /// Ends the load earlier: first where it broke, then by halves of what is left.
-    fn cut_load(&mut self) {
+    fn shorten_load(&mut self) {
         let at_us = self.failure.at_us;
         self.try_without(|reduction| {
             reduction.load_us = Some(reduction.load_us.unwrap_or(u64::MAX).min(at_us + 1));
@@ -77,7 +77,7 @@ impl Shrinker {
     /// Leaves out runs of faults, long ones first, down to single ones.
     fn drop_faults(&mut self) {
         let all = self.best.reduction.only_faults.clone();
-        let mut kept: Vec<u64> = all.unwrap_or_else(|| (0..self.turns).collect());
+        let mut kept: Vec<u64> = all.unwrap_or_else(|| (0..self.fault_rounds).collect());
         if self.try_without(|reduction| reduction.only_faults = Some(Vec::new())) {
             return;
         }
@@ -98,21 +98,21 @@ impl Shrinker {
         }
     }
 
-    fn quiet(&mut self) {
-        for rate in Rate::ALL {
-            self.try_without(|reduction| reduction.quiet.push(rate));
+    fn disable_features(&mut self) {
+        for rate in RandomFault::ALL {
+            self.try_without(|reduction| reduction.disabled_faults.push(rate));
         }
         self.try_without(|reduction| reduction.no_watches = true);
         self.try_without(|reduction| reduction.no_groups = true);
-        self.try_without(|reduction| reduction.no_ambush = true);
-        self.try_without(|reduction| reduction.no_endings = true);
-        self.try_without(|reduction| reduction.no_holds = true);
+        self.try_without(|reduction| reduction.no_targeted_faults = true);
+        self.try_without(|reduction| reduction.no_peer_down = true);
+        self.try_without(|reduction| reduction.no_expiry_pause = true);
     }
 
     /// Makes fewer requests.
     fn thin(&mut self) {
         let mut thin = 64;
-        while thin > 1 && !self.try_without(|reduction| reduction.thin = thin) {
+        while thin > 1 && !self.try_without(|reduction| reduction.request_stride = thin) {
             thin /= 2;
         }
     }

@@ -1,42 +1,42 @@
 //! A simulated disk: files as bytes, of which a crash takes what no sync has covered, in whole, in part or in any order.
 
 use crate::prng::Prng;
-use crate::tears::{self, Tears};
-use berth_replica::wal::{DRAFT, Files, WalError};
+use crate::torn_writes::{self, TornWrites};
+use berth_replica::wal::{Files, TEMP_SEGMENT_NAME, WalError};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// What a disk writes at once: bytes of one sector are old or new together, unless the write itself is torn.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// Why a step on the simulated disk, or what is made of them, failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DiskError {
     /// The power is gone: nothing more happens.
-    Cut,
+    PowerLoss,
     /// The disk refused.
     Io,
     /// The disk is full.
-    NoRoom,
+    NoSpace,
     /// The log refused.
     Wal(WalError),
     /// A snapshot is not what was written.
     Snapshot(&'static str),
     /// What was recovered is not what was written.
-    Differs(&'static str),
+    ModelMismatch(&'static str),
 }
 
 impl std::fmt::Display for DiskError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            DiskError::Cut => f.write_str("the power was cut"),
+            DiskError::PowerLoss => f.write_str("the power was cut"),
             DiskError::Io => f.write_str("the disk failed"),
-            DiskError::NoRoom => f.write_str("the disk is full"),
+            DiskError::NoSpace => f.write_str("the disk is full"),
             DiskError::Wal(error) => error.fmt(f),
             DiskError::Snapshot(reason) => write!(f, "the snapshot is damaged: {reason}"),
-            DiskError::Differs(reason) => write!(f, "recovery differs from what was written: {reason}"),
+            DiskError::ModelMismatch(reason) => write!(f, "recovery differs from what was written: {reason}"),
         }
     }
 }
@@ -51,47 +51,47 @@ impl From<WalError> for DiskError {
 
 /// What a crash leaves of the steps that no sync has covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CrashLeaves {
+pub(crate) enum CrashMode {
     /// All of them: only the process ended.
-    Everything,
-    Nothing,
+    KeepAll,
+    KeepNone,
     /// Those before some moment; the one of that moment up to any byte.
-    Beginning,
+    KeepPrefix,
     /// Any of the names, and any sectors of any files.
-    AnySectors,
+    KeepRandomSectors,
 }
 
-impl CrashLeaves {
-    pub(crate) fn draw(prng: &mut Prng) -> CrashLeaves {
+impl CrashMode {
+    pub(crate) fn random(prng: &mut Prng) -> CrashMode {
         let all = [
-            CrashLeaves::Everything,
-            CrashLeaves::Nothing,
-            CrashLeaves::Beginning,
-            CrashLeaves::Beginning,
-            CrashLeaves::AnySectors,
-            CrashLeaves::AnySectors,
+            CrashMode::KeepAll,
+            CrashMode::KeepNone,
+            CrashMode::KeepPrefix,
+            CrashMode::KeepPrefix,
+            CrashMode::KeepRandomSectors,
+            CrashMode::KeepRandomSectors,
         ];
-        prng.pick(&all).unwrap_or(CrashLeaves::Everything)
+        prng.pick(&all).unwrap_or(CrashMode::KeepAll)
     }
 }
 
 /// Planted: syncs that are forgotten.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ForgottenSyncs {
+pub(crate) struct SkippedSyncs {
     /// Of segments that are written to.
     pub(crate) segments: bool,
     /// Of segments that are made.
-    pub(crate) drafts: bool,
+    pub(crate) temp_segments: bool,
     /// Of snapshots.
     pub(crate) snapshots: bool,
     /// Of names.
-    pub(crate) names: bool,
+    pub(crate) directories: bool,
     /// What the disk refused is taken for done.
     pub(crate) errors: bool,
 }
 
 #[derive(Debug)]
-struct Change {
+struct UnsyncedWrite {
     order: u64,
     offset: usize,
     bytes: Vec<u8>,
@@ -110,28 +110,28 @@ enum Torn {
 #[derive(Debug, Default)]
 struct Content {
     /// As a reader finds it.
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
-    unsynced: Vec<Change>,
+    unsynced: Vec<UnsyncedWrite>,
 }
 
 #[derive(Clone, Debug)]
-enum NameStep {
+enum DirOp {
     Link(PathBuf, u64),
     Unlink(PathBuf),
     Rename(PathBuf, PathBuf, u64),
 }
 
-impl NameStep {
-    fn carry_out(&self, names: &mut BTreeMap<PathBuf, u64>) {
+impl DirOp {
+    fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
-            NameStep::Link(path, file) => {
+            DirOp::Link(path, file) => {
                 names.insert(path.clone(), *file);
             }
-            NameStep::Unlink(path) => {
+            DirOp::Unlink(path) => {
                 names.remove(path);
             }
-            NameStep::Rename(from, to, file) => {
+            DirOp::Rename(from, to, file) => {
                 names.remove(from);
                 names.insert(to.clone(), *file);
             }
@@ -140,7 +140,7 @@ impl NameStep {
 
     fn dir(&self) -> Option<&Path> {
         match self {
-            NameStep::Link(path, _) | NameStep::Unlink(path) | NameStep::Rename(_, path, _) => path.parent(),
+            DirOp::Link(path, _) | DirOp::Unlink(path) | DirOp::Rename(_, path, _) => path.parent(),
         }
     }
 }
@@ -150,20 +150,20 @@ pub(crate) struct DiskContent {
     files: BTreeMap<u64, Content>,
     names: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
-    unsynced: Vec<(u64, NameStep)>,
+    unsynced: Vec<(u64, DirOp)>,
     next_file: u64,
     order: u64,
     /// The power goes after so many more steps.
-    pub(crate) fuse: Option<u64>,
+    pub(crate) power_loss_countdown: Option<u64>,
     /// A step fails after so many more.
-    pub(crate) failure: Option<u64>,
+    pub(crate) error_countdown: Option<u64>,
     pub(crate) full: bool,
-    pub(crate) forgets: ForgottenSyncs,
+    pub(crate) skipped_syncs: SkippedSyncs,
     salts: Prng,
     /// What crashes have torn.
-    pub(crate) tears: Tears,
+    pub(crate) torn_writes: TornWrites,
     /// Some tears are moved to the end of a record.
-    pub(crate) tears_between: bool,
+    pub(crate) tear_at_boundaries: bool,
 }
 
 impl DiskContent {
@@ -175,31 +175,31 @@ impl DiskContent {
             unsynced: Vec::new(),
             next_file: 0,
             order: 0,
-            fuse: None,
-            failure: None,
+            power_loss_countdown: None,
+            error_countdown: None,
             full: false,
-            forgets: ForgottenSyncs::default(),
+            skipped_syncs: SkippedSyncs::default(),
             salts,
-            tears: Tears::default(),
-            tears_between: false,
+            torn_writes: TornWrites::default(),
+            tear_at_boundaries: false,
         }
     }
 
     /// One more step; an error if it is not taken.
     fn step(&mut self) -> Result<(), DiskError> {
         self.order += 1;
-        match &mut self.fuse {
-            Some(0) => return Err(DiskError::Cut),
+        match &mut self.power_loss_countdown {
+            Some(0) => return Err(DiskError::PowerLoss),
             Some(left) => *left -= 1,
             None => {}
         }
-        match self.failure {
+        match self.error_countdown {
             Some(0) => {
-                self.failure = None;
+                self.error_countdown = None;
                 Err(DiskError::Io)
             }
             Some(left) => {
-                self.failure = Some(left - 1);
+                self.error_countdown = Some(left - 1);
                 Ok(())
             }
             None => Ok(()),
@@ -211,14 +211,14 @@ impl DiskContent {
         let (full, order) = (self.full, self.order);
         let content = self.content(file)?;
         let end = offset + bytes.len();
-        if end > content.seen.len() {
+        if end > content.visible.len() {
             if full {
-                return Err(DiskError::NoRoom);
+                return Err(DiskError::NoSpace);
             }
-            content.seen.resize(end, 0);
+            content.visible.resize(end, 0);
         }
-        content.seen[offset..end].copy_from_slice(bytes);
-        content.unsynced.push(Change {
+        content.visible[offset..end].copy_from_slice(bytes);
+        content.unsynced.push(UnsyncedWrite {
             order,
             offset,
             bytes: bytes.to_vec(),
@@ -232,22 +232,22 @@ impl DiskContent {
 
     fn sync(&mut self, file: u64) -> Result<(), DiskError> {
         let step = self.step();
-        let forgets = self.forgets.errors;
+        let ignore_errors = self.skipped_syncs.errors;
         let content = self.content(file)?;
         if step == Err(DiskError::Io) {
             // The system tells it once, and drops what it could not write.
             content.unsynced.clear();
-            return if forgets { Ok(()) } else { step };
+            return if ignore_errors { Ok(()) } else { step };
         }
         step?;
         for change in std::mem::take(&mut content.unsynced) {
-            content.take(change.offset, &change.bytes);
+            content.write_durable(change.offset, &change.bytes);
         }
         Ok(())
     }
 
-    fn rename_step(&mut self, step: NameStep) {
-        step.carry_out(&mut self.names);
+    fn apply_dir_op(&mut self, step: DirOp) {
+        step.apply(&mut self.names);
         self.unsynced.push((self.order, step));
     }
 
@@ -256,25 +256,24 @@ impl DiskContent {
             .into_iter()
             .partition(|(_, step)| step.dir() == Some(dir));
         self.unsynced = rest;
-        let done: Vec<(u64, NameStep)> = done;
-        done.iter()
-            .for_each(|(_, step)| step.carry_out(&mut self.durable));
+        let done: Vec<(u64, DirOp)> = done;
+        done.iter().for_each(|(_, step)| step.apply(&mut self.durable));
     }
 
     /// The power comes back: what the crash left is all there is.
-    pub(crate) fn crash(&mut self, leaves: CrashLeaves, prng: &mut Prng) {
-        self.fuse = None;
-        self.failure = None;
-        let moment = self.moment(leaves, prng);
+    pub(crate) fn crash(&mut self, mode: CrashMode, prng: &mut Prng) {
+        self.power_loss_countdown = None;
+        self.error_countdown = None;
+        let crash_point = self.crash_point(mode, prng);
         for (order, step) in std::mem::take(&mut self.unsynced) {
-            let kept = match leaves {
-                CrashLeaves::Everything => true,
-                CrashLeaves::Nothing => false,
-                CrashLeaves::Beginning => order < moment,
-                CrashLeaves::AnySectors => prng.coin(),
+            let kept = match mode {
+                CrashMode::KeepAll => true,
+                CrashMode::KeepNone => false,
+                CrashMode::KeepPrefix => order < crash_point,
+                CrashMode::KeepRandomSectors => prng.coin(),
             };
             if kept {
-                step.carry_out(&mut self.durable);
+                step.apply(&mut self.durable);
             }
         }
         let paths: BTreeMap<u64, &Path> = self
@@ -284,18 +283,18 @@ impl DiskContent {
             .collect();
         for (file, content) in &mut self.files {
             for change in std::mem::take(&mut content.unsynced) {
-                let torn = content.keep(&change, leaves, moment, prng, self.tears_between);
+                let torn = content.apply_surviving(&change, mode, crash_point, prng, self.tear_at_boundaries);
                 let path = paths.get(file).copied();
-                let place = match torn {
+                let label = match torn {
                     Torn::Not => None,
-                    Torn::After(kept) => tears::place(path, &change.bytes, kept),
-                    Torn::Sectors => Some(tears::sectors(path)),
+                    Torn::After(kept) => torn_writes::prefix_label(path, &change.bytes, kept),
+                    Torn::Sectors => Some(torn_writes::sectors_label(path)),
                 };
-                if let Some(place) = place {
-                    *self.tears.entry(place).or_default() += 1;
+                if let Some(label) = label {
+                    *self.torn_writes.entry(label).or_default() += 1;
                 }
             }
-            content.seen.clone_from(&content.durable);
+            content.visible.clone_from(&content.durable);
         }
         self.names.clone_from(&self.durable);
         let names = &self.names;
@@ -304,8 +303,8 @@ impl DiskContent {
     }
 
     /// The order of one of the steps that are not synced.
-    fn moment(&self, leaves: CrashLeaves, prng: &mut Prng) -> u64 {
-        if leaves != CrashLeaves::Beginning {
+    fn crash_point(&self, mode: CrashMode, prng: &mut Prng) -> u64 {
+        if mode != CrashMode::KeepPrefix {
             return 0;
         }
         let changes = self.files.values().flat_map(|content| &content.unsynced);
@@ -316,17 +315,17 @@ impl DiskContent {
     }
 
     /// The files with their names.
-    pub(crate) fn named(&self) -> impl Iterator<Item = (&Path, &[u8])> {
+    pub(crate) fn iter_files(&self) -> impl Iterator<Item = (&Path, &[u8])> {
         self.names
             .iter()
-            .filter_map(|(path, file)| Some((path.as_path(), self.files.get(file)?.seen.as_slice())))
+            .filter_map(|(path, file)| Some((path.as_path(), self.files.get(file)?.visible.as_slice())))
     }
 
     /// Bits of a file change by themselves.
     pub(crate) fn flip(&mut self, path: &Path, offset: usize, bits: u8) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
-            for bytes in [&mut content.seen, &mut content.durable] {
+            for bytes in [&mut content.visible, &mut content.durable] {
                 if let Some(byte) = bytes.get_mut(offset) {
                     *byte ^= bits;
                 }
@@ -338,7 +337,7 @@ impl DiskContent {
     pub(crate) fn forge(&mut self, path: &Path, bytes: Vec<u8>) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
-            content.seen.clone_from(&bytes);
+            content.visible.clone_from(&bytes);
             content.durable = bytes;
         }
     }
@@ -353,7 +352,7 @@ impl DiskContent {
 }
 
 impl Content {
-    fn take(&mut self, offset: usize, bytes: &[u8]) {
+    fn write_durable(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if end > self.durable.len() {
             self.durable.resize(end, 0);
@@ -362,35 +361,37 @@ impl Content {
     }
 
     /// As much of a change as the crash left.
-    fn keep(
+    fn apply_surviving(
         &mut self,
-        change: &Change,
-        leaves: CrashLeaves,
-        moment: u64,
+        change: &UnsyncedWrite,
+        mode: CrashMode,
+        crash_point: u64,
         prng: &mut Prng,
-        between: bool,
+        at_boundary: bool,
     ) -> Torn {
-        match leaves {
-            CrashLeaves::Everything => self.take(change.offset, &change.bytes),
-            CrashLeaves::Nothing => {}
-            CrashLeaves::Beginning if change.order < moment => self.take(change.offset, &change.bytes),
-            CrashLeaves::Beginning if change.order == moment => {
+        match mode {
+            CrashMode::KeepAll => self.write_durable(change.offset, &change.bytes),
+            CrashMode::KeepNone => {}
+            CrashMode::KeepPrefix if change.order < crash_point => {
+                self.write_durable(change.offset, &change.bytes)
+            }
+            CrashMode::KeepPrefix if change.order == crash_point => {
                 let kept = prng.below(change.bytes.len() as u64 + 1);
                 let mut kept = usize::try_from(kept).unwrap_or(0);
-                if between && kept % 2 == 1 {
-                    kept = tears::end_of_record(&change.bytes, kept);
+                if at_boundary && kept % 2 == 1 {
+                    kept = torn_writes::end_of_record(&change.bytes, kept);
                 }
-                self.take(change.offset, &change.bytes[..kept]);
+                self.write_durable(change.offset, &change.bytes[..kept]);
                 return Torn::After(kept);
             }
-            CrashLeaves::Beginning => {}
-            CrashLeaves::AnySectors => {
+            CrashMode::KeepPrefix => {}
+            CrashMode::KeepRandomSectors => {
                 let (mut at, mut kept) = (0, 0);
                 while at < change.bytes.len() {
-                    let sector_end = (change.offset + at + 1).next_multiple_of(SECTOR);
+                    let sector_end = (change.offset + at + 1).next_multiple_of(SECTOR_BYTES);
                     let end = (sector_end - change.offset).min(change.bytes.len());
                     if prng.coin() {
-                        self.take(change.offset + at, &change.bytes[at..end]);
+                        self.write_durable(change.offset + at, &change.bytes[at..end]);
                         kept += end - at;
                     }
                     at = end;
@@ -406,13 +407,13 @@ impl Content {
 
 /// A handle that the log writes through.
 #[derive(Clone, Debug)]
-pub(crate) struct Shared(pub(crate) Rc<RefCell<DiskContent>>);
+pub(crate) struct SimFs(pub(crate) Rc<RefCell<DiskContent>>);
 
-fn place(offset: u64) -> usize {
+fn to_usize(offset: u64) -> usize {
     usize::try_from(offset).unwrap_or(usize::MAX)
 }
 
-impl Files for Shared {
+impl Files for SimFs {
     type File = u64;
     type Error = DiskError;
 
@@ -427,7 +428,7 @@ impl Files for Shared {
         let file = self.open(path)?;
         let mut disk = self.0.borrow_mut();
         disk.step()?;
-        Ok(disk.content(file)?.seen.clone())
+        Ok(disk.content(file)?.visible.clone())
     }
 
     fn open(&self, path: &Path) -> Result<u64, DiskError> {
@@ -438,17 +439,17 @@ impl Files for Shared {
         let mut disk = self.0.borrow_mut();
         disk.step()?;
         if disk.full {
-            return Err(DiskError::NoRoom);
+            return Err(DiskError::NoSpace);
         }
         disk.next_file += 1;
         let file = disk.next_file;
         disk.files.insert(file, Content::default());
-        disk.rename_step(NameStep::Link(path.to_path_buf(), file));
+        disk.apply_dir_op(DirOp::Link(path.to_path_buf(), file));
         Ok(file)
     }
 
     fn write(&self, file: &u64, _path: &Path, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
-        self.0.borrow_mut().write(*file, bytes, place(offset))
+        self.0.borrow_mut().write(*file, bytes, to_usize(offset))
     }
 
     fn append(&self, file: &u64, path: &Path, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
@@ -459,12 +460,12 @@ impl Files for Shared {
         if from >= to {
             return Ok(());
         }
-        self.write(file, path, &vec![0; place(to - from)], from)
+        self.write(file, path, &vec![0; to_usize(to - from)], from)
     }
 
     fn sync_data(&self, file: &u64, _path: &Path) -> Result<(), DiskError> {
         let mut disk = self.0.borrow_mut();
-        if disk.forgets.segments {
+        if disk.skipped_syncs.segments {
             return disk.step();
         }
         disk.sync(*file)
@@ -472,8 +473,8 @@ impl Files for Shared {
 
     fn sync_all(&self, file: &u64, path: &Path) -> Result<(), DiskError> {
         let mut disk = self.0.borrow_mut();
-        let draft = path.ends_with(DRAFT);
-        if draft && disk.forgets.drafts || !draft && disk.forgets.snapshots {
+        let is_temp = path.ends_with(TEMP_SEGMENT_NAME);
+        if is_temp && disk.skipped_syncs.temp_segments || !is_temp && disk.skipped_syncs.snapshots {
             return disk.step();
         }
         disk.sync(*file)
@@ -483,7 +484,7 @@ impl Files for Shared {
         let file = self.open(from)?;
         let mut disk = self.0.borrow_mut();
         disk.step()?;
-        disk.rename_step(NameStep::Rename(from.to_path_buf(), to.to_path_buf(), file));
+        disk.apply_dir_op(DirOp::Rename(from.to_path_buf(), to.to_path_buf(), file));
         Ok(())
     }
 
@@ -493,27 +494,27 @@ impl Files for Shared {
         }
         let mut disk = self.0.borrow_mut();
         disk.step()?;
-        disk.rename_step(NameStep::Unlink(path.to_path_buf()));
+        disk.apply_dir_op(DirOp::Unlink(path.to_path_buf()));
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError> {
         let mut disk = self.0.borrow_mut();
         disk.step()?;
-        if !disk.forgets.names {
+        if !disk.skipped_syncs.directories {
             disk.sync_dir(dir);
         }
         Ok(())
     }
 
     fn salt(&self) -> Result<u64, DiskError> {
-        Ok(self.0.borrow_mut().salts.draw() | 1)
+        Ok(self.0.borrow_mut().salts.next_u64() | 1)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{CrashLeaves, DiskContent, DiskError, Shared};
+    use super::{CrashMode, DiskContent, DiskError, SimFs};
     use crate::prng::Prng;
     use berth_replica::wal::Files as _;
     use std::cell::RefCell;
@@ -522,13 +523,13 @@ mod tests {
 
     const FILE: &str = "log/a";
 
-    fn shared() -> Shared {
-        Shared(Rc::new(RefCell::new(DiskContent::new(Prng::new(1, "salts")))))
+    fn empty_disk() -> SimFs {
+        SimFs(Rc::new(RefCell::new(DiskContent::new(Prng::new(1, "salts")))))
     }
 
     /// A file of 2,000 synced ones, and 1,500 twos over them that are not synced.
-    fn half_written() -> Shared {
-        let disk = shared();
+    fn half_written() -> SimFs {
+        let disk = empty_disk();
         let path = Path::new(FILE);
         let file = disk.create(path).unwrap();
         disk.write(&file, path, &[1; 2_000], 0).unwrap();
@@ -538,25 +539,28 @@ mod tests {
         disk
     }
 
-    fn after(disk: &Shared, leaves: CrashLeaves, seed: u64) -> Vec<u8> {
-        disk.0.borrow_mut().crash(leaves, &mut Prng::new(seed, "crash"));
+    fn read_after_crash(disk: &SimFs, mode: CrashMode, seed: u64) -> Vec<u8> {
+        disk.0.borrow_mut().crash(mode, &mut Prng::new(seed, "crash"));
         disk.read(Path::new(FILE), 1 << 20).unwrap()
     }
 
     #[test]
-    fn a_crash_takes_what_is_not_synced_and_no_more() {
-        assert_eq!(after(&half_written(), CrashLeaves::Nothing, 1), [1; 2_000]);
+    fn crash_loses_only_unsynced_data() {
         assert_eq!(
-            after(&half_written(), CrashLeaves::Everything, 1)[100..1_600],
+            read_after_crash(&half_written(), CrashMode::KeepNone, 1),
+            [1; 2_000]
+        );
+        assert_eq!(
+            read_after_crash(&half_written(), CrashMode::KeepAll, 1)[100..1_600],
             [2; 1_500]
         );
         for seed in 0..50 {
-            let torn = after(&half_written(), CrashLeaves::Beginning, seed);
+            let torn = read_after_crash(&half_written(), CrashMode::KeepPrefix, seed);
             let end = torn.iter().rposition(|byte| *byte == 2).map_or(100, |at| at + 1);
             assert!(
                 torn[100..end].iter().all(|byte| *byte == 2) && torn[end..].iter().all(|byte| *byte == 1)
             );
-            let sectors = after(&half_written(), CrashLeaves::AnySectors, seed);
+            let sectors = read_after_crash(&half_written(), CrashMode::KeepRandomSectors, seed);
             for sector in [100..512, 512..1_024, 1_024..1_536, 1_536..1_600] {
                 let first = sectors[sector.start];
                 assert!(sectors[sector].iter().all(|byte| *byte == first));
@@ -566,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_lasts_from_the_sync_of_its_directory_on() {
+    fn rename_is_durable_only_after_a_directory_sync() {
         for synced in [false, true] {
             let disk = half_written();
             disk.rename(Path::new(FILE), Path::new("log/b")).unwrap();
@@ -575,22 +579,22 @@ mod tests {
             }
             disk.0
                 .borrow_mut()
-                .crash(CrashLeaves::Nothing, &mut Prng::new(1, "crash"));
+                .crash(CrashMode::KeepNone, &mut Prng::new(1, "crash"));
             assert_eq!(disk.open(Path::new("log/b")).is_ok(), synced);
             assert_eq!(disk.open(Path::new(FILE)).is_ok(), !synced);
         }
     }
 
     #[test]
-    fn the_fuse_ends_everything_and_a_failed_sync_drops_what_it_had_to_write() {
+    fn power_loss_fails_operations_and_failed_sync_drops_dirty_data() {
         let disk = half_written();
-        disk.0.borrow_mut().fuse = Some(0);
-        assert_eq!(disk.create(Path::new("log/c")), Err(DiskError::Cut));
-        disk.0.borrow_mut().fuse = None;
-        disk.0.borrow_mut().failure = Some(0);
+        disk.0.borrow_mut().power_loss_countdown = Some(0);
+        assert_eq!(disk.create(Path::new("log/c")), Err(DiskError::PowerLoss));
+        disk.0.borrow_mut().power_loss_countdown = None;
+        disk.0.borrow_mut().error_countdown = Some(0);
         let file = disk.open(Path::new(FILE)).unwrap();
         assert_eq!(disk.sync_data(&file, Path::new(FILE)), Err(DiskError::Io));
         disk.sync_data(&file, Path::new(FILE)).unwrap();
-        assert_eq!(after(&disk, CrashLeaves::Everything, 1), [1; 2_000]);
+        assert_eq!(read_after_crash(&disk, CrashMode::KeepAll, 1), [1; 2_000]);
     }
 }

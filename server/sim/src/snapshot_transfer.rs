@@ -1,11 +1,11 @@
 //! Snapshots on their way: to the disk of their member, and to others that are too far behind.
 
-use crate::invariants::{Checked, Invariant, Violation, require};
+use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::sim_fs::DiskError;
-use crate::snapshots::through_bytes;
+use crate::snapshots::round_trip;
 use crate::world::{SimEvent, World};
-use berth_replica::{Input, Message, Role, SnapshotMark};
+use berth_replica::{Input, Message, Role, SnapshotMeta};
 use berth_store::{Kind, Store};
 
 impl World {
@@ -15,18 +15,18 @@ impl World {
         message: Message,
         index: u64,
         store: &Store,
-    ) -> Checked {
+    ) -> CheckResult {
         let (from, to) = (self.members[at].id, message.to);
-        let life = self.members[at].life;
-        let mark = (message.term, index);
+        let generation = self.members[at].generation;
+        let position = (message.term, index);
         self.count("snapshots sent");
-        self.trace.note(self.now, "send snapshot", &[from, to]);
+        self.trace.record(self.now, "send snapshot", &[from, to]);
         let transfer = self.network.transfer(from, to);
         if transfer.arrival.is_none() {
             self.count("snapshot lost on its way");
         }
         let report_at = self.now + transfer.report.0;
-        let sending = &mut self.members[at].sending;
+        let sending = &mut self.members[at].snapshot_transfers;
         sending.retain(|_, until| *until > self.now);
         sending.insert(to, report_at);
         if sending.len() > 1 {
@@ -35,7 +35,7 @@ impl World {
         let receiver = self.members.iter().position(|member| member.id == to);
         let hidden = self.is_hidden(to);
         if let (Some(after), Some(receiver), false) = (transfer.arrival, receiver, hidden) {
-            let mut store = through_bytes(store).map_err(|error| Violation {
+            let mut store = round_trip(store).map_err(|error| Violation {
                 invariant: Invariant::State,
                 detail: format!("a snapshot does not come back from its bytes: {error}"),
             })?;
@@ -48,10 +48,10 @@ impl World {
         if !self.planted(PlantedBug::SnapshotReportLost) {
             let (after, delivered) = transfer.report;
             let sent = SimEvent::SnapshotSent {
-                life,
+                generation,
                 to,
                 delivered,
-                mark,
+                position,
             };
             self.schedule(after, at, sent);
         }
@@ -61,16 +61,16 @@ impl World {
     pub(crate) fn snapshot_written(
         &mut self,
         at: usize,
-        life: u64,
-        mark: SnapshotMark,
+        generation: u64,
+        meta: SnapshotMeta,
         store: Store,
         fails: bool,
-    ) -> Checked {
-        if self.members[at].living(life).is_none() {
+    ) -> CheckResult {
+        if self.members[at].replica_for_generation(generation).is_none() {
             return Ok(());
         }
-        let index = mark.index;
-        self.trace.note(
+        let index = meta.index;
+        self.trace.record(
             self.now,
             "snapshot written",
             &[self.members[at].id, index, u64::from(fails)],
@@ -78,41 +78,52 @@ impl World {
         let member = &mut self.members[at];
         let saved = if fails {
             member.disk.drop_snapshot();
-            Err(DiskError::NoRoom)
+            Err(DiskError::NoSpace)
         } else {
             member.disk.save_snapshot()
         };
         match saved {
             Ok(()) => self.count("snapshots saved"),
-            Err(DiskError::NoRoom) => {
+            Err(DiskError::NoSpace) => {
                 self.count("snapshots failed");
-                return self.give(at, Input::SnapshotFailed { index });
+                return self.step(at, Input::SnapshotFailed { index });
             }
             Err(error) => return self.disk_failed(at, &error),
         }
         let member = &mut self.members[at];
-        if index > member.log.mark() {
-            member.log.snapshot = Some((mark, store));
+        if index > member.log.snapshot_index() {
+            member.log.snapshot = Some((meta, store));
         }
-        self.give(at, Input::SnapshotSaved { index })
+        self.step(at, Input::SnapshotSaved { index })
     }
 
     /// A snapshot that has arrived is of use: behind it, its sender still has all that was written meanwhile. `mark` is the term in
     /// which it was sent and its index.
-    pub(crate) fn check_not_outrun(&self, at: usize, life: u64, to: u64, mark: (u64, u64)) -> Checked {
-        let (term, index) = mark;
+    pub(crate) fn check_log_retained_after_snapshot(
+        &self,
+        at: usize,
+        generation: u64,
+        to: u64,
+        position: (u64, u64),
+    ) -> CheckResult {
+        let (term, index) = position;
         let sender = &self.members[at];
-        let Some(replica) = sender.replica.as_ref().filter(|_| sender.life == life) else {
+        let Some(replica) = sender
+            .replica
+            .as_ref()
+            .filter(|_| sender.generation == generation)
+        else {
             return Ok(());
         };
-        if sender.sending.get(&to) != Some(&self.now) {
+        if sender.snapshot_transfers.get(&to) != Some(&self.now) {
             // Another one was sent after it.
             return Ok(());
         }
         let status = replica.status();
-        let leads_on = status.role == Role::Leader && status.term == term && replica.roster().contains(to);
+        let still_leader =
+            status.role == Role::Leader && status.term == term && replica.membership().contains(to);
         let receiver = self.members.iter().find(|member| member.id == to);
-        let (Some(first), Some(receiver), true) = (sender.log.entries.front(), receiver, leads_on) else {
+        let (Some(first), Some(receiver), true) = (sender.log.entries.front(), receiver, still_leader) else {
             return Ok(());
         };
         // It may have come further since.

@@ -1,10 +1,10 @@
 //! The snapshots of one member on its simulated disk. The database that holds a snapshot in the node is no part of this: an
 //! snapshot is a file that is there whole, with its checksum, or not at all, and is made durable and named as the node does it.
 
-use crate::sim_fs::{DiskError, Shared};
-use berth_checker::prng::mixed;
-use berth_replica::SnapshotMark;
-use berth_replica::wal::{Files as _, Generations, Position, SavedSnapshots};
+use crate::sim_fs::{DiskError, SimFs};
+use berth_checker::prng::mix64;
+use berth_replica::SnapshotMeta;
+use berth_replica::wal::{Files as _, Position, RetainedSnapshots, SavedSnapshots};
 use berth_store::{SnapshotError, Store, restore};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,25 +13,25 @@ use std::path::{Path, PathBuf};
 const DIR: &str = "snapshots";
 
 /// The bytes that stand for a snapshot: some sectors, so that one can be torn.
-const BYTES: usize = 1_200;
+const SNAPSHOT_FILE_BYTES: usize = 1_200;
 
 /// States remembered by the bytes that stand for them: more than are begun and given up while two are kept.
-const REMEMBERED: usize = 64;
+const MAX_CACHED_STATES: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
-    files: Shared,
-    kept: RefCell<Generations>,
+    files: SimFs,
+    retained: RefCell<RetainedSnapshots>,
     /// What the bytes of a snapshot stand for.
-    states: RefCell<BTreeMap<u64, (SnapshotMark, Store)>>,
+    states: RefCell<BTreeMap<u64, (SnapshotMeta, Store)>>,
     next: u64,
 }
 
 impl SnapshotFiles {
-    pub(crate) fn new(files: Shared) -> SnapshotFiles {
+    pub(crate) fn new(files: SimFs) -> SnapshotFiles {
         SnapshotFiles {
             files,
-            kept: RefCell::default(),
+            retained: RefCell::default(),
             states: RefCell::default(),
             next: 0,
         }
@@ -39,59 +39,60 @@ impl SnapshotFiles {
 
     /// Looks at what is there, after removing what was never finished.
     pub(crate) fn open(&self) -> Result<(), DiskError> {
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         for path in self.files.list(Path::new(DIR))? {
             if path.extension().is_some_and(|end| end == "tmp") {
                 self.files.remove(&path)?;
             } else {
-                kept.extend(
+                retained.extend(
                     path.file_name()
-                        .and_then(|name| Generations::position(name.to_str()?)),
+                        .and_then(|name| RetainedSnapshots::position(name.to_str()?)),
                 );
             }
         }
-        *self.kept.borrow_mut() = Generations::new(kept);
+        *self.retained.borrow_mut() = RetainedSnapshots::new(retained);
         Ok(())
     }
 
     /// Writes a snapshot; it is durable when this returns.
-    pub(crate) fn save(&mut self, mark: &SnapshotMark, store: &Store) -> Result<(), DiskError> {
-        let position = (mark.index, mark.term);
-        if self.kept.borrow().contains(position) {
+    pub(crate) fn save(&mut self, meta: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
+        let position = (meta.index, meta.term);
+        if self.retained.borrow().contains(position) {
             return Ok(());
         }
         self.next += 1;
         let mut states = self.states.borrow_mut();
-        states.insert(self.next, (mark.clone(), store.clone()));
-        while states.len() > REMEMBERED {
+        states.insert(self.next, (meta.clone(), store.clone()));
+        while states.len() > MAX_CACHED_STATES {
             states.pop_first();
         }
         drop(states);
-        let path = place(position);
-        let draft = path.with_extension("tmp");
-        self.files.remove(&draft)?;
-        let file = self.files.create(&draft)?;
-        self.files.write(&file, &draft, &bytes(self.next), 0)?;
-        self.files.sync_all(&file, &draft)?;
-        self.files.rename(&draft, &path)?;
+        let path = snapshot_path(position);
+        let temp_path = path.with_extension("tmp");
+        self.files.remove(&temp_path)?;
+        let file = self.files.create(&temp_path)?;
+        self.files
+            .write(&file, &temp_path, &placeholder_bytes(self.next), 0)?;
+        self.files.sync_all(&file, &temp_path)?;
+        self.files.rename(&temp_path, &path)?;
         self.files.sync_dir(Path::new(DIR))?;
-        let retired = self.kept.borrow_mut().publish(position);
+        let retired = self.retained.borrow_mut().publish(position);
         for position in retired {
-            let away = place(position).with_extension("tmp");
-            self.files.rename(&place(position), &away)?;
-            self.files.remove(&away)?;
+            let trash = snapshot_path(position).with_extension("tmp");
+            self.files.rename(&snapshot_path(position), &trash)?;
+            self.files.remove(&trash)?;
         }
         Ok(())
     }
 
     /// The log is needed from this index on.
     pub(crate) fn keep_from(&self) -> u64 {
-        self.kept.borrow().keep_from()
+        self.retained.borrow().keep_from()
     }
 
     /// What the snapshots tell beside their states, for planted bugs.
-    pub(crate) fn marks(&mut self) -> impl Iterator<Item = &mut SnapshotMark> {
-        self.states.get_mut().values_mut().map(|(mark, _)| mark)
+    pub(crate) fn snapshot_metas(&mut self) -> impl Iterator<Item = &mut SnapshotMeta> {
+        self.states.get_mut().values_mut().map(|(meta, _)| meta)
     }
 }
 
@@ -99,25 +100,25 @@ impl SavedSnapshots for SnapshotFiles {
     type Error = DiskError;
 
     fn newest_first(&self) -> Vec<Position> {
-        self.kept.borrow().newest_first()
+        self.retained.borrow().newest_first()
     }
 
-    fn load(&self, position: Position) -> Result<(SnapshotMark, Store), DiskError> {
-        let found = self.files.read(&place(position), 1 << 20)?;
-        let number = found.first_chunk().map(|number| u64::from_le_bytes(*number));
-        let number = number.filter(|number| found == bytes(*number));
+    fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), DiskError> {
+        let contents = self.files.read(&snapshot_path(position), 1 << 20)?;
+        let number = contents.first_chunk().map(|number| u64::from_le_bytes(*number));
+        let number = number.filter(|number| contents == placeholder_bytes(*number));
         let number = number.ok_or(DiskError::Snapshot("the checksum does not match"))?;
         let states = self.states.borrow();
-        let (mark, store) = states
+        let (meta, store) = states
             .get(&number)
-            .filter(|(mark, _)| (mark.index, mark.term) == position)
+            .filter(|(meta, _)| (meta.index, meta.term) == position)
             .ok_or(DiskError::Snapshot("another snapshot stands here"))?;
-        let store = through_bytes(store).map_err(|_| DiskError::Snapshot("it is no state"))?;
-        Ok((mark.clone(), store))
+        let store = round_trip(store).map_err(|_| DiskError::Snapshot("it is no state"))?;
+        Ok((meta.clone(), store))
     }
 
-    fn put_aside(&self, position: Position) -> Result<(), DiskError> {
-        let path = place(position);
+    fn quarantine(&self, position: Position) -> Result<(), DiskError> {
+        let path = snapshot_path(position);
         for old in self.files.list(Path::new(DIR))? {
             if old.extension().is_some_and(|end| end == "damaged") {
                 self.files.remove(&old)?;
@@ -125,33 +126,36 @@ impl SavedSnapshots for SnapshotFiles {
         }
         self.files.rename(&path, &path.with_extension("damaged"))?;
         self.files.sync_dir(Path::new(DIR))?;
-        self.kept.borrow_mut().forget(position);
+        self.retained.borrow_mut().remove(position);
         Ok(())
     }
 
-    fn is_final(error: &DiskError) -> bool {
+    fn is_fatal(error: &DiskError) -> bool {
         match error {
-            DiskError::Cut
+            DiskError::PowerLoss
             | DiskError::Io
-            | DiskError::NoRoom
+            | DiskError::NoSpace
             | DiskError::Wal(_)
-            | DiskError::Differs(_) => true,
+            | DiskError::ModelMismatch(_) => true,
             DiskError::Snapshot(_) => false,
         }
     }
 }
 
-fn place(position: Position) -> PathBuf {
-    Path::new(DIR).join(Generations::name(position))
+fn snapshot_path(position: Position) -> PathBuf {
+    Path::new(DIR).join(RetainedSnapshots::name(position))
 }
 
 /// The bytes that stand for a snapshot, each of which tells its number.
-fn bytes(number: u64) -> Vec<u8> {
-    let words = (0..).map(|at| if at == 0 { number } else { mixed(number ^ at << 32) });
-    words.flat_map(u64::to_le_bytes).take(BYTES).collect()
+fn placeholder_bytes(number: u64) -> Vec<u8> {
+    let values = (0..).map(|at| if at == 0 { number } else { mix64(number ^ at << 32) });
+    values
+        .flat_map(u64::to_le_bytes)
+        .take(SNAPSHOT_FILE_BYTES)
+        .collect()
 }
 
 /// A state that was made into chunks and back.
-pub(crate) fn through_bytes(store: &Store) -> Result<Store, SnapshotError> {
+pub(crate) fn round_trip(store: &Store) -> Result<Store, SnapshotError> {
     restore(store.chunks())
 }

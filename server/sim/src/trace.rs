@@ -20,23 +20,23 @@ impl Trace {
     }
 
     /// One thing that happened at a virtual time, with the numbers that describe it.
-    pub(crate) fn note(&mut self, now_us: u64, what: &str, numbers: &[u64]) {
+    pub(crate) fn record(&mut self, now_us: u64, event: &str, numbers: &[u64]) {
         self.events += 1;
         self.mix(now_us);
-        what.bytes().for_each(|byte| self.mix(u64::from(byte)));
+        event.bytes().for_each(|byte| self.mix(u64::from(byte)));
         numbers.iter().for_each(|number| self.mix(*number));
         let Some(lines) = &mut self.lines else { return };
         if lines.len() == MAX_LINES {
             lines.pop_front();
         }
-        lines.push_back(format!("{:>12} {what} {numbers:?}", now_us));
+        lines.push_back(format!("{:>12} {event} {numbers:?}", now_us));
     }
 
     /// Adds words to the newest line, if there are lines.
-    pub(crate) fn remark(&mut self, words: impl FnOnce() -> String) {
+    pub(crate) fn annotate(&mut self, text: impl FnOnce() -> String) {
         if let Some(line) = self.lines.as_mut().and_then(|lines| lines.back_mut()) {
             line.push(' ');
-            line.push_str(&words());
+            line.push_str(&text());
         }
     }
 
@@ -52,8 +52,8 @@ impl Trace {
         self.lines.unwrap_or_default().into()
     }
 
-    fn mix(&mut self, word: u64) {
-        let product = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn mix(&mut self, value: u64) {
+        let product = (self.hash ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.hash = (product ^ (product >> 29)).rotate_left(23);
     }
 }
@@ -63,10 +63,12 @@ mod tests {
     use super::Trace;
 
     #[test]
-    fn the_hash_tells_order_and_the_lines_are_optional() {
+    fn hash_depends_on_order_and_lines_are_optional() {
         let run = |readable, notes: &[(u64, &str)]| {
             let mut trace = Trace::new(readable);
-            notes.iter().for_each(|(at, what)| trace.note(*at, what, &[1, 2]));
+            notes
+                .iter()
+                .for_each(|(at, what)| trace.record(*at, what, &[1, 2]));
             (trace.hash(), trace.into_lines().len())
         };
         let forth = run(true, &[(1, "a"), (2, "b")]);

@@ -1,8 +1,10 @@
 //! Clients of the v3 API: swaps, reads, leases and compactions at any member, and one watch of everything on each. What they are
 //! told goes into a record, which [`berth_checker::v3`] checks at the end.
 
-use crate::checker::v3::{Asked, Call, Cell, Event, LEASED, Record, Rule, Seen, TWIN, Told};
-use crate::invariants::{Checked, Invariant, Violation, require};
+use crate::checker::v3::{
+    Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN,
+};
+use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::workload::{Outcome, failure};
@@ -11,8 +13,8 @@ use berth_etcd3::Bytes;
 use berth_etcd3::kv::{
     Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use berth_mvcc::{Change, Interest, Overtaken, WatchSlot, Watches};
-use berth_replica::{Effect, Input, LeaseQuestion, RequestId};
+use berth_mvcc::{Change, WatchCompacted, WatchSlot, WatchSpec, Watches};
+use berth_replica::{Effect, Input, LeaseQuery, RequestId};
 use berth_store::{Caller, Kind, V3Applied, V3Command, V3Write};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,15 +24,15 @@ const FIRST_ID: u64 = 1 << 50;
 /// Keys that they contend for.
 const KEYS: u64 = 3;
 /// The longest time between two requests.
-const GAP_US: u64 = 60_000;
+const MAX_REQUEST_INTERVAL_US: u64 = 60_000;
 /// The time to live of their leases, and how many of the newest are renewed: so many that some renewals come just in time.
 const TTL_US: u64 = 1_000_000;
-const RENEWED: u64 = 6;
+const RENEWED_LEASES: u64 = 6;
 /// Clocks are read in whole milliseconds, and at the end of a batch.
 const SLACK_US: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug)]
-enum Wish {
+enum ClientOp {
     /// The call at this place of the record.
     Key(usize),
     Grant(u64),
@@ -41,7 +43,7 @@ enum Wish {
 /// The watch on one life of a member.
 #[derive(Debug)]
 struct Watcher {
-    life: u64,
+    generation: u64,
     watches: Watches<()>,
     slot: WatchSlot,
     next: i64,
@@ -52,9 +54,9 @@ pub(crate) struct V3Clients {
     prng: Prng,
     record: Record,
     /// With the time at which each was sent.
-    wishes: Vec<(Wish, u64)>,
+    ops: Vec<(ClientOp, u64)>,
     /// The `mod_revision` that the clients last heard of each key.
-    known: BTreeMap<u64, i64>,
+    mod_revisions: BTreeMap<u64, i64>,
     leases: u64,
     watchers: BTreeMap<usize, Watcher>,
 }
@@ -64,55 +66,55 @@ impl V3Clients {
         V3Clients {
             prng: Prng::new(seed, "v3"),
             record: Record::default(),
-            wishes: Vec::new(),
-            known: BTreeMap::new(),
+            ops: Vec::new(),
+            mod_revisions: BTreeMap::new(),
             leases: 0,
             watchers: BTreeMap::new(),
         }
     }
 
-    fn draw(&mut self, now: u64, revision: i64) -> Wish {
+    fn random_op(&mut self, now: u64, revision: i64) -> ClientOp {
         let key = self.prng.below(KEYS);
-        let known = self.known.get(&key).copied().unwrap_or(0);
-        let value = Some(self.wishes.len() as u64);
+        let expected = self.mod_revisions.get(&key).copied().unwrap_or(0);
+        let value = Some(self.ops.len() as u64);
         match self.prng.below(40) {
-            0 => Wish::Compact(revision - self.prng.below(4).cast_signed()),
+            0 => ClientOp::Compact(revision - self.prng.below(4).cast_signed()),
             1..=3 => {
                 self.leases += 1;
-                Wish::Grant(self.leases)
+                ClientOp::Grant(self.leases)
             }
-            4..=13 => Wish::Renew(self.leases.saturating_sub(self.prng.below(RENEWED))),
-            14..=17 => self.ask(key, Call::Swap(known, None), now),
-            18..=25 => self.ask(key, Call::Get, now),
-            _ => self.ask(key, Call::Swap(known, value), now),
+            4..=13 => ClientOp::Renew(self.leases.saturating_sub(self.prng.below(RENEWED_LEASES))),
+            14..=17 => self.record_call(key, Call::Swap(expected, None), now),
+            18..=25 => self.record_call(key, Call::Get, now),
+            _ => self.record_call(key, Call::Swap(expected, value), now),
         }
     }
 
-    fn ask(&mut self, key: u64, call: Call, sent: u64) -> Wish {
-        let (back, told) = (u64::MAX, Told::Unknown);
-        self.record.asked.push(Asked {
+    fn record_call(&mut self, key: u64, call: Call, sent: u64) -> ClientOp {
+        let (back, result) = (u64::MAX, CallOutcome::Unknown);
+        self.record.calls.push(RecordedCall {
             key,
             call,
             sent,
-            back,
-            told,
+            returned_at: back,
+            outcome: result,
         });
-        Wish::Key(self.record.asked.len() - 1)
+        ClientOp::Key(self.record.calls.len() - 1)
     }
 
-    fn tell(&mut self, place: usize, told: Told, now: u64) {
-        let asked = &mut self.record.asked[place];
-        (asked.back, asked.told) = (now, told);
-        let modified = match (told, asked.call) {
-            (Told::Found(_, cell), _) => cell.map_or(0, |(_, modified)| modified),
-            (Told::Swapped(revision), Call::Swap(_, Some(_))) => revision,
-            (Told::Swapped(_) | Told::Unknown | Told::Refused, _) => 0,
+    fn record_result(&mut self, index: usize, result: CallOutcome, now: u64) {
+        let entry = &mut self.record.calls[index];
+        (entry.returned_at, entry.outcome) = (now, result);
+        let modified = match (result, entry.call) {
+            (CallOutcome::Found(_, cell), _) => cell.map_or(0, |(_, modified)| modified),
+            (CallOutcome::Swapped(revision), Call::Swap(_, Some(_))) => revision,
+            (CallOutcome::Swapped(_) | CallOutcome::Unknown | CallOutcome::Rejected, _) => 0,
         };
-        self.known.insert(asked.key, modified);
+        self.mod_revisions.insert(entry.key, modified);
     }
 
-    fn wish(&self, id: RequestId) -> Option<(Wish, u64)> {
-        self.wishes
+    fn op(&self, id: RequestId) -> Option<(ClientOp, u64)> {
+        self.ops
             .get(usize::try_from(id.0.checked_sub(FIRST_ID)?).ok()?)
             .copied()
     }
@@ -122,57 +124,62 @@ impl World {
     /// The next request, and the time of the one after it.
     pub(crate) fn v3_clients(&mut self) {
         let revision = self.oracle.reference().v3().revision();
-        let Some(clients) = self.v3.as_mut().filter(|_| !self.is_calm) else {
+        let Some(clients) = self.v3.as_mut().filter(|_| !self.faults_stopped) else {
             return;
         };
-        let (wish, rest) = (clients.draw(self.now, revision), clients.prng.below(GAP_US));
-        self.schedule(rest, 0, SimEvent::V3Clients);
-        self.send_v3(wish);
+        let (op, delay) = (
+            clients.random_op(self.now, revision),
+            clients.prng.below(MAX_REQUEST_INTERVAL_US),
+        );
+        self.schedule(delay, 0, SimEvent::V3Clients);
+        self.send_v3(op);
     }
 
-    fn send_v3(&mut self, wish: Wish) {
+    fn send_v3(&mut self, op: ClientOp) {
         let Some(clients) = &mut self.v3 else { return };
-        let id = FIRST_ID + clients.wishes.len() as u64;
-        clients.wishes.push((wish, self.now));
+        let id = FIRST_ID + clients.ops.len() as u64;
+        clients.ops.push((op, self.now));
         let at = usize::try_from(clients.prng.below(self.members.len() as u64)).unwrap_or(0);
-        let way = clients.prng.below(REQUEST_US);
-        self.schedule(way, at, SimEvent::V3Request { id });
+        let latency = clients.prng.below(REQUEST_US);
+        self.schedule(latency, at, SimEvent::V3Request { id });
     }
 
     /// A request reaches its member.
-    pub(crate) fn take_v3(&mut self, at: usize, id: u64) -> Checked {
+    pub(crate) fn deliver_v3_request(&mut self, at: usize, id: u64) -> CheckResult {
         let id = RequestId(id);
         let Some(clients) = &mut self.v3 else {
             return Ok(());
         };
-        let Some((wish, _)) = clients.wish(id) else {
+        let Some((op, _)) = clients.op(id) else {
             return Ok(());
         };
-        let write = match wish {
-            Wish::Key(place) => match clients.record.asked[place] {
-                Asked {
+        let write = match op {
+            ClientOp::Key(index) => match clients.record.calls[index] {
+                RecordedCall {
                     key,
                     call: Call::Swap(expected, value),
                     ..
                 } => V3Write::Txn(swap(key, expected, value)),
-                Asked { call: Call::Get, .. } if self.plant == Some(PlantedBug::V3ReadWithoutQuorum) => {
-                    self.hear_v3(at, &Effect::ReadReady { id });
+                RecordedCall { call: Call::Get, .. }
+                    if self.plant == Some(PlantedBug::V3ReadWithoutQuorum) =>
+                {
+                    self.handle_v3_reply(at, &Effect::ReadReady { id });
                     return Ok(());
                 }
-                Asked { call: Call::Get, .. } => return self.give(at, Input::QuorumRead { id }),
+                RecordedCall { call: Call::Get, .. } => return self.step(at, Input::QuorumRead { id }),
             },
-            Wish::Renew(lease) => {
-                let question = LeaseQuestion {
+            ClientOp::Renew(lease) => {
+                let query = LeaseQuery {
                     lease: lease.cast_signed(),
                     renews: self.plant != Some(PlantedBug::V3RenewalNotNoted),
                 };
-                return self.give(at, Input::LeaseRead { id, question });
+                return self.step(at, Input::LeaseRead { id, query });
             }
-            Wish::Grant(lease) => V3Write::Grant {
+            ClientOp::Grant(lease) => V3Write::Grant {
                 id: lease.cast_signed(),
                 ttl: (TTL_US / 1_000_000).cast_signed(),
             },
-            Wish::Compact(revision) => {
+            ClientOp::Compact(revision) => {
                 clients.record.compacted = clients.record.compacted.max(revision);
                 V3Write::Compact(revision)
             }
@@ -182,11 +189,11 @@ impl World {
             write,
         })
         .into();
-        self.give(at, Input::Propose { id, command })
+        self.step(at, Input::Propose { id, command })
     }
 
     /// Takes an effect if it answers one of these clients.
-    pub(crate) fn hear_v3(&mut self, at: usize, effect: &Effect) -> Option<()> {
+    pub(crate) fn handle_v3_reply(&mut self, at: usize, effect: &Effect) -> Option<()> {
         let (id, reply) = if let Effect::Reply(reply) = effect {
             (reply.id, Some(&reply.outcome))
         } else if let Effect::ReadReady { id } | Effect::LeaseReady { id, .. } = effect {
@@ -197,29 +204,32 @@ impl World {
             return None;
         };
         let (now, clients) = (self.now, self.v3.as_mut()?);
-        let (wish, sent) = clients.wish(id)?;
+        let (op, sent) = clients.op(id)?;
         let keyspace = self.members[at].replica.as_ref()?.store().v3();
-        let shortest = TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - SLACK_US;
-        match (wish, reply) {
-            (Wish::Key(place), None) => {
-                let found = keyspace.get(&name(clients.record.asked[place].key));
-                let told = Told::Found(keyspace.revision(), found.map(|version| cell(&version.message())));
-                clients.tell(place, told, now);
+        let min_ttl = TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - SLACK_US;
+        match (op, reply) {
+            (ClientOp::Key(index), None) => {
+                let found = keyspace.get(&encode_u64(clients.record.calls[index].key));
+                let result =
+                    CallOutcome::Found(keyspace.revision(), found.map(|version| cell(&version.message())));
+                clients.record_result(index, result, now);
             }
-            (Wish::Key(place), Some(Ok(applied))) => clients.tell(place, told(applied.v3.clone()), now),
-            (Wish::Key(place), Some(Err(error))) if matches!(failure(error, now), Outcome::Refused) => {
-                clients.tell(place, Told::Refused, now);
+            (ClientOp::Key(index), Some(Ok(applied))) => {
+                clients.record_result(index, swap_result(applied.v3.clone()), now)
             }
-            (Wish::Renew(lease), _) if keyspace.lease(lease.cast_signed()).is_some() => {
-                clients.record.promise(lease, sent, shortest);
+            (ClientOp::Key(index), Some(Err(error))) if matches!(failure(error, now), Outcome::Rejected) => {
+                clients.record_result(index, CallOutcome::Rejected, now);
+            }
+            (ClientOp::Renew(lease), _) if keyspace.lease(lease.cast_signed()).is_some() => {
+                clients.record.record_lease_renewal(lease, sent, min_ttl);
                 self.count("v3 renewals");
             }
-            (Wish::Grant(lease), Some(Ok(_))) => {
-                clients.record.promise(lease, sent, shortest);
-                let wish = clients.ask(LEASED | lease, Call::Swap(0, Some(LEASED | lease)), now);
-                self.send_v3(wish);
+            (ClientOp::Grant(lease), Some(Ok(_))) => {
+                clients.record.record_lease_renewal(lease, sent, min_ttl);
+                let op = clients.record_call(LEASED | lease, Call::Swap(0, Some(LEASED | lease)), now);
+                self.send_v3(op);
             }
-            (Wish::Key(_) | Wish::Renew(_) | Wish::Grant(_) | Wish::Compact(_), _) => {}
+            (ClientOp::Key(_) | ClientOp::Renew(_) | ClientOp::Grant(_) | ClientOp::Compact(_), _) => {}
         }
         Some(())
     }
@@ -234,17 +244,17 @@ impl World {
         let before = clients
             .watchers
             .get(&at)
-            .map(|watcher| (watcher.life, watcher.next));
-        if before.is_none_or(|(life, _)| life != member.life) {
+            .map(|watcher| (watcher.generation, watcher.next));
+        if before.is_none_or(|(generation, _)| generation != member.generation) {
             let (mut watches, next) = (
                 Watches::new(Arc::clone(keyspace)),
                 before.map_or(1, |(_, next)| next),
             );
-            let slot = watches.open(everything(next), ());
+            let slot = watches.open(watch_all_keys(next), ());
             clients.watchers.insert(
                 at,
                 Watcher {
-                    life: member.life,
+                    generation: member.generation,
                     watches,
                     slot,
                     next,
@@ -255,17 +265,20 @@ impl World {
             return;
         };
         for effect in effects {
-            if let Effect::Retired(before) = effect
+            if let Effect::PreCompactionKeyspace(before) = effect
                 && before.revision() >= watcher.watches.keyspace().revision()
             {
                 watcher.watches.advance(before, |()| {});
             }
         }
         watcher.watches.advance(keyspace, |()| {});
-        if watcher.next > keyspace.revision() || !self.is_calm && clients.prng.below(8) > 0 {
+        if watcher.next > keyspace.revision() || !self.faults_stopped && clients.prng.below(8) > 0 {
             return;
         }
-        match watcher.watches.take(watcher.slot, clients.prng.below(3_000)) {
+        match watcher
+            .watches
+            .next_batch(watcher.slot, clients.prng.below(3_000))
+        {
             Ok(mut batch) => {
                 if self.plant == Some(PlantedBug::V3RevisionDivided) {
                     batch.changes = batch.changes.iter().take(3).cloned().collect();
@@ -273,32 +286,35 @@ impl World {
                     batch.through = keyspace.revision();
                 }
                 let from = std::mem::replace(&mut watcher.next, batch.through + 1);
-                clients
-                    .record
-                    .seen
-                    .push(seen(self.now, from, batch.through, &batch.changes));
+                clients.record.watch_responses.push(watch_observation(
+                    self.now,
+                    from,
+                    batch.through,
+                    &batch.changes,
+                ));
             }
-            Err(Overtaken(compacted)) => {
+            Err(WatchCompacted(compacted)) => {
                 watcher.watches.close(watcher.slot);
-                (watcher.slot, watcher.next) = (watcher.watches.open(everything(compacted), ()), compacted);
+                (watcher.slot, watcher.next) =
+                    (watcher.watches.open(watch_all_keys(compacted), ()), compacted);
                 self.count("v3 watches overtaken");
             }
         }
     }
 
     /// Checks the record, with the committed entries as one more watcher who misses nothing.
-    pub(crate) fn check_v3(&mut self) -> Checked {
+    pub(crate) fn check_v3(&mut self) -> CheckResult {
         let Some(clients) = &mut self.v3 else {
             return Ok(());
         };
         let committed = std::mem::take(&mut self.oracle.v3_changes);
         for (at, changes) in committed.iter().filter(|(_, changes)| !changes.is_empty()) {
             let revisions =
-                [&changes[0], &changes[changes.len() - 1]].map(|change| change.version.modified());
+                [&changes[0], &changes[changes.len() - 1]].map(|change| change.version.mod_revision());
             clients
                 .record
-                .seen
-                .push(seen(*at, revisions[0], revisions[1], changes));
+                .watch_responses
+                .push(watch_observation(*at, revisions[0], revisions[1], changes));
         }
         let revisions = clients.record.check().map_err(|(rule, detail)| {
             let invariant = match rule {
@@ -319,25 +335,25 @@ impl World {
     }
 }
 
-fn name(number: u64) -> Bytes {
+fn encode_u64(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-fn number(bytes: &[u8]) -> u64 {
+fn decode_u64(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(u64::MAX, u64::from_be_bytes)
 }
 
 fn cell(kv: &KeyValue) -> Cell {
-    (number(&kv.value), kv.mod_revision)
+    (decode_u64(&kv.value), kv.mod_revision)
 }
 
-fn everything(start: i64) -> Interest {
+fn watch_all_keys(start: i64) -> WatchSpec {
     let (key, end) = ("\0".into(), "\0".into());
-    Interest {
+    WatchSpec {
         key,
         end,
         start,
-        ..Interest::default()
+        ..WatchSpec::default()
     }
 }
 
@@ -351,14 +367,14 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
         };
         match value {
             Some(value) => PutRequest {
-                key: name(each),
-                value: name(value),
+                key: encode_u64(each),
+                value: encode_u64(value),
                 lease,
                 ..PutRequest::default()
             }
             .into(),
             None => DeleteRangeRequest {
-                key: name(each),
+                key: encode_u64(each),
                 ..DeleteRangeRequest::default()
             }
             .into(),
@@ -367,7 +383,7 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
     TxnRequest {
         compare: vec![Compare {
             target: CompareTarget::Mod as i32,
-            key: name(key),
+            key: encode_u64(key),
             mod_revision: Some(expected),
             ..Compare::default()
         }],
@@ -378,7 +394,7 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
             .collect(),
         failure: vec![
             RangeRequest {
-                key: name(key),
+                key: encode_u64(key),
                 ..RangeRequest::default()
             }
             .into(),
@@ -387,31 +403,31 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
 }
 
 /// What the answer to a swap tells.
-fn told(applied: Option<V3Applied>) -> Told {
+fn swap_result(applied: Option<V3Applied>) -> CallOutcome {
     let Some(V3Applied {
         revision,
         outcome: Ok(Some(outcome)),
     }) = applied
     else {
-        return Told::Refused;
+        return CallOutcome::Rejected;
     };
     if outcome.succeeded {
-        return Told::Swapped(revision);
+        return CallOutcome::Swapped(revision);
     }
     let response = outcome.response(berth_etcd3::ResponseHeader::default()).ok();
     let found = response.and_then(|mut txn| txn.responses.pop()?.response_range?.kvs.pop());
-    Told::Found(revision, found.as_ref().map(cell))
+    CallOutcome::Found(revision, found.as_ref().map(cell))
 }
 
-fn seen(at: u64, from: i64, through: i64, changes: &[Change]) -> Seen {
+fn watch_observation(at: u64, from: i64, through: i64, changes: &[Change]) -> RecordedWatchResponse {
     let events = changes.iter().map(|Change { version, previous }| Event {
-        revision: version.modified(),
-        key: number(version.key()),
-        value: (!version.is_tombstone()).then(|| number(version.value())),
-        is_create: version.created() == version.modified(),
+        revision: version.mod_revision(),
+        key: decode_u64(version.key()),
+        value: (!version.is_tombstone()).then(|| decode_u64(version.value())),
+        is_create: version.create_revision() == version.mod_revision(),
         previous: previous.as_ref().map(|previous| cell(&previous.message())),
     });
-    Seen {
+    RecordedWatchResponse {
         at,
         from,
         through,

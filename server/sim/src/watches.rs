@@ -1,6 +1,6 @@
 //! The watches that clients hold open, and whether each hears exactly what it should.
 
-use crate::invariants::{Checked, Invariant, Oracle, require};
+use crate::invariants::{CheckResult, Invariant, Oracle, require};
 use berth_store::{Event, Key, WatchId};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(crate) struct Watch {
 
 /// All of them; an id is never used again.
 #[derive(Debug, Default)]
-pub(crate) struct WatchBook {
+pub(crate) struct WatchTracker {
     last: u64,
     open: BTreeMap<WatchId, Watch>,
 }
@@ -35,23 +35,23 @@ impl Watch {
         }
     }
 
-    fn wants(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let key = &event.node.key;
-        !event.refresh && (*key == self.key || self.recursive && self.key.is_above(key))
+        !event.refresh && (*key == self.key || self.recursive && self.key.is_ancestor_of(key))
     }
 
     /// Nothing of interest has happened from what it last heard up to before `until`.
-    fn missed_nothing(&self, id: WatchId, until: u64, oracle: &Oracle) -> Checked {
+    fn check_no_missed_events(&self, id: WatchId, until: u64, oracle: &Oracle) -> CheckResult {
         let missed = (self.next.unwrap_or(until)..until)
             .filter_map(|index| oracle.event(index))
-            .find(|event| self.wants(event));
+            .find(|event| self.matches(event));
         require(missed.is_none(), Invariant::Watch, || {
             format!("{id:?} {self:?} missed {missed:?}")
         })
     }
 }
 
-impl WatchBook {
+impl WatchTracker {
     pub(crate) fn add(&mut self, watch: Watch) -> WatchId {
         self.last += 1;
         let id = WatchId(self.last);
@@ -84,7 +84,7 @@ impl WatchBook {
         self.open.retain(|_, watch| watch.member != member);
     }
 
-    pub(crate) fn opened(&mut self, id: WatchId, index: u64) -> Checked {
+    pub(crate) fn opened(&mut self, id: WatchId, index: u64) -> CheckResult {
         let watch = self.open.get_mut(&id);
         let fresh = watch.as_ref().is_some_and(|watch| watch.next.is_none());
         require(fresh, Invariant::Watch, || format!("{id:?} opened twice"))?;
@@ -94,7 +94,13 @@ impl WatchBook {
         Ok(())
     }
 
-    pub(crate) fn notified(&mut self, id: WatchId, event: &Event, last: bool, oracle: &Oracle) -> Checked {
+    pub(crate) fn notified(
+        &mut self,
+        id: WatchId,
+        event: &Event,
+        last: bool,
+        oracle: &Oracle,
+    ) -> CheckResult {
         let Some(watch) = self.open.get_mut(&id) else {
             return require(false, Invariant::Watch, || {
                 format!("{id:?} is closed and hears of {}", event.index)
@@ -104,9 +110,9 @@ impl WatchBook {
         require(event.index >= next, Invariant::Watch, || {
             format!("{id:?} hears of {} instead of {next} or later", event.index)
         })?;
-        watch.missed_nothing(id, event.index, oracle)?;
+        watch.check_no_missed_events(id, event.index, oracle)?;
         let same = oracle.event(event.index).is_some_and(|known| **known == *event);
-        require(same && watch.wants(event), Invariant::Watch, || {
+        require(same && watch.matches(event), Invariant::Watch, || {
             format!("{id:?} {watch:?} hears {event:?}")
         })?;
         require(last != watch.stream, Invariant::Watch, || {
@@ -120,22 +126,30 @@ impl WatchBook {
     }
 
     /// The history does not reach back to `asked`; everything before must have been heard.
-    pub(crate) fn cleared(&mut self, id: WatchId, oldest: u64, asked: u64, oracle: &Oracle) -> Checked {
+    pub(crate) fn cleared(
+        &mut self,
+        id: WatchId,
+        oldest: u64,
+        requested: u64,
+        oracle: &Oracle,
+    ) -> CheckResult {
         let watch = self.open.remove(&id);
-        require(watch.is_some() && asked < oldest, Invariant::Watch, || {
-            format!("{id:?} is cleared: asked for {asked}, oldest is {oldest}")
+        require(watch.is_some() && requested < oldest, Invariant::Watch, || {
+            format!("{id:?} is cleared: asked for {requested}, oldest is {oldest}")
         })?;
-        watch.map_or(Ok(()), |watch| watch.missed_nothing(id, asked, oracle))
+        watch.map_or(Ok(()), |watch| {
+            watch.check_no_missed_events(id, requested, oracle)
+        })
     }
 
     /// At rest each open watch of a member has heard of everything up to the member's index.
-    pub(crate) fn check(&self, member: u64, index: u64, oracle: &Oracle) -> Checked {
+    pub(crate) fn check(&self, member: u64, index: u64, oracle: &Oracle) -> CheckResult {
         let own = self.open.iter().filter(|(_, watch)| watch.member == member);
         for (id, watch) in own {
             require(watch.next.is_some(), Invariant::Watch, || {
                 format!("{id:?} was never opened")
             })?;
-            watch.missed_nothing(*id, index + 1, oracle)?;
+            watch.check_no_missed_events(*id, index + 1, oracle)?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! What the clients ask for, and what they were told.
 
-use crate::checker::{Answer, Call, Cell, Compare, NEVER, Op};
+use crate::checker::{Call, CallResult, Compare, NEVER, Op, RegisterValue};
 use crate::prng::Prng;
 use berth_replica::{Limits, ReplyError};
 use berth_store::{Action, Command, Condition, Event, Key, Kind, NodeView, Put, Transaction, Value, code};
@@ -38,20 +38,20 @@ pub(crate) enum ClientCall {
     /// The lease of the group anew.
     RenewGroup,
     /// The end of that lease.
-    EndGroup,
+    DeleteGroup,
 }
 
 /// How far a request has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// On its way.
-    Open,
+    Pending,
     /// Certainly not applied.
-    Refused,
+    Rejected,
     /// Nobody can tell.
     Unknown,
     /// Answered by the keyspace.
-    Answered(u64, Answer),
+    Completed(u64, CallResult),
 }
 
 /// Draws requests and remembers all of them; the number of a request is its place.
@@ -69,7 +69,7 @@ pub(crate) struct Workload {
     burst: u64,
     requests: Vec<Request>,
     /// The last value and index seen by anybody, to make conditions that can hold.
-    recent: BTreeMap<Key, Cell>,
+    recent: BTreeMap<Key, RegisterValue>,
 }
 
 impl Workload {
@@ -107,10 +107,10 @@ impl Workload {
     }
 
     /// Planted: the same request once more.
-    pub(crate) fn again(&mut self, id: u64) -> u64 {
+    pub(crate) fn duplicate(&mut self, id: u64) -> u64 {
         if let Some(request) = self.request(id).cloned() {
             self.requests.push(Request {
-                outcome: Outcome::Open,
+                outcome: Outcome::Pending,
                 ..request
             });
         }
@@ -118,7 +118,7 @@ impl Workload {
     }
 
     /// Draws a request for a member.
-    pub(crate) fn draw(&mut self, member: u64, now_us: u64) -> u64 {
+    pub(crate) fn random_request(&mut self, member: u64, now_us: u64) -> u64 {
         let which = self.prng.below(16);
         let (key, call) = match which {
             0 => (key("/q"), ClientCall::InOrder(self.value())),
@@ -137,7 +137,7 @@ impl Workload {
     }
 
     /// A plain write of one of the keys that all share, without a draw.
-    pub(crate) fn draw_plain(&mut self, member: u64, now_us: u64) -> u64 {
+    pub(crate) fn plain_write(&mut self, member: u64, now_us: u64) -> u64 {
         let value = self.value();
         let key = key(&format!("/k/{}", value % self.keys));
         self.add(member, key, ClientCall::Call(Call::Set(value), None), now_us)
@@ -167,7 +167,7 @@ impl Workload {
             key,
             call,
             invoke: now_us,
-            outcome: Outcome::Open,
+            outcome: Outcome::Pending,
         });
         self.requests.len() as u64 - 1
     }
@@ -182,10 +182,10 @@ impl Workload {
     }
 
     /// Draws a request for the keys that are written together.
-    pub(crate) fn draw_group(&mut self, member: u64, now_us: u64) -> u64 {
+    pub(crate) fn random_group_request(&mut self, member: u64, now_us: u64) -> u64 {
         let call = match self.group_prng.below(8) {
             0..3 => ClientCall::RenewGroup,
-            3 => ClientCall::EndGroup,
+            3 => ClientCall::DeleteGroup,
             which => {
                 // Far from the values of all other requests, which are counted.
                 self.next_group += 1;
@@ -224,27 +224,28 @@ impl Workload {
         let Some(request) = usize::try_from(id).ok().and_then(|at| self.requests.get_mut(at)) else {
             return false;
         };
-        if request.outcome != Outcome::Open {
+        if request.outcome != Outcome::Pending {
             return false;
         }
         request.outcome = outcome;
         match outcome {
-            Outcome::Answered(_, Answer::Found(cell)) => {
+            Outcome::Completed(_, CallResult::Found(cell)) => {
                 self.recent.insert(request.key.clone(), cell);
             }
-            Outcome::Answered(_, Answer::Done { modified, .. }) => {
+            Outcome::Completed(_, CallResult::Done { modified, .. }) => {
                 if let Some(value) = request.call.value() {
-                    self.recent.insert(request.key.clone(), Cell { value, modified });
+                    self.recent
+                        .insert(request.key.clone(), RegisterValue { value, modified });
                 }
             }
-            Outcome::Answered(..) | Outcome::Refused | Outcome::Unknown | Outcome::Open => {}
+            Outcome::Completed(..) | Outcome::Rejected | Outcome::Unknown | Outcome::Pending => {}
         }
         true
     }
 
     /// A member stops: nobody hears any more of what it was asked. True for each request that was open.
-    pub(crate) fn crash(&mut self, member: u64, taken: &BTreeSet<u64>) {
-        for id in taken {
+    pub(crate) fn crash(&mut self, member: u64, pending: &BTreeSet<u64>) {
+        for id in pending {
             if self.request(*id).is_some_and(|request| request.member == member) {
                 self.finish(*id, Outcome::Unknown);
             }
@@ -265,7 +266,7 @@ impl ClientCall {
             ClientCall::Call(Call::Read | Call::Delete | Call::CompareDelete(_) | Call::Expire, _)
             | ClientCall::RemoveAll
             | ClientCall::RenewGroup
-            | ClientCall::EndGroup => None,
+            | ClientCall::DeleteGroup => None,
         }
     }
 
@@ -277,7 +278,7 @@ impl ClientCall {
             ClientCall::InOrder(_)
             | ClientCall::RemoveAll
             | ClientCall::RenewGroup
-            | ClientCall::EndGroup => None,
+            | ClientCall::DeleteGroup => None,
         }
     }
 
@@ -300,7 +301,7 @@ impl ClientCall {
                 refresh: true,
                 ..Put::file(key.clone(), Value::default()).with_ttl(MAX_TTL)
             }),
-            ClientCall::EndGroup => Kind::Delete {
+            ClientCall::DeleteGroup => Kind::Delete {
                 key: key.clone(),
                 dir: false,
                 recursive: false,
@@ -363,16 +364,16 @@ fn condition(compare: Compare) -> Condition {
 pub(crate) fn failure(error: &ReplyError, now_us: u64) -> Outcome {
     match error {
         ReplyError::Store(error) => match error.code {
-            code::KEY_NOT_FOUND => Outcome::Answered(now_us, Answer::Missing),
-            code::COMPARE_FAILED => Outcome::Answered(now_us, Answer::CompareFailed),
-            code::KEY_EXISTS => Outcome::Answered(now_us, Answer::Exists),
+            code::KEY_NOT_FOUND => Outcome::Completed(now_us, CallResult::Missing),
+            code::COMPARE_FAILED => Outcome::Completed(now_us, CallResult::CompareFailed),
+            code::KEY_EXISTS => Outcome::Completed(now_us, CallResult::Exists),
             _ => Outcome::Unknown,
         },
         ReplyError::NoLeader
         | ReplyError::Overloaded
         | ReplyError::Dropped
         | ReplyError::Superseded
-        | ReplyError::TooLarge => Outcome::Refused,
+        | ReplyError::TooLarge => Outcome::Rejected,
         ReplyError::TimedOut | ReplyError::Unknown => Outcome::Unknown,
     }
 }
@@ -384,17 +385,17 @@ pub(crate) fn success(event: &Event, now_us: u64) -> Outcome {
         .as_ref()
         .and_then(|node| cell(node.value.as_ref(), node.modified));
     let modified = event.index;
-    Outcome::Answered(now_us, Answer::Done { modified, prev })
+    Outcome::Completed(now_us, CallResult::Done { modified, prev })
 }
 
 /// What a read shows.
-pub(crate) fn shown(node: Option<&NodeView>) -> Answer {
+pub(crate) fn read_result(node: Option<&NodeView>) -> CallResult {
     node.and_then(|node| cell(node.value.as_ref(), node.modified))
-        .map_or(Answer::Missing, Answer::Found)
+        .map_or(CallResult::Missing, CallResult::Found)
 }
 
-fn cell(value: Option<&Value>, modified: u64) -> Option<Cell> {
-    Some(Cell {
+fn cell(value: Option<&Value>, modified: u64) -> Option<RegisterValue> {
+    Some(RegisterValue {
         value: value_of(value?)?,
         modified,
     })
@@ -409,41 +410,43 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
             by_value.insert(value, event);
         }
     }
-    let mut answered = BTreeSet::new();
-    let mut unsure: BTreeMap<Key, u64> = BTreeMap::new();
+    let mut completed = BTreeSet::new();
+    let mut unknown_deletes: BTreeMap<Key, u64> = BTreeMap::new();
     for request in requests {
         let ClientCall::Call(call, _) = request.call else {
             continue;
         };
-        let (back, answer) = match request.outcome {
-            Outcome::Refused => continue,
-            Outcome::Answered(back, answer) => (back, answer),
-            Outcome::Open | Outcome::Unknown => match request.call.value() {
+        let (returned_at, result) = match request.outcome {
+            Outcome::Rejected => continue,
+            Outcome::Completed(returned_at, result) => (returned_at, result),
+            Outcome::Pending | Outcome::Unknown => match request.call.value() {
                 // Its event, if it has one, says what it did; else it did nothing.
                 Some(value) => match by_value.get(&value).map(|event| success(event, NEVER)) {
-                    Some(Outcome::Answered(back, answer)) => (back, answer),
+                    Some(Outcome::Completed(returned_at, result)) => (returned_at, result),
                     Some(_) | None => continue,
                 },
                 None => {
                     if call != Call::Read {
-                        let first = unsure.entry(request.key.clone()).or_insert(request.invoke);
+                        let first = unknown_deletes
+                            .entry(request.key.clone())
+                            .or_insert(request.invoke);
                         *first = request.invoke.min(*first);
                     }
                     continue;
                 }
             },
         };
-        if let Answer::Done { modified, .. } = answer {
-            answered.insert(modified);
+        if let CallResult::Done { modified, .. } = result {
+            completed.insert(modified);
         }
         histories.entry(request.key.clone()).or_default().push(Op {
             invoke: request.invoke,
-            back,
+            returned_at,
             call,
-            answer,
+            response: result,
         });
     }
-    add_removals(&mut histories, events, &answered, &unsure);
+    add_removals(&mut histories, events, &completed, &unknown_deletes);
     histories
 }
 
@@ -451,12 +454,12 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
 fn add_removals(
     histories: &mut BTreeMap<Key, Vec<Op>>,
     events: &[Arc<Event>],
-    answered: &BTreeSet<u64>,
-    unsure: &BTreeMap<Key, u64>,
+    completed: &BTreeSet<u64>,
+    unknown_deletes: &BTreeMap<Key, u64>,
 ) {
     let unanswered = events
         .iter()
-        .filter(|event| event.action.removes() && !answered.contains(&event.index));
+        .filter(|event| event.action.removes() && !completed.contains(&event.index));
     for event in unanswered {
         let Some(ops) = histories.get_mut(&event.node.key) else {
             continue;
@@ -466,16 +469,16 @@ fn add_removals(
         } else {
             // A deletion that nobody asked for cannot be placed before the end of time, and is found so.
             (
-                unsure.get(&event.node.key).copied().unwrap_or(NEVER),
+                unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER),
                 Call::Delete,
             )
         };
-        if let Outcome::Answered(back, answer) = success(event, NEVER) {
+        if let Outcome::Completed(returned_at, result) = success(event, NEVER) {
             ops.push(Op {
                 invoke,
-                back,
+                returned_at,
                 call,
-                answer,
+                response: result,
             });
         }
     }
@@ -510,25 +513,25 @@ pub(crate) fn value_of(bytes: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::{Outcome, Workload, failure};
-    use crate::checker::{Answer, Cell};
+    use crate::checker::{CallResult, RegisterValue};
     use berth_replica::ReplyError;
 
     #[test]
     fn a_request_is_finished_once() {
         let mut workload = Workload::new(1);
         let id = workload.probe(1, 0);
-        let cell = Cell {
+        let cell = RegisterValue {
             value: 1,
             modified: 1,
         };
-        assert!(workload.finish(id, Outcome::Answered(5, Answer::Found(cell))));
+        assert!(workload.finish(id, Outcome::Completed(5, CallResult::Found(cell))));
         assert!(!workload.finish(id, Outcome::Unknown));
         assert!(!workload.finish(id + 1, Outcome::Unknown));
     }
 
     #[test]
-    fn only_what_is_certain_counts_as_refused() {
-        assert_eq!(failure(&ReplyError::NoLeader, 1), Outcome::Refused);
+    fn only_definite_failures_count_as_rejected() {
+        assert_eq!(failure(&ReplyError::NoLeader, 1), Outcome::Rejected);
         assert_eq!(failure(&ReplyError::TimedOut, 1), Outcome::Unknown);
         assert_eq!(failure(&ReplyError::Unknown, 1), Outcome::Unknown);
     }

@@ -1,22 +1,22 @@
 //! The simulated world: virtual time, and everything that is going to happen in it.
 
 use crate::admin::Admin;
-use crate::ambush::Ambushes;
 use crate::disk::Disk;
-use crate::endings::Endings;
 use crate::faults::Faults;
-use crate::invariants::{Checked, Invariant, Look, Oracle, require};
+use crate::invariants::{CheckResult, Invariant, Observation, Oracle, require};
 use crate::member::Member;
 use crate::network::Network;
+use crate::peer_down::PeerDownReports;
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::reduction::Reduction;
 use crate::run::Options;
+use crate::targeted_faults::TargetedFaults;
 use crate::trace::Trace;
 use crate::v3::V3Clients;
-use crate::watches::WatchBook;
+use crate::watches::WatchTracker;
 use crate::workload::{self, ClientCall, Outcome, Workload};
-use berth_replica::{Effect, Entry, Input, Limits, Message, SnapshotMark, decode_message};
+use berth_replica::{Effect, Entry, Input, Limits, Message, SnapshotMeta, decode_message};
 use berth_store::Store;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
@@ -32,10 +32,10 @@ const SHORT_LOG_BYTES: u64 = 3_000;
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     Tick {
-        life: u64,
+        generation: u64,
     },
     Flush {
-        life: u64,
+        generation: u64,
     },
     Message {
         bytes: Vec<u8>,
@@ -47,42 +47,42 @@ pub(crate) enum SimEvent {
         store: Box<Store>,
     },
     SnapshotSent {
-        life: u64,
+        generation: u64,
         to: u64,
         delivered: bool,
         /// The term of the sender, and the index of the snapshot.
-        mark: (u64, u64),
+        position: (u64, u64),
     },
-    Reclaim {
-        life: u64,
+    Repropose {
+        generation: u64,
         entries: Vec<Entry>,
     },
     Unreachable {
-        life: u64,
+        generation: u64,
         peer: u64,
     },
-    Gone {
-        life: u64,
+    PeerDown {
+        generation: u64,
         peer: u64,
     },
     Wake {
-        life: u64,
+        generation: u64,
     },
     Written {
-        life: u64,
+        generation: u64,
     },
     WrittenEarly {
-        life: u64,
+        generation: u64,
         number: u64,
     },
     /// Planted: a snapshot that is not written is told to be.
     SnapshotReported {
-        life: u64,
+        generation: u64,
         index: u64,
     },
     SnapshotWritten {
-        life: u64,
-        mark: Box<SnapshotMark>,
+        generation: u64,
+        meta: Box<SnapshotMeta>,
         store: Box<Store>,
         fails: bool,
     },
@@ -93,7 +93,7 @@ pub(crate) enum SimEvent {
         id: u64,
     },
     Start {
-        life: u64,
+        generation: u64,
     },
     SlowDiskEnds,
     FullDiskEnds,
@@ -105,11 +105,11 @@ pub(crate) enum SimEvent {
     Clients,
     V3Clients,
     Fault,
-    Ambush,
+    TargetedFault,
     FalseAlarm,
     NetworkHeals,
     /// Of a member again: a client opens a watch there.
-    WatchHere,
+    OpenWatch,
 }
 
 #[derive(Debug)]
@@ -117,7 +117,7 @@ struct Scheduled {
     at: u64,
     order: u64,
     member: usize,
-    what: SimEvent,
+    event: SimEvent,
 }
 
 impl PartialEq for Scheduled {
@@ -144,12 +144,12 @@ impl Ord for Scheduled {
 pub(crate) struct World {
     pub(crate) now: u64,
     order: u64,
-    agenda: BinaryHeap<Reverse<Scheduled>>,
+    queue: BinaryHeap<Reverse<Scheduled>>,
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) workload: Workload,
     pub(crate) v3: Option<V3Clients>,
-    pub(crate) watches: WatchBook,
+    pub(crate) watches: WatchTracker,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
     pub(crate) faults: Faults,
@@ -161,16 +161,16 @@ pub(crate) struct World {
     pub(crate) disk_prng: Prng,
     /// Of the turn that a fault has; each has its own, so that one more or less does not move the others.
     pub(crate) fault_prng: Prng,
-    pub(crate) fault_turns: u64,
-    pub(crate) ambushes: Ambushes,
-    pub(crate) endings: Endings,
+    pub(crate) fault_rounds: u64,
+    pub(crate) targeted_faults: TargetedFaults,
+    pub(crate) peer_down: PeerDownReports,
     pub(crate) reduction: Reduction,
     pub(crate) plant_prng: Prng,
     pub(crate) clock_prng: Prng,
     pub(crate) schedule_prng: Prng,
     pub(crate) seed: u64,
     /// No more faults and no more load.
-    pub(crate) is_calm: bool,
+    pub(crate) faults_stopped: bool,
 }
 
 impl World {
@@ -180,12 +180,12 @@ impl World {
         let mut world = World {
             now: 0,
             order: 0,
-            agenda: BinaryHeap::new(),
+            queue: BinaryHeap::new(),
             members: Vec::new(),
             network: Network::new(seed, &faults),
             workload: Workload::new(seed),
             v3: options.v3.then(|| V3Clients::new(seed)),
-            watches: WatchBook::default(),
+            watches: WatchTracker::default(),
             oracle: Oracle::new(faults.drift_ppm, &(1..=options.members).collect::<Vec<_>>()),
             trace: Trace::new(options.trace),
             limits: Limits {
@@ -205,16 +205,16 @@ impl World {
             coverage: BTreeMap::new(),
             disk_prng: prng("disk"),
             fault_prng: prng("nemesis"),
-            fault_turns: 0,
-            ambushes: Ambushes::draw(seed, options.reduction.no_ambush),
-            endings: Endings::draw(seed, options.reduction.no_endings),
+            fault_rounds: 0,
+            targeted_faults: TargetedFaults::random(seed, options.reduction.no_targeted_faults),
+            peer_down: PeerDownReports::random(seed, options.reduction.no_peer_down),
             reduction: options.reduction.clone(),
             plant_prng: prng("plant"),
             clock_prng: prng("clocks"),
             schedule_prng: prng("schedule"),
             seed,
             faults,
-            is_calm: false,
+            faults_stopped: false,
         };
         for id in 1..=options.members {
             let disk = world.new_disk(id);
@@ -226,18 +226,18 @@ impl World {
     /// The empty disk of a member.
     pub(crate) fn new_disk(&self, id: u64) -> Disk {
         let salts = Prng::new(self.seed, &format!("salts {id}"));
-        let tears_between = !self.reduction.no_ambush;
-        Disk::new(self.faults.segment_bytes, salts, self.plant, tears_between)
+        let tear_at_boundaries = !self.reduction.no_targeted_faults;
+        Disk::new(self.faults.segment_bytes, salts, self.plant, tear_at_boundaries)
     }
 
-    pub(crate) fn begin(&mut self) -> Checked {
-        self.sight_beginning(self.churn);
+    pub(crate) fn start_simulation(&mut self) -> CheckResult {
+        self.cover_start(self.churn);
         self.start_all()?;
         self.schedule(self.workload.gap_us, 0, SimEvent::Clients);
         self.schedule(self.faults.gap_us, 0, SimEvent::Fault);
         self.v3_clients();
-        self.lay_ambushes();
-        self.plan_false_alarm();
+        self.schedule_targeted_faults();
+        self.schedule_false_alarm();
         if self.churn {
             self.schedule(self.faults.gap_us, 0, SimEvent::Admin);
         }
@@ -248,45 +248,45 @@ impl World {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    pub(crate) fn count(&mut self, what: &'static str) {
-        *self.coverage.entry(what).or_default() += 1;
+    pub(crate) fn count(&mut self, label: &'static str) {
+        *self.coverage.entry(label).or_default() += 1;
     }
 
     pub(crate) fn planted(&self, plant: PlantedBug) -> bool {
         self.plant == Some(plant)
     }
 
-    pub(crate) fn schedule(&mut self, after_us: u64, member: usize, what: SimEvent) {
-        self.schedule_at(self.now + after_us, member, what);
+    pub(crate) fn schedule(&mut self, after_us: u64, member: usize, event: SimEvent) {
+        self.schedule_at(self.now + after_us, member, event);
     }
 
-    pub(crate) fn schedule_at(&mut self, at: u64, member: usize, what: SimEvent) {
+    pub(crate) fn schedule_at(&mut self, at: u64, member: usize, event: SimEvent) {
         self.order += 1;
-        self.agenda.push(Reverse(Scheduled {
+        self.queue.push(Reverse(Scheduled {
             at,
             order: self.order,
             member,
-            what,
+            event,
         }));
     }
 
     /// When the last message or snapshot on its way arrives, and its sender knows, and the last write that waits is made.
     pub(crate) fn last_arrival(&self) -> u64 {
-        let messages = self.agenda.iter().filter(|next| {
+        let messages = self.queue.iter().filter(|next| {
             matches!(
-                next.0.what,
+                next.0.event,
                 SimEvent::Message { .. }
                     | SimEvent::Snapshot { .. }
                     | SimEvent::SnapshotSent { .. }
-                    | SimEvent::Reclaim { .. }
+                    | SimEvent::Repropose { .. }
             )
         });
         messages.map(|next| next.0.at).max().unwrap_or(0)
     }
 
-    pub(crate) fn run_until(&mut self, until: u64) -> Checked {
-        while self.agenda.peek().is_some_and(|next| next.0.at <= until) {
-            let Some(Reverse(next)) = self.agenda.pop() else {
+    pub(crate) fn run_until(&mut self, until: u64) -> CheckResult {
+        while self.queue.peek().is_some_and(|next| next.0.at <= until) {
+            let Some(Reverse(next)) = self.queue.pop() else {
                 break;
             };
             self.now = next.at;
@@ -300,35 +300,35 @@ impl World {
                 .get(next.member)
                 .map_or(0, |member| member.paused_until);
             let own = !matches!(
-                next.what,
+                next.event,
                 SimEvent::Admin
                     | SimEvent::Clients
                     | SimEvent::V3Clients
                     | SimEvent::Fault
-                    | SimEvent::Ambush
+                    | SimEvent::TargetedFault
                     | SimEvent::FalseAlarm
                     | SimEvent::NetworkHeals
             );
             if own && resumes > self.now {
-                self.schedule_at(resumes, next.member, next.what);
+                self.schedule_at(resumes, next.member, next.event);
                 continue;
             }
-            self.happen(next.member, next.what)?;
+            self.dispatch(next.member, next.event)?;
         }
         self.now = until;
         Ok(())
     }
 
-    fn happen(&mut self, at: usize, what: SimEvent) -> Checked {
-        match what {
-            SimEvent::Tick { life } => self.tick(at, life),
-            SimEvent::Flush { life } => self.flush(at, life),
+    fn dispatch(&mut self, at: usize, event: SimEvent) -> CheckResult {
+        match event {
+            SimEvent::Tick { generation } => self.tick(at, generation),
+            SimEvent::Flush { generation } => self.flush(at, generation),
             SimEvent::Message { bytes, damaged } => self.receive(at, &bytes, damaged),
             SimEvent::Snapshot { message, store } => {
                 let numbers = [self.members[at].id, message.from];
-                self.trace.note(self.now, "snapshot", &numbers);
+                self.trace.record(self.now, "snapshot", &numbers);
                 self.count("snapshots received");
-                self.give(
+                self.step(
                     at,
                     Input::Snapshot {
                         message: *message,
@@ -337,98 +337,104 @@ impl World {
                 )
             }
             SimEvent::SnapshotSent {
-                life,
+                generation,
                 to,
                 delivered,
-                mark,
+                position: mark,
             } => {
                 if delivered {
-                    self.check_not_outrun(at, life, to, mark)?;
+                    self.check_log_retained_after_snapshot(at, generation, to, mark)?;
                 }
                 let (_, index) = mark;
-                self.give_life(at, life, Input::SnapshotSent { to, index, delivered })
+                self.step_if_current(at, generation, Input::SnapshotSent { to, index, delivered })
             }
-            SimEvent::Reclaim { life, entries } => self.give_life(at, life, Input::Reclaim { entries }),
-            SimEvent::Unreachable { life, peer } => self.give_life(at, life, Input::Unreachable { peer }),
-            SimEvent::Gone { life, peer } => {
-                self.trace.note(self.now, "gone", &[self.members[at].id, peer]);
-                self.give_life(at, life, Input::Gone { peer })?;
-                self.plan_wake(at);
+            SimEvent::Repropose { generation, entries } => {
+                self.step_if_current(at, generation, Input::Repropose { entries })
+            }
+            SimEvent::Unreachable { generation, peer } => {
+                self.step_if_current(at, generation, Input::Unreachable { peer })
+            }
+            SimEvent::PeerDown { generation, peer } => {
+                self.trace.record(self.now, "gone", &[self.members[at].id, peer]);
+                self.step_if_current(at, generation, Input::PeerDown { peer })?;
+                self.schedule_wakeup(at);
                 Ok(())
             }
-            SimEvent::Wake { life } => self.flush(at, life).map(|()| self.plan_wake(at)),
-            SimEvent::Written { life } => self.written(at, life),
-            SimEvent::WrittenEarly { life, number } => self.give_life(at, life, Input::Persisted { number }),
+            SimEvent::Wake { generation } => self.flush(at, generation).map(|()| self.schedule_wakeup(at)),
+            SimEvent::Written { generation } => self.complete_writes(at, generation),
+            SimEvent::WrittenEarly { generation, number } => {
+                self.step_if_current(at, generation, Input::Persisted { number })
+            }
             SimEvent::SnapshotWritten {
-                life,
-                mark,
+                generation,
+                meta: mark,
                 store,
                 fails,
-            } => self.snapshot_written(at, life, *mark, *store, fails),
-            SimEvent::SnapshotReported { life, index } => {
-                self.give_life(at, life, Input::SnapshotSaved { index })
+            } => self.snapshot_written(at, generation, *mark, *store, fails),
+            SimEvent::SnapshotReported { generation, index } => {
+                self.step_if_current(at, generation, Input::SnapshotSaved { index })
             }
-            SimEvent::Request { id } => self.take(at, id),
-            SimEvent::V3Request { id } => self.take_v3(at, id),
-            SimEvent::Start { life } => {
-                let due = self.members[at].life == life && self.members[at].may_start();
+            SimEvent::Request { id } => self.deliver_request(at, id),
+            SimEvent::V3Request { id } => self.deliver_v3_request(at, id),
+            SimEvent::Start { generation } => {
+                let due = self.members[at].generation == generation && self.members[at].may_start();
                 if due { self.start(at) } else { Ok(()) }
             }
-            SimEvent::Removed { by } => self.give(at, Input::Removed { by }),
+            SimEvent::Removed { by } => self.step(at, Input::Removed { by }),
             SimEvent::Admin => self.administer(),
-            SimEvent::Clients => self.clients(),
+            SimEvent::Clients => self.run_clients(),
             SimEvent::Fault => self.fault(),
-            SimEvent::WatchHere => self.watch_at(at),
+            SimEvent::OpenWatch => self.watch_at(at),
             SimEvent::SlowDiskEnds
             | SimEvent::V3Clients
             | SimEvent::FullDiskEnds
-            | SimEvent::Ambush
+            | SimEvent::TargetedFault
             | SimEvent::FalseAlarm
             | SimEvent::NetworkHeals => {
-                self.turn(at, &what);
+                self.handle_environment_event(at, &event);
                 Ok(())
             }
         }
     }
 
     /// What the world does to its members; none of them is told.
-    fn turn(&mut self, at: usize, what: &SimEvent) {
-        if matches!(what, SimEvent::SlowDiskEnds) {
+    fn handle_environment_event(&mut self, at: usize, event: &SimEvent) {
+        if matches!(event, SimEvent::SlowDiskEnds) {
             self.members[at].slowness = 1;
-        } else if matches!(what, SimEvent::FullDiskEnds) {
+        } else if matches!(event, SimEvent::FullDiskEnds) {
             self.members[at].disk.set_full(false);
-        } else if matches!(what, SimEvent::V3Clients) {
+        } else if matches!(event, SimEvent::V3Clients) {
             self.v3_clients();
-        } else if matches!(what, SimEvent::Ambush) {
-            self.ambush();
-        } else if matches!(what, SimEvent::FalseAlarm) {
+        } else if matches!(event, SimEvent::TargetedFault) {
+            self.inject_periodic_faults();
+        } else if matches!(event, SimEvent::FalseAlarm) {
             self.false_alarm();
-        } else if matches!(what, SimEvent::NetworkHeals) {
+        } else if matches!(event, SimEvent::NetworkHeals) {
             self.network.block([]);
-            self.network.set_storm(false);
+            self.network.set_heavy_loss(false);
             self.network.clog(None);
         }
     }
 
-    fn tick(&mut self, at: usize, life: u64) -> Checked {
-        if self.members[at].living(life).is_none() {
+    fn tick(&mut self, at: usize, generation: u64) -> CheckResult {
+        if self.members[at].replica_for_generation(generation).is_none() {
             return Ok(());
         }
-        let period = self.members[at].clock.true_us(self.limits.tick_ms);
-        self.schedule(period, at, SimEvent::Tick { life });
+        let period = self.members[at].clock.to_sim_us(self.limits.tick_ms);
+        self.schedule(period, at, SimEvent::Tick { generation });
         if self.planted(PlantedBug::ClockJump) && self.plant_prng.below(100) == 0 {
             self.members[at].clock.jump(3_600_000);
         }
-        self.trace.note(self.now, "tick", &[self.members[at].id]);
-        let holds = self.members[at].disk.is_full() && !self.reduction.no_holds;
-        if std::mem::replace(&mut self.members[at].holds_time, holds) != holds {
+        self.trace.record(self.now, "tick", &[self.members[at].id]);
+        let paused = self.members[at].disk.is_full() && !self.reduction.no_expiry_pause;
+        if std::mem::replace(&mut self.members[at].expiry_paused, paused) != paused {
             self.count("time held or let go");
-            self.give(at, Input::Renewals { possible: !holds })?;
+            self.step(at, Input::Renewals { possible: !paused })?;
         }
-        self.give(at, Input::Tick)
+        self.step(at, Input::Tick)
     }
 
-    fn receive(&mut self, at: usize, bytes: &[u8], damaged: bool) -> Checked {
+    fn receive(&mut self, at: usize, bytes: &[u8], damaged: bool) -> CheckResult {
         let decoded = decode_message(bytes);
         if damaged {
             self.count("damaged messages");
@@ -440,12 +446,12 @@ impl World {
         let Ok(message) = decoded else {
             return require(false, Invariant::Fatal, || "a message does not decode".to_owned());
         };
-        let Some(message) = self.misheard(message) else {
+        let Some(message) = self.corrupt_incoming(message) else {
             return Ok(());
         };
         let kind = u64::from(message.msg_type.unsigned_abs());
         let (id, from) = (self.members[at].id, message.from);
-        self.trace.note(
+        self.trace.record(
             self.now,
             "message",
             &[id, from, kind, message.term, message.index],
@@ -454,7 +460,7 @@ impl World {
             self.report_unreachable(from, id);
             return Ok(());
         }
-        self.give(at, Input::Message(message))
+        self.step(at, Input::Message(message))
     }
 
     /// The sender of a message may learn that it did not arrive, at most once a tick.
@@ -463,27 +469,27 @@ impl World {
             return;
         };
         let member = &mut self.members[at];
-        let tick_us = member.clock.true_us(self.limits.tick_ms);
+        let tick_us = member.clock.to_sim_us(self.limits.tick_ms);
         let recent = member
             .reported_unreachable
             .get(&peer)
             .is_some_and(|reported| reported + tick_us > self.now);
         if member.is_up() && !recent && self.schedule_prng.coin() {
             member.reported_unreachable.insert(peer, self.now);
-            let life = member.life;
-            self.schedule(0, at, SimEvent::Unreachable { life, peer });
+            let generation = member.generation;
+            self.schedule(0, at, SimEvent::Unreachable { generation, peer });
         }
     }
 
-    fn give_life(&mut self, at: usize, life: u64, input: Input) -> Checked {
-        if self.members[at].living(life).is_none() {
+    fn step_if_current(&mut self, at: usize, generation: u64, input: Input) -> CheckResult {
+        if self.members[at].replica_for_generation(generation).is_none() {
             return Ok(());
         }
-        self.give(at, input)
+        self.step(at, input)
     }
 
     /// Gives an input to a member, if it is up, and carries out what it asks for.
-    pub(crate) fn give(&mut self, at: usize, input: Input) -> Checked {
+    pub(crate) fn step(&mut self, at: usize, input: Input) -> CheckResult {
         let batching = self.faults.batching;
         let member = &mut self.members[at];
         let now_ms = member.clock.millis(self.now);
@@ -492,32 +498,32 @@ impl World {
         };
         if !batching {
             let effects = replica.step(input, now_ms);
-            return self.obey(at, effects);
+            return self.execute_effects(at, effects);
         }
         replica.queue(input, now_ms);
-        let life = member.life;
+        let generation = member.generation;
         if !std::mem::replace(&mut member.flush_due, true) {
-            let rest = self.schedule_prng.below(BATCH_US);
-            self.schedule(rest, at, SimEvent::Flush { life });
+            let delay = self.schedule_prng.below(BATCH_US);
+            self.schedule(delay, at, SimEvent::Flush { generation });
         }
         Ok(())
     }
 
-    pub(crate) fn flush(&mut self, at: usize, life: u64) -> Checked {
+    pub(crate) fn flush(&mut self, at: usize, generation: u64) -> CheckResult {
         let member = &mut self.members[at];
         let now_ms = member.clock.millis(self.now);
-        let Some(replica) = member.living(life) else {
+        let Some(replica) = member.replica_for_generation(generation) else {
             return Ok(());
         };
         let effects = replica.flush(now_ms);
         member.flush_due = false;
-        self.obey(at, effects)
+        self.execute_effects(at, effects)
     }
 
-    fn obey(&mut self, at: usize, effects: Vec<Effect>) -> Checked {
-        let mut roster_is_known = true;
+    fn execute_effects(&mut self, at: usize, effects: Vec<Effect>) -> CheckResult {
+        let mut membership_unchanged = true;
         for effect in &effects {
-            roster_is_known &= !matches!(effect, Effect::RosterChanged);
+            membership_unchanged &= !matches!(effect, Effect::MembershipChanged);
             if let Effect::Persist(persist) = effect {
                 let snapshot = persist.snapshot.as_ref();
                 let hard_state = persist.hard_state.as_ref();
@@ -526,23 +532,23 @@ impl World {
         }
         // What a member took in one batch with the news that it was removed is not done any more.
         if !effects.iter().any(|effect| matches!(effect, Effect::Removed)) {
-            self.observe(at, roster_is_known)?;
+            self.observe(at, membership_unchanged)?;
             self.watch_v3(at, &effects);
         }
         for effect in effects {
-            if self.members[at].burns_out() {
+            if self.members[at].should_crash() {
                 self.crash(at);
             }
             // An effect may have ended it too.
             if !self.members[at].is_up() {
                 return Ok(());
             }
-            self.carry_out(at, effect)?;
+            self.execute_effect(at, effect)?;
         }
         Ok(())
     }
 
-    fn observe(&mut self, at: usize, roster_is_known: bool) -> Checked {
+    fn observe(&mut self, at: usize, membership_unchanged: bool) -> CheckResult {
         let World {
             members,
             oracle,
@@ -557,33 +563,33 @@ impl World {
         if *plant == Some(PlantedBug::LogShownShort) {
             status.last = status.last.min(status.commit.saturating_sub(1));
         }
-        let look = Look {
+        let observation = Observation {
             status,
             level: replica.level(),
             digest: replica.store().digest(),
             log: &members[at].log,
             durable_term: members[at].disk.synced().hard_state.term,
-            roster: replica.roster(),
-            roster_is_known,
+            membership: replica.membership(),
+            membership_unchanged,
         };
-        let holds = |id, index, term| {
+        let is_synced = |id, index, term| {
             let member = members.iter().find(|member| member.id == id);
-            member.is_some_and(|member| member.disk.synced().holds(index, term))
+            member.is_some_and(|member| member.disk.synced().contains(index, term))
         };
-        oracle.observe(&look, *now, holds)
+        oracle.observe(&observation, *now, is_synced)
     }
 
     /// A request reaches its member.
-    fn take(&mut self, at: usize, id: u64) -> Checked {
+    fn deliver_request(&mut self, at: usize, id: u64) -> CheckResult {
         let Some(request) = self.workload.request(id).cloned() else {
             return Ok(());
         };
-        self.trace.note(self.now, "request", &[self.members[at].id, id]);
+        self.trace.record(self.now, "request", &[self.members[at].id, id]);
         if !self.members[at].is_up() {
-            self.workload.finish(id, Outcome::Refused);
+            self.workload.finish(id, Outcome::Rejected);
             return Ok(());
         }
-        self.members[at].taken.insert(id);
+        self.members[at].pending.insert(id);
         let call = match request.call {
             ClientCall::Call(call, Some(ttl)) if self.planted(PlantedBug::TtlMisread) => {
                 ClientCall::Call(call, Some(ttl * 1_000))
@@ -593,7 +599,7 @@ impl World {
             | ClientCall::RemoveAll
             | ClientCall::Group { .. }
             | ClientCall::RenewGroup
-            | ClientCall::EndGroup => request.call,
+            | ClientCall::DeleteGroup => request.call,
         };
         match call.command(&request.key) {
             Some(command) => self.propose(at, id, command),
@@ -602,10 +608,10 @@ impl World {
     }
 
     pub(crate) fn send_request(&mut self, at: usize, id: u64) {
-        let rest = self.workload.prng().below(REQUEST_US);
+        let delay = self.workload.prng().below(REQUEST_US);
         let hidden = self.is_hidden(self.members[at].id);
-        let leader = hidden.then(|| (0..self.members.len()).find(|at| self.leads(*at)));
+        let leader = hidden.then(|| (0..self.members.len()).find(|at| self.is_leader(*at)));
         let at = leader.flatten().unwrap_or(at);
-        self.schedule(rest, at, SimEvent::Request { id });
+        self.schedule(delay, at, SimEvent::Request { id });
     }
 }

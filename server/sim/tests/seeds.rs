@@ -4,16 +4,16 @@ use berth_sim::{Failure, Invariant, Options, Outcome, PlantedBug, Reduction, run
 use std::collections::BTreeMap;
 
 /// Seeds of a run of the tests, in all: of one, three, five members, of members that come and go, and with clients of v3. `BERTH_SIM_SEEDS`
-/// asks for so many times more; without it `BERTH_TEST_FULL=1` asks for [`FULL`] times more.
-const ALONE: u64 = 50;
-const THREE: u64 = 220;
-const FIVE: u64 = 16;
-const CHURN: u64 = 60;
-const V3: u64 = 32;
-const FULL: u64 = 3;
+/// asks for so many times more; without it `BERTH_TEST_FULL=1` asks for [`FULL_MULTIPLIER`] times more.
+const ONE_MEMBER_SEEDS: u64 = 50;
+const THREE_MEMBER_SEEDS: u64 = 220;
+const FIVE_MEMBER_SEEDS: u64 = 16;
+const CHURN_SEEDS: u64 = 60;
+const V3_SEEDS: u64 = 32;
+const FULL_MULTIPLIER: u64 = 3;
 
 /// A planted bug is found within so many seeds.
-const PLANT_SEEDS: u64 = 2_000;
+const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
 const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
@@ -53,20 +53,20 @@ const CHURN_REGRESSIONS: [(u64, u64); 12] = [
 /// The same with faults that wait for a rare state: a learner that was asked while its snapshot was still on its way, and a
 /// commit that a snapshot hid from the measure of the disk until that snapshot was damaged; two voters that stood for
 /// election at the same moment three times.
-const AMBUSH_REGRESSIONS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
+const TARGETED_FAULT_REGRESSIONS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
 
 #[expect(
     clippy::disallowed_methods,
     reason = "the driver of the tests asks for more seeds this way"
 )]
-fn asked(name: &str) -> Option<u64> {
+fn env_u64(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 /// So many seeds, or times as many.
 fn seeds(count: u64) -> u64 {
-    let whole = asked("BERTH_TEST_FULL").map(|_| FULL);
-    count * asked("BERTH_SIM_SEEDS").or(whole).unwrap_or(1)
+    let full = env_u64("BERTH_TEST_FULL").map(|_| FULL_MULTIPLIER);
+    count * env_u64("BERTH_SIM_SEEDS").or(full).unwrap_or(1)
 }
 
 fn options(seed: u64, members: u64, churn: bool) -> Options {
@@ -91,17 +91,17 @@ fn check_each(all: impl Iterator<Item = Options>, coverage: &mut BTreeMap<&'stat
                 options.command()
             );
         }
-        for (what, times) in outcome.coverage {
-            *coverage.entry(what).or_default() += times;
+        for (label, times) in outcome.coverage {
+            *coverage.entry(label).or_default() += times;
         }
     }
 }
 
 fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
-    for what in all {
+    for label in all {
         assert!(
-            coverage.contains_key(what),
-            "never exercised: {what} in {coverage:?}"
+            coverage.contains_key(label),
+            "never exercised: {label} in {coverage:?}"
         );
     }
     assert!(!coverage.contains_key("keys undecided"), "{coverage:?}");
@@ -110,7 +110,7 @@ fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
 #[test]
 fn one_member() {
     let mut coverage = BTreeMap::new();
-    check(1, false, 0..seeds(ALONE), &mut coverage);
+    check(1, false, 0..seeds(ONE_MEMBER_SEEDS), &mut coverage);
     let all = [
         "crashes",
         "power cuts",
@@ -162,25 +162,25 @@ fn three_members(half: std::ops::Range<u64>) {
 }
 
 #[test]
-fn three_members_of_the_first_half() {
-    three_members(0..seeds(THREE) / 2);
+fn three_members_first_half_of_seeds() {
+    three_members(0..seeds(THREE_MEMBER_SEEDS) / 2);
 }
 
 #[test]
-fn three_members_of_the_second_half() {
-    three_members(seeds(THREE) / 2..seeds(THREE));
+fn three_members_second_half_of_seeds() {
+    three_members(seeds(THREE_MEMBER_SEEDS) / 2..seeds(THREE_MEMBER_SEEDS));
 }
 
 #[test]
 fn five_members() {
-    check(5, false, 0..seeds(FIVE), &mut BTreeMap::new());
+    check(5, false, 0..seeds(FIVE_MEMBER_SEEDS), &mut BTreeMap::new());
 }
 
 #[test]
-fn members_come_and_go() {
+fn membership_churn() {
     let mut coverage = BTreeMap::new();
     for (members, share) in [(3, 2), (1, 4), (2, 4)] {
-        check(members, true, 0..seeds(CHURN) / share, &mut coverage);
+        check(members, true, 0..seeds(CHURN_SEEDS) / share, &mut coverage);
     }
     let all = [
         "learners added",
@@ -207,12 +207,12 @@ fn members_come_and_go() {
 #[test]
 fn regressions() {
     // As they were played then: without what was drawn in addition since.
-    let as_then = |(seed, members, churn): (u64, u64, bool)| Options {
+    let as_recorded = |(seed, members, churn): (u64, u64, bool)| Options {
         reduction: Reduction {
             no_groups: true,
-            no_ambush: true,
-            no_endings: true,
-            no_holds: true,
+            no_targeted_faults: true,
+            no_peer_down: true,
+            no_expiry_pause: true,
             ..Reduction::default()
         },
         ..options(seed, members, churn)
@@ -221,24 +221,24 @@ fn regressions() {
     let churning = CHURN_REGRESSIONS
         .iter()
         .map(|(seed, members)| (*seed, *members, true));
-    check_each(fixed.chain(churning).map(as_then), &mut BTreeMap::new());
-    let ambushed = AMBUSH_REGRESSIONS.iter();
-    let ambushed = ambushed.map(|(seed, members)| Options {
+    check_each(fixed.chain(churning).map(as_recorded), &mut BTreeMap::new());
+    let targeted = TARGETED_FAULT_REGRESSIONS.iter();
+    let targeted = targeted.map(|(seed, members)| Options {
         reduction: Reduction {
             no_groups: true,
-            no_endings: true,
-            no_holds: true,
+            no_peer_down: true,
+            no_expiry_pause: true,
             ..Reduction::default()
         },
         ..options(*seed, *members, true)
     });
-    check_each(ambushed, &mut BTreeMap::new());
+    check_each(targeted, &mut BTreeMap::new());
 }
 
 #[test]
-fn clients_of_v3() {
+fn v3_clients() {
     let mut coverage = BTreeMap::new();
-    let all = (0..seeds(V3)).map(|seed| Options {
+    let all = (0..seeds(V3_SEEDS)).map(|seed| Options {
         v3: true,
         ..options(
             seed,
@@ -278,7 +278,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn what_is_left_out_leaves_the_rest_as_it_was() {
+fn stopping_early_gives_a_prefix_of_the_full_trace() {
     let whole = run(&Options {
         trace: true,
         ..Options::new(4, 3)
@@ -297,11 +297,11 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
 }
 
 /// A seed that finds a planted bug.
-fn found(plant: PlantedBug) -> Option<(Options, Outcome)> {
+fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
     let known = KNOWN_SEEDS.iter().filter(|(bug, _)| *bug == plant);
     known
         .map(|(_, seed)| *seed)
-        .chain(0..PLANT_SEEDS)
+        .chain(0..MAX_SEEDS_PER_BUG)
         .find_map(|seed| {
             let options = Options {
                 plant: Some(plant),
@@ -310,16 +310,16 @@ fn found(plant: PlantedBug) -> Option<(Options, Outcome)> {
             };
             let outcome = run(&options);
             let broken = outcome.failure.as_ref()?.invariant;
-            plant.is_found_by(broken).then_some((options, outcome))
+            plant.is_detected_by(broken).then_some((options, outcome))
         })
 }
 
 #[test]
-fn planted_bugs_are_found_and_every_check_finds_one() {
+fn every_planted_bug_is_detected_and_every_invariant_detects_one() {
     let mut unbroken: Vec<Invariant> = Invariant::ALL.to_vec();
     for plant in PlantedBug::all() {
-        let Some((options, outcome)) = found(plant) else {
-            panic!("{plant:?} is not found within {PLANT_SEEDS} seeds");
+        let Some((options, outcome)) = find_detecting_seed(plant) else {
+            panic!("{plant:?} is not found within {MAX_SEEDS_PER_BUG} seeds");
         };
         let invariant = outcome.failure.map(|failure| failure.invariant);
         println!("{plant:?}: seed {}: {invariant:?}", options.seed);
@@ -329,8 +329,8 @@ fn planted_bugs_are_found_and_every_check_finds_one() {
 }
 
 #[test]
-fn a_failure_shrinks_to_a_command_that_fails_alike() {
-    let (options, outcome) = found(PlantedBug::HardStateNotWritten).expect("it is found");
+fn failure_shrinks_to_a_command_that_reproduces_it() {
+    let (options, outcome) = find_detecting_seed(PlantedBug::HardStateNotWritten).expect("it is found");
     let (small, failure): (Options, Failure) = shrink(&options, &outcome).expect("it failed");
     let whole = outcome.failure.expect("it failed");
     assert_eq!(failure.invariant, whole.invariant);

@@ -85,7 +85,7 @@ impl Store {
 
     /// When the next node is due, in milliseconds of cluster time; 0 if its lease is gone already.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.leases.due().map(|_| 0).or_else(|| self.deadlines.soonest())
+        self.leases.due().map(|_| 0).or_else(|| self.deadlines.earliest())
     }
 
     /// The highest [`Kind::level`] among the commands that the state itself shows to have been carried out. Those that left no
@@ -138,7 +138,7 @@ impl Store {
         if !self.has_v3() {
             return hash;
         }
-        let learners = self.v3.held_learners.iter().copied();
+        let learners = self.v3.manual_learners.iter().copied();
         learners.fold(mix(hash, self.v3().digest()), mix)
     }
 
@@ -177,7 +177,7 @@ impl Store {
             Kind::Delete { key, dir, recursive } => self.delete(key, *dir, *recursive),
             Kind::CompareAndDelete { key, condition } => self.compare_and_delete(key, condition),
             Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) | Kind::V3(_) => {
-                self.refuse(code::INVALID_FIELD, "not a write of one key")
+                self.reject(code::INVALID_FIELD, "not a write of one key")
             }
         }
     }
@@ -216,23 +216,23 @@ impl Store {
         self.deadlines
             .cancel(old.as_ref().and_then(|old| old.deadline), key);
         self.deadlines.add(deadline, key);
-        self.leases.moved(key, old.and_then(|old| old.lease), lease);
+        self.leases.reattach(key, old.and_then(|old| old.lease), lease);
         self.leases.renew(key, deadline);
     }
 
-    pub(crate) fn take_node(&mut self, key: &Key) {
+    pub(crate) fn remove_node(&mut self, key: &Key) {
         if let Some(old) = self.tree.remove(key) {
             self.deadlines.cancel(old.deadline, key);
-            self.leases.moved(key, old.lease, None);
-            self.leases.end(key, self.cluster_ms);
+            self.leases.reattach(key, old.lease, None);
+            self.leases.revoke(key, self.cluster_ms);
         }
     }
 
     /// A node as an event shows it.
-    pub(crate) fn shown(&self, key: &Key, node: &Node) -> EventNode {
+    pub(crate) fn event_node(&self, key: &Key, node: &Node) -> EventNode {
         EventNode {
             deadline: self.leases.deadline_of(node),
-            ..EventNode::of(key, node)
+            ..EventNode::from_node(key, node)
         }
     }
 
@@ -244,12 +244,12 @@ impl Store {
         })
     }
 
-    pub(crate) fn refuse<T>(&self, code: u16, cause: impl fmt::Display) -> Result<T, StoreError> {
+    pub(crate) fn reject<T>(&self, code: u16, cause: impl fmt::Display) -> Result<T, StoreError> {
         Err(StoreError::new(code, cause, self.index))
     }
 
-    pub(crate) fn refuse_root<T>(&self) -> Result<T, StoreError> {
-        self.refuse(code::ROOT_READ_ONLY, "/")
+    pub(crate) fn reject_root<T>(&self) -> Result<T, StoreError> {
+        self.reject(code::ROOT_READ_ONLY, "/")
     }
 }
 

@@ -1,9 +1,9 @@
 //! Users, roles and the switch that makes them count: a small state beside the keyspace, changed by replicated commands,
 //! read by whoever checks a request.
 
+mod authorization;
 mod change;
 mod codec;
-mod rights;
 mod v3;
 
 use crate::digest::{mix, mix_bytes};
@@ -13,12 +13,12 @@ use imbl::OrdMap;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+pub use authorization::{Caller, CallerPermissions};
 pub use change::{AuthChange, AuthOutcome};
 pub(crate) use codec::{
     TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_change, read_role, read_user, role_record,
     user_record, write_change,
 };
-pub use rights::{Caller, Rights};
 pub use v3::{NO_PASSWORD, UserChange};
 
 /// The longest name of a user or a role; a longer one is refused.
@@ -27,12 +27,12 @@ pub const MAX_AUTH_NAME_BYTES: usize = 256;
 /// The longest pattern: that of the longest key, with a slash and a star behind it; a longer one is refused.
 pub const MAX_PATTERN_BYTES: usize = MAX_KEY_BYTES + 2;
 
-/// All users and roles together, each text counted with `TEXT_BYTES` more. Each member holds them in memory, and a check
+/// All users and roles together, each text counted with `STRING_OVERHEAD_BYTES` more. Each member holds them in memory, and a check
 /// may look at all patterns of a user. A change beyond is refused.
 pub const MAX_AUTH_BYTES: usize = 2 << 20;
 
 /// What a text costs beside its bytes.
-const TEXT_BYTES: usize = 32;
+const STRING_OVERHEAD_BYTES: usize = 32;
 
 /// The longest hash of a password; those of bcrypt have 60 bytes.
 pub(crate) const MAX_HASH_BYTES: usize = 128;
@@ -44,7 +44,7 @@ pub const ROOT: &str = "root";
 pub const GUEST: &str = "guest";
 
 /// What everybody may do whom nothing forbids.
-const EVERYTHING: &str = "/*";
+const ALL_KEYS_PATTERN: &str = "/*";
 
 /// Someone with a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub enum Access {
 pub struct Auth {
     enabled: bool,
     /// Something was changed once.
-    made: bool,
+    initialized: bool,
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
     /// What roles permit on keys of v3.
@@ -104,12 +104,12 @@ pub struct Auth {
 
 impl User {
     /// Whether it has a role. The user `root` always has the role `root`.
-    pub fn has(&self, role: &str) -> bool {
+    pub fn has_role(&self, role: &str) -> bool {
         role == ROOT && self.name == ROOT || self.roles.iter().flatten().any(|held| held == role)
     }
 
     /// The same with the role that the user `root` always has.
-    fn complete(&self) -> User {
+    fn with_implicit_roles(&self) -> User {
         let mut user = self.clone();
         if user.name == ROOT && !user.roles.iter().flatten().any(|held| held == ROOT) {
             user.roles.get_or_insert_default().push(ROOT.to_owned());
@@ -119,7 +119,9 @@ impl User {
 
     fn bytes(&self) -> usize {
         let roles = self.roles.iter().flatten();
-        cost(&self.name) + cost(&self.hash) + roles.map(|role| cost(role)).sum::<usize>()
+        accounted_size(&self.name)
+            + accounted_size(&self.hash)
+            + roles.map(|role| accounted_size(role)).sum::<usize>()
     }
 
     fn digest(&self) -> u64 {
@@ -132,11 +134,11 @@ impl Role {
     fn root() -> Role {
         Role {
             name: ROOT.to_owned(),
-            permissions: Permissions::everything(),
+            permissions: Permissions::allow_all(),
         }
     }
 
-    fn may(&self, path: &[u8], access: Access, recursive: bool) -> bool {
+    fn permits(&self, path: &[u8], access: Access, recursive: bool) -> bool {
         let list = match access {
             Access::Read => &self.permissions.read,
             Access::Write => &self.permissions.write,
@@ -148,7 +150,7 @@ impl Role {
     fn bytes(&self) -> usize {
         let Permissions { read, write } = &self.permissions;
         let patterns = read.iter().chain(write).flatten();
-        cost(&self.name) + patterns.map(|pattern| cost(pattern)).sum::<usize>()
+        accounted_size(&self.name) + patterns.map(|pattern| accounted_size(pattern)).sum::<usize>()
     }
 
     fn digest(&self) -> u64 {
@@ -159,8 +161,8 @@ impl Role {
 }
 
 impl Permissions {
-    fn everything() -> Permissions {
-        let all = || Some(vec![EVERYTHING.to_owned()]);
+    fn allow_all() -> Permissions {
+        let all = || Some(vec![ALL_KEYS_PATTERN.to_owned()]);
         Permissions {
             read: all(),
             write: all(),
@@ -176,14 +178,14 @@ impl Permissions {
 /// Whether a pattern covers a path; with everything below it only if it ends with a star.
 fn covers(pattern: &[u8], path: &[u8], recursive: bool) -> bool {
     match pattern.split_last() {
-        Some((b'*', beginning)) => path.starts_with(beginning),
+        Some((b'*', prefix)) => path.starts_with(prefix),
         Some(_) => !recursive && path == pattern,
         None => false,
     }
 }
 
-fn cost(text: &str) -> usize {
-    text.len() + TEXT_BYTES
+fn accounted_size(text: &str) -> usize {
+    text.len() + STRING_OVERHEAD_BYTES
 }
 
 fn mix_list(hash: u64, list: Option<&[String]>) -> u64 {
@@ -203,7 +205,7 @@ impl Auth {
 
     /// Whether it is as it is in a new store.
     pub(crate) fn is_untouched(&self) -> bool {
-        !self.made
+        !self.initialized
     }
 
     /// A user as it is stored, for a check of its password.
@@ -212,13 +214,13 @@ impl Auth {
     }
 
     /// A user as answers show it: the user `root` with the role `root`.
-    pub fn shown_user(&self, name: &str) -> Option<User> {
-        self.users.get(name).map(|user| user.complete())
+    pub fn effective_user(&self, name: &str) -> Option<User> {
+        self.users.get(name).map(|user| user.with_implicit_roles())
     }
 
     /// The users as answers show them, by name.
-    pub fn shown_users(&self) -> impl Iterator<Item = User> + '_ {
-        self.users.values().map(|user| user.complete())
+    pub fn effective_users(&self) -> impl Iterator<Item = User> + '_ {
+        self.users.values().map(|user| user.with_implicit_roles())
     }
 
     /// A role; that of `root` is always there.
@@ -230,9 +232,9 @@ impl Auth {
     }
 
     /// The roles by name, that of `root` among them.
-    pub fn shown_roles(&self) -> Vec<Cow<'_, Role>> {
-        let held = self.roles.values().map(|role| Cow::Borrowed(&**role));
-        let mut roles: Vec<Cow<'_, Role>> = held.chain([Cow::Owned(Role::root())]).collect();
+    pub fn effective_roles(&self) -> Vec<Cow<'_, Role>> {
+        let stored = self.roles.values().map(|role| Cow::Borrowed(&**role));
+        let mut roles: Vec<Cow<'_, Role>> = stored.chain([Cow::Owned(Role::root())]).collect();
         roles.sort_by(|a, b| a.name.cmp(&b.name));
         roles
     }
@@ -241,20 +243,20 @@ impl Auth {
     /// `recursive` everything below the path is meant too.
     pub fn permits(&self, user: &User, path: &[u8], access: Access, recursive: bool) -> bool {
         let held = user.roles.iter().flatten();
-        user.has(ROOT)
+        user.has_role(ROOT)
             || held
                 .filter_map(|role| self.roles.get(role.as_str()))
-                .any(|role| role.may(path, access, recursive))
+                .any(|role| role.permits(path, access, recursive))
     }
 
     /// The same for whoever shows no credentials. As in etcd, a pattern without a star suffices for what is below.
     pub fn permits_guest(&self, path: &[u8], access: Access) -> bool {
         let guest = self.roles.get(GUEST);
-        guest.is_some_and(|role| role.may(path, access, false))
+        guest.is_some_and(|role| role.permits(path, access, false))
     }
 
     /// Different, all but certainly, for different states.
-    pub fn mark(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         self.mix_into(0)
     }
 
@@ -270,13 +272,13 @@ impl Auth {
     }
 
     /// Makes credentials count. As in etcd, guests may use all keys of v2 unless their role was made before; true if it was not.
-    fn switch_on(&mut self) -> bool {
+    fn enable_with_guest_role(&mut self) -> bool {
         self.enabled = true;
         let is_new = !self.roles.contains_key(GUEST);
         if is_new {
             self.put_role(Role {
                 name: GUEST.to_owned(),
-                permissions: Permissions::everything(),
+                permissions: Permissions::allow_all(),
             });
         }
         is_new
@@ -315,15 +317,15 @@ impl Auth {
     }
 
     /// Restores the switch of a snapshot.
-    pub(crate) fn restore_switch(&mut self, enabled: bool) {
-        self.made = true;
+    pub(crate) fn restore_enabled(&mut self, enabled: bool) {
+        self.initialized = true;
         self.enabled = enabled;
     }
 
     /// Restores a user of a snapshot; `false` if it cannot be a part of one.
     pub(crate) fn restore_user(&mut self, user: User) -> bool {
-        let new = self.made && self.users.keys().next_back().is_none_or(|last| *last < user.name);
-        let fits = new && change::fits_user(&user) && user.bytes() + self.bytes <= MAX_AUTH_BYTES;
+        let new = self.initialized && self.users.keys().next_back().is_none_or(|last| *last < user.name);
+        let fits = new && change::is_valid_user(&user) && user.bytes() + self.bytes <= MAX_AUTH_BYTES;
         if fits {
             self.put_user(user);
         }
@@ -332,8 +334,8 @@ impl Auth {
 
     /// Restores a role of a snapshot; `false` if it cannot be a part of one.
     pub(crate) fn restore_role(&mut self, role: Role) -> bool {
-        let new = self.made && self.roles.keys().next_back().is_none_or(|last| *last < role.name);
-        let fits = new && change::fits_role(&role) && role.bytes() + self.bytes <= MAX_AUTH_BYTES;
+        let new = self.initialized && self.roles.keys().next_back().is_none_or(|last| *last < role.name);
+        let fits = new && change::is_valid_role(&role) && role.bytes() + self.bytes <= MAX_AUTH_BYTES;
         if fits {
             self.put_role(role);
         }

@@ -67,7 +67,7 @@ impl Writer {
     }
 
     /// Seven bits a byte, lowest first; the top bit says that more follow.
-    pub(crate) fn number(&mut self, mut number: u64) {
+    pub(crate) fn varint(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number.to_le_bytes()[0] | 0x80);
             number >>= 7;
@@ -76,11 +76,11 @@ impl Writer {
     }
 
     pub(crate) fn signed(&mut self, number: i64) {
-        self.number(number.cast_unsigned());
+        self.varint(number.cast_unsigned());
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
+        self.varint(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
         Reader(bytes)
     }
 
-    pub(crate) fn left(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.0.len()
     }
 
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         Ok(*first)
     }
 
-    pub(crate) fn number(&mut self) -> Result<u64, CodecError> {
+    pub(crate) fn varint(&mut self) -> Result<u64, CodecError> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.byte()?;
@@ -132,14 +132,14 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], CodecError> {
-        let length = usize::try_from(self.number()?).map_err(|_| CodecError::Number)?;
+        let length = usize::try_from(self.varint()?).map_err(|_| CodecError::Number)?;
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(CodecError::Truncated)?;
         self.0 = rest;
         Ok(bytes)
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64, CodecError> {
-        self.number().map(u64::cast_signed)
+        self.varint().map(u64::cast_signed)
     }
 
     pub(crate) fn text(&mut self) -> Result<String, CodecError> {
@@ -173,16 +173,16 @@ mod tests {
     use super::{CodecError, Reader, Writer};
 
     #[test]
-    fn numbers() {
+    fn varints_round_trip_and_invalid_ones_are_rejected() {
         for number in [0, 1, 127, 128, 16_383, 16_384, u64::MAX >> 1, u64::MAX] {
             let mut out = Writer::default();
-            out.number(number);
+            out.varint(number);
             let bytes = out.finish();
             let mut from = Reader::new(&bytes);
-            assert_eq!(from.number(), Ok(number));
+            assert_eq!(from.varint(), Ok(number));
             assert_eq!(from.end(), Ok(()));
         }
-        assert_eq!(Reader::new(&[0xff; 10]).number(), Err(CodecError::Number));
-        assert_eq!(Reader::new(&[0x80]).number(), Err(CodecError::Truncated));
+        assert_eq!(Reader::new(&[0xff; 10]).varint(), Err(CodecError::Number));
+        assert_eq!(Reader::new(&[0x80]).varint(), Err(CodecError::Truncated));
     }
 }

@@ -7,7 +7,7 @@ use crate::key::{Key, Value};
 use crate::transaction::Transaction;
 use crate::v3::V3Command;
 
-pub(crate) use codec::{read_condition, read_write, write_condition, write_kind};
+pub(crate) use codec::{read_condition, read_key_write, write_condition, write_kind};
 
 /// The largest encoded command that is decoded. The HTTP side allows bodies far below this.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
@@ -186,7 +186,9 @@ impl Kind {
         }
         let bytes = |put: &Put| {
             let ends = put.key.ancestor_ends().chain([put.key.as_bytes().len()]);
-            ends.map(|end| end + crate::pages::NODE_BYTES).sum::<usize>() + put.value.len()
+            ends.map(|end| end + crate::pages::NODE_OVERHEAD_BYTES)
+                .sum::<usize>()
+                + put.value.len()
         };
         self.puts().map(bytes).sum::<usize>() + self.compared_bytes()
     }

@@ -13,9 +13,9 @@ pub(crate) fn mix(hash: u64, word: u64) -> u64 {
 /// The hash so far with a byte string, its length included.
 pub(crate) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
     let mut hash = mix(hash, bytes.len() as u64);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        hash = mix(hash, u64::from_le_bytes(*word));
+    let (chunks, rest) = bytes.as_chunks::<8>();
+    for chunk in chunks {
+        hash = mix(hash, u64::from_le_bytes(*chunk));
     }
     if !rest.is_empty() {
         let mut last = [0; 8];

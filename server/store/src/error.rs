@@ -59,7 +59,7 @@ pub mod code {
     /// There is no leader.
     pub const LEADER_ELECTION: u16 = 301;
     /// A member does not know the request, and would end at it. Not of the API either.
-    pub const UNKNOWN_TO_MEMBER: u16 = 302;
+    pub const UNSUPPORTED_BY_MEMBER: u16 = 302;
     /// A watch was closed because the state was replaced.
     pub const WATCHER_CLEARED: u16 = 400;
     /// The history does not reach back so far.
@@ -117,8 +117,8 @@ impl StoreError {
     }
 
     /// The error of a watch that asks for events older than `oldest`.
-    pub fn history_cleared(oldest: u64, asked: u64, index: u64) -> StoreError {
-        let cause = format!("the requested history has been cleared [{oldest}/{asked}]");
+    pub fn history_cleared(oldest: u64, requested: u64, index: u64) -> StoreError {
+        let cause = format!("the requested history has been cleared [{oldest}/{requested}]");
         StoreError {
             code: code::EVENT_INDEX_CLEARED,
             cause,

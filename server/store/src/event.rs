@@ -81,7 +81,7 @@ pub struct EventNode {
 }
 
 impl EventNode {
-    pub(crate) fn of(key: &Key, node: &Node) -> EventNode {
+    pub(crate) fn from_node(key: &Key, node: &Node) -> EventNode {
         EventNode {
             key: key.clone(),
             value: node.value.clone(),
@@ -136,7 +136,7 @@ impl Event {
 
     /// The `ttl` field of `node`.
     pub fn ttl(&self) -> Option<i64> {
-        shown_seconds(self.node.deadline?, self.cluster_ms)
+        ttl_field(self.node.deadline?, self.cluster_ms)
     }
 
     /// The `ttl` field of `prev`; an expired node has none.
@@ -144,7 +144,7 @@ impl Event {
         if self.action == Action::Expire {
             return None;
         }
-        shown_seconds(self.prev.as_ref()?.deadline?, self.cluster_ms)
+        ttl_field(self.prev.as_ref()?.deadline?, self.cluster_ms)
     }
 
     pub(crate) fn mix_into(&self, hash: u64) -> u64 {
@@ -168,7 +168,7 @@ pub fn remaining_seconds(deadline: u64, cluster_ms: u64) -> i64 {
 }
 
 /// The field is left out when it would be 0.
-fn shown_seconds(deadline: u64, cluster_ms: u64) -> Option<i64> {
+fn ttl_field(deadline: u64, cluster_ms: u64) -> Option<i64> {
     Some(remaining_seconds(deadline, cluster_ms)).filter(|seconds| *seconds != 0)
 }
 

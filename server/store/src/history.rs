@@ -20,7 +20,7 @@ pub(crate) struct History {
 }
 
 /// An event's own value is either still in the tree or the previous value of a later event, unless its directory was removed.
-fn bytes(event: &Event) -> usize {
+fn retained_bytes(event: &Event) -> usize {
     let values = [Some(&event.node), event.prev.as_ref()]
         .map(|node| node.and_then(|node| node.value.as_deref()).map_or(0, <[u8]>::len));
     event.node.key.as_bytes().len() + values[0].max(values[1])
@@ -29,7 +29,7 @@ fn bytes(event: &Event) -> usize {
 impl History {
     /// Continues a history whose newest index and hash are known; the slots are pushed afterwards.
     pub(crate) fn restored(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
-        let bytes = slots.iter().flatten().map(|event| bytes(event)).sum();
+        let bytes = slots.iter().flatten().map(|event| retained_bytes(event)).sum();
         History {
             slots,
             newest,
@@ -48,15 +48,20 @@ impl History {
             None => mix(self.hash, 0),
         };
         if self.slots.len() == HISTORY_EVENTS {
-            self.bytes -= self.slots.pop_front().flatten().as_deref().map_or(0, bytes);
+            self.bytes -= self
+                .slots
+                .pop_front()
+                .flatten()
+                .as_deref()
+                .map_or(0, retained_bytes);
         }
-        self.bytes += event.as_deref().map_or(0, bytes);
+        self.bytes += event.as_deref().map_or(0, retained_bytes);
         self.slots.push_back(event);
         self.newest += 1;
     }
 
     /// The oldest index that is still known, if older ones are not.
-    pub(crate) fn oldest_if_cut(&self) -> Option<u64> {
+    pub(crate) fn oldest_if_truncated(&self) -> Option<u64> {
         let oldest = self.newest - self.slots.len() as u64 + 1;
         (oldest > 1).then_some(oldest)
     }

@@ -126,7 +126,7 @@ impl Key {
     }
 
     /// Whether `other` lies strictly below this key.
-    pub fn is_above(&self, other: &Key) -> bool {
+    pub fn is_ancestor_of(&self, other: &Key) -> bool {
         if self.is_root() {
             return !other.is_root();
         }
@@ -159,7 +159,7 @@ impl Key {
     }
 
     /// Where the component after the first `end` bytes ends (`end` is 0 or at a slash).
-    pub(crate) fn next_end(&self, end: usize) -> usize {
+    pub(crate) fn next_component_end(&self, end: usize) -> usize {
         let rest = &self.0[end + 1..];
         rest.iter()
             .position(|byte| *byte == b'/')
@@ -171,7 +171,7 @@ impl Key {
 const IN_ORDER_BYTES: usize = 21;
 
 /// The half-open range of bytes in which exactly the keys below `parent` lie.
-pub(crate) fn below(parent: &[u8]) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn descendant_range(parent: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let parent = if parent == b"/" { &[] } else { parent };
     let mut from = Vec::with_capacity(parent.len() + 1);
     from.extend_from_slice(parent);
@@ -188,7 +188,7 @@ impl Borrow<[u8]> for Key {
 }
 
 /// Bytes as text. As in etcd, each byte that is no UTF-8 becomes one U+FFFD.
-pub(crate) fn readable(bytes: &[u8]) -> Cow<'_, str> {
+pub(crate) fn to_string_lossy(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = str::from_utf8(bytes) {
         return Cow::Borrowed(text);
     }
@@ -202,7 +202,7 @@ pub(crate) fn readable(bytes: &[u8]) -> Cow<'_, str> {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&readable(&self.0))
+        f.write_str(&to_string_lossy(&self.0))
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_canonical_is_refused() {
+    fn non_canonical_keys_are_rejected() {
         for path in ["", "a", "/a/", "//", "/a//b", "/.", "/a/../b"] {
             assert_eq!(
                 Key::canonical(path.as_bytes()),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn limits() {
+    fn length_and_depth_limits_are_enforced() {
         assert!(Key::parse("/a".repeat(MAX_DEPTH)).is_ok());
         let deep = Key::parse("/a".repeat(MAX_DEPTH + 1));
         assert_eq!(
@@ -265,17 +265,17 @@ mod tests {
     }
 
     #[test]
-    fn above_is_by_component() {
-        let above = |a: &str, b: &str| Key::parse(a).unwrap().is_above(&Key::parse(b).unwrap());
+    fn ancestry_compares_whole_components() {
+        let above = |a: &str, b: &str| Key::parse(a).unwrap().is_ancestor_of(&Key::parse(b).unwrap());
         assert!(above("/", "/a") && above("/a", "/a/b") && above("/a", "/a/b/c"));
         assert!(!above("/a", "/ab") && !above("/a", "/a") && !above("/", "/") && !above("/a/b", "/a"));
     }
 
     #[test]
-    fn ends_of_components() {
+    fn component_end_offsets() {
         let key = Key::parse("/ab/c/def").unwrap();
         assert_eq!(key.ancestor_ends().collect::<Vec<_>>(), [5, 3]);
-        assert_eq!([0, 3, 5].map(|end| key.next_end(end)), [3, 5, 9]);
+        assert_eq!([0, 3, 5].map(|end| key.next_component_end(end)), [3, 5, 9]);
         assert_eq!(key.name(), b"def");
         assert_eq!(
             key.in_order_child(7).to_string(),

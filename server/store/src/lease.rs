@@ -5,7 +5,7 @@ use crate::apply::Store;
 use crate::command::Put;
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::error::{StoreError, code};
-use crate::key::{Key, below};
+use crate::key::{Key, descendant_range};
 use crate::tree::Node;
 use imbl::{OrdMap, OrdSet};
 use std::fmt;
@@ -31,8 +31,8 @@ pub(crate) struct Leases {
     /// Those whose key is there.
     by_key: OrdMap<Key, LeaseNumber>,
     /// Those whose key is gone.
-    over: OrdSet<LeaseNumber>,
-    hanging: OrdSet<(LeaseNumber, Key)>,
+    revoked: OrdSet<LeaseNumber>,
+    attached: OrdSet<(LeaseNumber, Key)>,
 }
 
 impl fmt::Debug for Leases {
@@ -56,49 +56,49 @@ impl Leases {
 
     /// The first key whose lease is gone.
     pub(crate) fn due(&self) -> Option<&Key> {
-        self.first_on(*self.over.get_min()?)
+        self.first_attached(*self.revoked.get_min()?)
     }
 
     /// The first key that hangs on a lease.
-    fn first_on(&self, number: LeaseNumber) -> Option<&Key> {
-        let first = self.hanging.range((number, Key::root())..).next();
+    fn first_attached(&self, number: LeaseNumber) -> Option<&Key> {
+        let first = self.attached.range((number, Key::root())..).next();
         first.filter(|(on, _)| *on == number).map(|(_, key)| key)
     }
 
-    pub(crate) fn holds(&self, key: &Key) -> bool {
+    pub(crate) fn is_lease_key(&self, key: &Key) -> bool {
         self.by_key.contains_key(key)
     }
 
     /// The number of a lease, which is made if nothing hangs on it yet.
-    fn open(&mut self, key: &Key, deadline: Option<u64>, fresh: LeaseNumber) -> LeaseNumber {
+    fn get_or_register(&mut self, key: &Key, deadline: Option<u64>, new_number: LeaseNumber) -> LeaseNumber {
         if let Some(number) = self.by_key.get(key) {
             return *number;
         }
         let key = key.clone();
-        self.by_key.insert(key.clone(), fresh);
+        self.by_key.insert(key.clone(), new_number);
         let key = Some(key);
-        self.by_number.insert(fresh, Lease { key, deadline });
-        fresh
+        self.by_number.insert(new_number, Lease { key, deadline });
+        new_number
     }
 
     /// A node was replaced: the key hangs where the new one says.
-    pub(crate) fn moved(&mut self, key: &Key, old: Option<LeaseNumber>, new: Option<LeaseNumber>) {
+    pub(crate) fn reattach(&mut self, key: &Key, old: Option<LeaseNumber>, new: Option<LeaseNumber>) {
         if old == new {
             return;
         }
         if let Some(number) = new {
-            self.hanging.insert((number, key.clone()));
+            self.attached.insert((number, key.clone()));
         }
         if let Some(number) = old {
-            self.hanging.remove(&(number, key.clone()));
-            if self.first_on(number).is_none() {
-                self.close(number);
+            self.attached.remove(&(number, key.clone()));
+            if self.first_attached(number).is_none() {
+                self.unregister(number);
             }
         }
     }
 
-    fn close(&mut self, number: LeaseNumber) {
-        self.over.remove(&number);
+    fn unregister(&mut self, number: LeaseNumber) {
+        self.revoked.remove(&number);
         if let Some(key) = self.by_number.remove(&number).and_then(|lease| lease.key) {
             self.by_key.remove(&key);
         }
@@ -113,22 +113,22 @@ impl Leases {
     }
 
     /// A key is gone: if it was a lease, all that hangs on it is due.
-    pub(crate) fn end(&mut self, key: &Key, now: u64) {
+    pub(crate) fn revoke(&mut self, key: &Key, now: u64) {
         if let Some(number) = self.by_key.remove(key) {
             let planned = self.by_number.get(&number).and_then(|lease| lease.deadline);
             let deadline = Some(planned.map_or(now, |planned| planned.min(now)));
             self.by_number.insert(number, Lease { key: None, deadline });
-            self.over.insert(number);
+            self.revoked.insert(number);
         }
     }
 
     /// The same for all keys below a directory.
-    pub(crate) fn end_below(&mut self, directory: &Key, now: u64) {
-        let (from, to) = below(directory.as_bytes());
+    pub(crate) fn revoke_below(&mut self, directory: &Key, now: u64) {
+        let (from, to) = descendant_range(directory.as_bytes());
         let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
         let keys = self.by_key.range::<_, [u8]>(range).map(|(key, _)| key.clone());
         for key in keys.collect::<Vec<_>>() {
-            self.end(&key, now);
+            self.revoke(&key, now);
         }
     }
 
@@ -144,13 +144,13 @@ impl Leases {
     pub(crate) fn restore(&mut self, number: LeaseNumber, lease: Lease) -> bool {
         let is_new = match &lease.key {
             Some(key) => self.by_key.insert(key.clone(), number).is_none(),
-            None => self.over.insert(number).is_none(),
+            None => self.revoked.insert(number).is_none(),
         };
         is_new && self.by_number.insert(number, lease).is_none()
     }
 
     /// Whether there is such a lease.
-    pub(crate) fn has(&self, number: LeaseNumber) -> bool {
+    pub(crate) fn contains(&self, number: LeaseNumber) -> bool {
         self.by_number.contains_key(&number)
     }
 
@@ -167,19 +167,19 @@ impl Leases {
 
 impl Store {
     /// Whether something hangs on every lease, and the keys of those that are not over are there.
-    pub(crate) fn leases_hold(&self) -> bool {
+    pub(crate) fn leases_are_consistent(&self) -> bool {
         self.leases.by_number.iter().all(|(number, lease)| {
-            let is_there = lease.key.as_ref().is_none_or(|key| self.tree.contains(key));
-            is_there && self.leases.first_on(*number).is_some()
+            let exists = lease.key.as_ref().is_none_or(|key| self.tree.contains(key));
+            exists && self.leases.first_attached(*number).is_some()
         })
     }
 
     /// Fails unless the key may hang on the lease that is asked for.
     pub(crate) fn check_lease(&self, put: &Put) -> Result<(), StoreError> {
         let Some(lease) = &put.lease else { return Ok(()) };
-        let invalid = |why: &str| self.refuse(code::INVALID_FIELD, format_args!("lease {lease} {why}"));
+        let invalid = |why: &str| self.reject(code::INVALID_FIELD, format_args!("lease {lease} {why}"));
         let Some(node) = self.tree.get(lease) else {
-            return self.refuse(code::KEY_NOT_FOUND, format_args!("lease {lease} is not there"));
+            return self.reject(code::KEY_NOT_FOUND, format_args!("lease {lease} is not there"));
         };
         if *lease == put.key {
             return invalid("is the key itself");
@@ -193,7 +193,7 @@ impl Store {
         if node.deadline.is_none() {
             return invalid("has no ttl");
         }
-        if self.leases.holds(&put.key) {
+        if self.leases.is_lease_key(&put.key) {
             return invalid("cannot hold a key that is a lease itself");
         }
         Ok(())
@@ -204,6 +204,6 @@ impl Store {
         let lease = put.lease.as_ref()?;
         let deadline = self.tree.get(lease)?.deadline;
         let fresh = NonZeroU64::MIN.saturating_add(self.index);
-        Some(self.leases.open(lease, deadline, fresh))
+        Some(self.leases.get_or_register(lease, deadline, fresh))
     }
 }

@@ -31,8 +31,8 @@ mod write;
 
 pub use apply::{Applied, EXPIRIES_PER_TICK, MAX_TTL_SECONDS, Store};
 pub use auth::{
-    Access, Auth, AuthChange, AuthOutcome, Caller, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES,
-    MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Rights, Role, User, UserChange,
+    Access, Auth, AuthChange, AuthOutcome, Caller, CallerPermissions, GUEST, MAX_AUTH_BYTES,
+    MAX_AUTH_NAME_BYTES, MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Role, User, UserChange,
 };
 pub use berth_mvcc::Keyspace;
 pub use codec::CodecError;
@@ -46,4 +46,4 @@ pub use snapshot::{CHUNK_BYTES, Chunks, Restorer, SnapshotError, restore};
 pub use stats::{Count, Stats};
 pub use transaction::{Requirement, Transaction};
 pub use v3::{RANGE_BYTES, TokenKey, V3Applied, V3Command, V3Write};
-pub use watch::{Notice, Registered, WatchId, Watches};
+pub use watch::{RegisterOutcome, WatchId, WatchNotification, Watches};

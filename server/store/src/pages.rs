@@ -7,47 +7,49 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A page with more nodes is split. That, and the two ends of a range, cost a step for each node of a page.
-const PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
+const MAX_PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
 
 /// About what a node takes in memory beside its key and value.
-pub(crate) const NODE_BYTES: usize = 200;
+pub(crate) const NODE_OVERHEAD_BYTES: usize = 200;
 
 fn bytes(key_bytes: usize, node: &Node) -> usize {
-    NODE_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
+    NODE_OVERHEAD_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
 }
 
 /// A node and its hash, which is kept so that nothing has to read a value again.
-type Hashed = (Arc<Node>, u64);
+type HashedNode = (Arc<Node>, u64);
 
 #[derive(Clone, Default)]
 struct Page {
-    nodes: OrdMap<Key, Hashed>,
+    nodes: OrdMap<Key, HashedNode>,
     /// The sum of the hashes.
     hash: u64,
     /// How many of the nodes end some time.
-    timed: usize,
+    expiring: usize,
     bytes: usize,
 }
 
 impl Page {
-    fn insert(&mut self, key: Key, new: Hashed) -> Option<Hashed> {
+    fn insert(&mut self, key: Key, new: HashedNode) -> Option<HashedNode> {
         self.hash = self.hash.wrapping_add(new.1);
-        self.timed += usize::from(new.0.is_timed());
+        self.expiring += usize::from(new.0.can_expire());
         let key_bytes = key.as_bytes().len();
         self.bytes += bytes(key_bytes, &new.0);
         self.nodes
             .insert(key, new)
-            .inspect(|old| self.forget(key_bytes, old))
+            .inspect(|old| self.account_removal(key_bytes, old))
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Hashed> {
-        self.nodes.remove(key).inspect(|old| self.forget(key.len(), old))
+    fn remove(&mut self, key: &[u8]) -> Option<HashedNode> {
+        self.nodes
+            .remove(key)
+            .inspect(|old| self.account_removal(key.len(), old))
     }
 
-    fn forget(&mut self, key_bytes: usize, (node, hash): &Hashed) {
+    fn account_removal(&mut self, key_bytes: usize, (node, hash): &HashedNode) {
         self.bytes -= bytes(key_bytes, node);
         self.hash = self.hash.wrapping_sub(*hash);
-        self.timed -= usize::from(node.is_timed());
+        self.expiring -= usize::from(node.can_expire());
     }
 
     /// Moves the last so many nodes to a new page; gives it with its first key.
@@ -97,15 +99,15 @@ impl Pages {
         self.bytes += bytes(key.as_bytes().len(), &node);
         let page = self.pages.entry(first).or_default();
         let old = page.insert(key.clone(), (Arc::new(node), hash));
-        if page.nodes.len() > PAGE_NODES {
+        if page.nodes.len() > MAX_PAGE_NODES {
             // Keys that come in their order, as those of a snapshot do, leave full pages behind and never move.
             let appends = is_last && page.nodes.get_max().is_some_and(|(last, _)| last == key);
-            let upper = page.split_off(if appends { 1 } else { PAGE_NODES / 2 });
+            let upper = page.split_off(if appends { 1 } else { MAX_PAGE_NODES / 2 });
             self.pages.extend(upper);
         }
         self.len += 1;
         self.hash = self.hash.wrapping_add(hash);
-        old.map(|old| self.forget(key.as_bytes().len(), old))
+        old.map(|old| self.account_removal(key.as_bytes().len(), old))
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<Node>> {
@@ -115,10 +117,10 @@ impl Pages {
         if page.nodes.is_empty() {
             self.pages.remove(&first);
         }
-        Some(self.forget(key.len(), old))
+        Some(self.account_removal(key.len(), old))
     }
 
-    fn forget(&mut self, key_bytes: usize, (node, hash): Hashed) -> Arc<Node> {
+    fn account_removal(&mut self, key_bytes: usize, (node, hash): HashedNode) -> Arc<Node> {
         self.bytes -= bytes(key_bytes, &node);
         self.len -= 1;
         self.hash = self.hash.wrapping_sub(hash);
@@ -126,7 +128,12 @@ impl Pages {
     }
 
     /// Removes the nodes with `from <= key < to`, and shows those to `timed` that would have ended some time.
-    pub(crate) fn remove_between(&mut self, from: &[u8], to: &[u8], mut timed: impl FnMut(&Key, &Node)) {
+    pub(crate) fn remove_between(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+        mut on_expiring: impl FnMut(&Key, &Node),
+    ) {
         let is_within = |key: &Key| (from..to).contains(&key.as_bytes());
         let starts = (Bound::Included(from), Bound::Excluded(to));
         let whole = self.pages.range::<_, [u8]>(starts);
@@ -136,21 +143,21 @@ impl Pages {
             self.len -= page.nodes.len();
             self.bytes -= page.bytes;
             self.hash = self.hash.wrapping_sub(page.hash);
-            let nodes = page.nodes.iter().filter(|(_, (node, _))| node.is_timed());
+            let nodes = page.nodes.iter().filter(|(_, (node, _))| node.can_expire());
             nodes
-                .take(page.timed)
-                .for_each(|(key, (node, _))| timed(key, node));
+                .take(page.expiring)
+                .for_each(|(key, (node, _))| on_expiring(key, node));
         }
         let rest = self.range(Bound::Included(from)).map(|(key, _)| key);
         let rest: Vec<Key> = rest.take_while(|key| is_within(key)).cloned().collect();
         for key in rest {
-            if let Some(node) = self.remove(key.as_bytes()).filter(|node| node.is_timed()) {
-                timed(&key, &node);
+            if let Some(node) = self.remove(key.as_bytes()).filter(|node| node.can_expire()) {
+                on_expiring(&key, &node);
             }
         }
     }
 
-    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+    pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         let pages: Vec<Page> = self.pages.values().cloned().collect();
         pages.into_iter()
     }
@@ -179,7 +186,7 @@ impl Pages {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bound, Key, Node, PAGE_NODES, Pages};
+    use super::{Bound, Key, MAX_PAGE_NODES, Node, Pages};
     use std::collections::BTreeMap;
 
     fn key(number: u32) -> Key {
@@ -198,55 +205,58 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_one_ordered_map() {
+    fn pages_behave_like_a_btree_map() {
         for seed in 0..20 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut pages, mut plain) = (Pages::default(), BTreeMap::new());
+            let (mut pages, mut model) = (Pages::default(), BTreeMap::new());
             for _ in 0..2_000 {
                 let (number, hash) = (random.u32(..400), random.u64(..));
                 let at = key(number);
                 match random.u8(..100) {
                     0 => {
-                        let (to, mut timed) = (key(number + random.u32(1..200)), BTreeMap::new());
+                        let (to, mut expiring) = (key(number + random.u32(1..200)), BTreeMap::new());
                         pages.remove_between(at.as_bytes(), to.as_bytes(), |key, node| {
-                            assert!(timed.insert(key.clone(), node.clone()).is_none());
+                            assert!(expiring.insert(key.clone(), node.clone()).is_none());
                         });
-                        let mut gone = plain.split_off(&at);
-                        plain.append(&mut gone.split_off(&to));
-                        gone.retain(|_, node: &mut Node| node.is_timed());
-                        assert_eq!(timed, gone);
+                        let mut removed = model.split_off(&at);
+                        model.append(&mut removed.split_off(&to));
+                        removed.retain(|_, node: &mut Node| node.can_expire());
+                        assert_eq!(expiring, removed);
                     }
-                    1..25 => assert_eq!(pages.remove(at.as_bytes()).as_deref(), plain.remove(&at).as_ref()),
+                    1..25 => assert_eq!(pages.remove(at.as_bytes()).as_deref(), model.remove(&at).as_ref()),
                     _ => {
                         let old = pages.insert(&at, node(hash), hash);
-                        assert_eq!(old.as_deref(), plain.insert(at.clone(), node(hash)).as_ref());
+                        assert_eq!(old.as_deref(), model.insert(at.clone(), node(hash)).as_ref());
                     }
                 }
-                let sum = plain
+                let sum = model
                     .values()
                     .fold(0, |sum: u64, node| sum.wrapping_add(node.modified));
-                assert_eq!((pages.len(), pages.hash()), (plain.len(), sum));
+                assert_eq!((pages.len(), pages.hash()), (model.len(), sum));
                 let at = key(random.u32(..400));
-                assert_eq!(pages.get(at.as_bytes()).map(|node| &**node), plain.get(&at));
+                assert_eq!(pages.get(at.as_bytes()).map(|node| &**node), model.get(&at));
                 let later = pages
                     .range(Bound::Excluded(at.as_bytes()))
                     .map(|(key, node)| (key, &**node));
-                let wanted = plain.range::<Key, _>((Bound::Excluded(&at), Bound::Unbounded));
-                assert!(later.take(30).eq(wanted.take(30)), "seed {seed}");
+                let expected = model.range::<Key, _>((Bound::Excluded(&at), Bound::Unbounded));
+                assert!(later.take(30).eq(expected.take(30)), "seed {seed}");
             }
         }
     }
 
     #[test]
-    fn no_order_of_keys_makes_small_pages() {
-        let rising: Vec<u32> = (0..800).collect();
-        let falling_behind_a_full_page = (0..8).chain((8..800).rev()).collect();
-        for (numbers, least) in [(rising, PAGE_NODES), (falling_behind_a_full_page, PAGE_NODES / 2)] {
+    fn no_insertion_order_creates_small_pages() {
+        let ascending: Vec<u32> = (0..800).collect();
+        let descending_after_full_page = (0..8).chain((8..800).rev()).collect();
+        for (numbers, min_nodes) in [
+            (ascending, MAX_PAGE_NODES),
+            (descending_after_full_page, MAX_PAGE_NODES / 2),
+        ] {
             let mut pages = Pages::default();
             for number in numbers {
                 pages.insert(&key(number), node(1), 1);
             }
-            assert!(pages.pages.len() <= 800 / least + 1, "{}", pages.pages.len());
+            assert!(pages.pages.len() <= 800 / min_nodes + 1, "{}", pages.pages.len());
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::auth::Auth;
 use crate::command::Kind;
 use crate::error::{StoreError, code};
 use crate::event::remaining_seconds;
-use crate::key::{Key, Value, below};
+use crate::key::{Key, Value, descendant_range};
 use crate::lease::Leases;
 use crate::stats::Stats;
 use crate::tree::{Lookup, Node, Tree};
@@ -13,7 +13,7 @@ use berth_mvcc::Keyspace;
 use std::sync::Arc;
 
 /// The longest value of a write that counts as upkeep.
-const UPKEEP_VALUE_BYTES: usize = 4 << 10;
+const MAX_ESSENTIAL_VALUE_BYTES: usize = 4 << 10;
 
 /// The keyspace at one point of the log, for readers: cheap to clone, never changing.
 #[derive(Clone, Debug, Default)]
@@ -67,8 +67,8 @@ impl NodeView {
 
 impl View {
     /// Its nodes in small pieces, so that the caller can free them bit by bit.
-    pub fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
-        self.tree.into_pieces()
+    pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
+        self.tree.into_chunks()
     }
 
     pub(crate) fn new(
@@ -117,24 +117,24 @@ impl View {
     }
 
     /// Whether a member stays without a vote until a client promotes it.
-    pub fn holds_learner(&self, id: u64) -> bool {
-        self.v3.held_learners.contains(&id)
+    pub fn needs_manual_promotion(&self, id: u64) -> bool {
+        self.v3.manual_learners.contains(&id)
     }
 
     /// Whether a command does no more than keep alive, change a little or remove what is there and has a time to live, or removes
     /// something else: what has to go on where there is hardly any room for the log.
-    pub fn is_upkeep(&self, kind: &Kind) -> bool {
+    pub fn is_essential(&self, kind: &Kind) -> bool {
         match kind {
             Kind::Delete { .. } | Kind::CompareAndDelete { .. } => true,
-            Kind::Transaction(transaction) => transaction.writes.iter().all(|kind| self.is_upkeep(kind)),
+            Kind::Transaction(transaction) => transaction.writes.iter().all(|kind| self.is_essential(kind)),
             Kind::Set(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) => {
-                let lives = put.ttl.is_some() || put.lease.is_some();
-                let is_short = put.value.len() <= UPKEEP_VALUE_BYTES;
-                let there = self.tree.get(&put.key);
+                let has_ttl = put.ttl.is_some() || put.lease.is_some();
+                let is_short = put.value.len() <= MAX_ESSENTIAL_VALUE_BYTES;
+                let existing = self.tree.get(&put.key);
                 put.refresh
-                    || (lives
+                    || (has_ttl
                         && is_short
-                        && there.is_some_and(|node| self.leases.deadline_of(node).is_some()))
+                        && existing.is_some_and(|node| self.leases.deadline_of(node).is_some()))
             }
             Kind::V3(command) => !command.write.grows() && !matches!(command.write, V3Write::Users(_)),
             Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
@@ -184,14 +184,19 @@ impl View {
     }
 
     /// The same, but none if more than `most` nodes are below it: reading those takes its time.
-    pub fn get_short(&self, key: &Key, recursive: bool, most: usize) -> Result<Option<NodeView>, StoreError> {
-        let mut room = most.saturating_add(1);
-        let node = self.read(key, recursive, &mut room)?;
-        Ok((room > 0).then_some(node))
+    pub fn get_limited(
+        &self,
+        key: &Key,
+        recursive: bool,
+        limit: usize,
+    ) -> Result<Option<NodeView>, StoreError> {
+        let mut budget = limit.saturating_add(1);
+        let node = self.read(key, recursive, &mut budget)?;
+        Ok((budget > 0).then_some(node))
     }
 
     /// Reads until there is no room for another node.
-    fn read(&self, key: &Key, recursive: bool, room: &mut usize) -> Result<NodeView, StoreError> {
+    fn read(&self, key: &Key, recursive: bool, budget: &mut usize) -> Result<NodeView, StoreError> {
         let refuse = |code, end| Err(StoreError::new(code, key.prefix(end), self.index));
         match self.tree.locate(key) {
             Lookup::Root => Ok(NodeView {
@@ -201,10 +206,10 @@ impl View {
                 deadline: None,
                 modified: 0,
                 created: 0,
-                nodes: self.children(key, recursive, room),
+                nodes: self.children(key, recursive, budget),
             }),
             Lookup::Found(node) if node.is_dir() => Ok(NodeView {
-                nodes: self.children(key, recursive, room),
+                nodes: self.children(key, recursive, budget),
                 ..NodeView::new(key, &node, &self.leases)
             }),
             Lookup::Found(node) => Ok(NodeView::new(key, &node, &self.leases)),
@@ -214,28 +219,28 @@ impl View {
     }
 
     /// The recursion is as deep as the deepest key, which has a bound.
-    fn children(&self, parent: &Key, recursive: bool, room: &mut usize) -> Vec<NodeView> {
+    fn children(&self, parent: &Key, recursive: bool, budget: &mut usize) -> Vec<NodeView> {
         let mut children = Vec::new();
-        let (mut from, to) = below(parent.as_bytes());
+        let (mut from, to) = descendant_range(parent.as_bytes());
         let start = from.len();
         'seek: loop {
             for (key, node) in self.tree.between(&from, &to) {
                 let name = &key.as_bytes()[start..];
                 if let Some(end) = name.iter().position(|byte| *byte == b'/') {
                     // Below a child: go on behind everything below that child.
-                    from = below(&key.as_bytes()[..start + end]).1;
+                    from = descendant_range(&key.as_bytes()[..start + end]).1;
                     continue 'seek;
                 }
                 if name.first() == Some(&b'_') {
                     continue;
                 }
-                if *room == 0 {
+                if *budget == 0 {
                     return children;
                 }
-                *room -= 1;
+                *budget -= 1;
                 let mut child = NodeView::new(key, node, &self.leases);
                 if recursive && child.dir {
-                    child.nodes = self.children(key, recursive, room);
+                    child.nodes = self.children(key, recursive, budget);
                 }
                 children.push(child);
             }
@@ -246,11 +251,11 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use super::UPKEEP_VALUE_BYTES;
+    use super::MAX_ESSENTIAL_VALUE_BYTES;
     use crate::{Condition, Key, Kind, Put, Requirement, Store, Transaction};
 
     #[test]
-    fn a_short_read_is_whole_or_nothing() {
+    fn limited_get_returns_everything_or_nothing() {
         let key = |path: &str| Key::parse(path).expect("a key");
         let mut store = Store::new();
         for path in ["/a/1", "/a/2", "/a/b/3", "/a/_hidden", "/c"] {
@@ -261,28 +266,28 @@ mod tests {
         let view = store.view();
         for (path, recursive, nodes) in [("/a", true, 4), ("/a", false, 3), ("/", true, 6), ("/c", true, 0)] {
             let whole = view.get(&key(path), recursive).expect("a node");
-            let short = |most| view.get_short(&key(path), recursive, most).expect("a node");
+            let short = |limit| view.get_limited(&key(path), recursive, limit).expect("a node");
             assert_eq!(short(nodes), Some(whole), "{path}");
             if nodes > 0 {
                 assert_eq!(short(nodes - 1), None, "{path}");
             }
         }
-        assert!(view.get_short(&key("/d"), true, 0).is_err());
+        assert!(view.get_limited(&key("/d"), true, 0).is_err());
     }
 
     #[test]
-    fn upkeep_is_what_keeps_alive_or_removes() {
+    fn renewals_and_deletes_are_essential() {
         let key = |path: &str| Key::parse(path).expect("a key");
         let file = |path, value: &[u8]| Put::file(key(path), value.to_vec());
         let lease = Some(key("/lease"));
-        let hanging = |path| Put {
+        let attached = |path| Put {
             lease: lease.clone(),
             ..file(path, b"1")
         };
         let mut store = Store::new();
         let both = vec![
             Kind::Set(file("/lease", b"1").with_ttl(9)),
-            Kind::Set(hanging("/on")),
+            Kind::Set(attached("/on")),
         ];
         let transaction = |writes| {
             Kind::Transaction(Transaction {
@@ -309,14 +314,14 @@ mod tests {
             ..file("/lease", b"").with_ttl(9)
         });
         let view = store.view();
-        for (kind, is_upkeep) in [
+        for (kind, is_essential) in [
             (refresh, true),
             (renewal.clone(), true),
             (delete.clone(), true),
-            (Kind::Set(hanging("/on")), true),
-            (Kind::Set(hanging("/new")), false),
+            (Kind::Set(attached("/on")), true),
+            (Kind::Set(attached("/new")), false),
             (
-                Kind::Set(file("/lease", &[0; UPKEEP_VALUE_BYTES + 1]).with_ttl(9)),
+                Kind::Set(file("/lease", &[0; MAX_ESSENTIAL_VALUE_BYTES + 1]).with_ttl(9)),
                 false,
             ),
             (Kind::Set(file("/lease", b"1")), false),
@@ -326,7 +331,7 @@ mod tests {
             (transaction(vec![renewal, fresh.clone()]), false),
             (fresh, false),
         ] {
-            assert_eq!(view.is_upkeep(&kind), is_upkeep, "{kind:?}");
+            assert_eq!(view.is_essential(&kind), is_essential, "{kind:?}");
         }
     }
 }

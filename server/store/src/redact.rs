@@ -7,7 +7,7 @@ use crate::key::{Key, Value};
 use crate::tree::Node;
 
 fn is_within(event: &Event, directory: &Key) -> bool {
-    event.node.key == *directory || directory.is_above(&event.node.key)
+    event.node.key == *directory || directory.is_ancestor_of(&event.node.key)
 }
 
 impl Store {
@@ -51,8 +51,8 @@ impl Store {
     /// Removes a directory without an event.
     pub fn erase(&mut self, directory: &Key) {
         for (key, _) in self.tree.clone().descendants(directory.as_bytes()) {
-            self.take_node(key);
+            self.remove_node(key);
         }
-        self.take_node(directory);
+        self.remove_node(directory);
     }
 }

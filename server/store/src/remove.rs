@@ -12,10 +12,10 @@ impl Store {
         let node = self.existing(key)?;
         if node.is_dir() && !recursive {
             if !dir {
-                return self.refuse(code::NOT_A_FILE, key);
+                return self.reject(code::NOT_A_FILE, key);
             }
             if self.tree.descendants(key.as_bytes()).next().is_some() {
-                return self.refuse(code::DIRECTORY_NOT_EMPTY, key);
+                return self.reject(code::DIRECTORY_NOT_EMPTY, key);
             }
         }
         let mut applied = Applied::default();
@@ -30,11 +30,11 @@ impl Store {
     ) -> Result<Applied, StoreError> {
         if key.is_root() {
             // This one refusal of etcd names no key.
-            return self.refuse(code::NOT_A_FILE, "");
+            return self.reject(code::NOT_A_FILE, "");
         }
         let node = self.existing(key)?;
         let Some(value) = &node.value else {
-            return self.refuse(code::NOT_A_FILE, key);
+            return self.reject(code::NOT_A_FILE, key);
         };
         self.compare(condition, value, node.modified)?;
         let mut applied = Applied::default();
@@ -44,8 +44,8 @@ impl Store {
 
     /// What hangs on a lease that is gone; else what is due by its own time, soonest first.
     fn due(&self) -> Option<Key> {
-        let hanging = self.leases.due().cloned();
-        hanging.or_else(|| self.deadlines.due(self.cluster_ms))
+        let attached = self.leases.due().cloned();
+        attached.or_else(|| self.deadlines.due(self.cluster_ms))
     }
 
     /// Removes what is due, in the order of time; a lease takes with it what hangs there.
@@ -68,16 +68,16 @@ impl Store {
     /// Removes a node with all below it, in one event.
     fn remove(&mut self, action: Action, key: &Key, node: &Node, applied: &mut Applied) {
         let index = self.index + 1;
-        let prev = Some(self.shown(key, node));
+        let prev = Some(self.event_node(key, node));
         if node.is_dir() && self.tree.descendants(key.as_bytes()).next().is_some() {
             applied.removals.push((index, self.tree.clone()));
             self.tree.remove_descendants(key, |key, node| {
                 self.deadlines.cancel(node.deadline, key);
-                self.leases.moved(key, node.lease, None);
+                self.leases.reattach(key, node.lease, None);
             });
-            self.leases.end_below(key, self.cluster_ms);
+            self.leases.revoke_below(key, self.cluster_ms);
         }
-        self.take_node(key);
+        self.remove_node(key);
         let event = Event {
             action,
             index,

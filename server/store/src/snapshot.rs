@@ -81,7 +81,7 @@ pub enum SnapshotError {
     Leases,
     /// Keys or leases of v3 that no state can contain.
     #[error("snapshot of v3 is not valid")]
-    V3(#[from] berth_mvcc::Invalid),
+    V3(#[from] berth_mvcc::InvalidKeyspace),
     /// An event that does not belong where it stands.
     #[error("snapshot event {index} is not valid")]
     Event {
@@ -110,7 +110,7 @@ const FLAG_VALUE: u8 = 2;
 const FLAG_DEADLINE: u8 = 4;
 const FLAG_REFRESH: u8 = 1;
 const FLAG_PREV: u8 = 2;
-const FLAG_THERE: u8 = 1;
+const FLAG_HAS_KEY: u8 = 1;
 
 impl Store {
     /// The chunks of this state: sequence numbers from 0 as eight bytes, highest first, with at most [`CHUNK_BYTES`] each.
@@ -138,7 +138,7 @@ pub struct Chunks {
 enum Part {
     Header,
     Auth,
-    V3(v3::Records),
+    V3(v3::RecordCursor),
     LeasesAfter(u64),
     NodesAfter(Key),
     SlotsFrom(usize),
@@ -171,7 +171,7 @@ impl Chunks {
             // All at once: their size is bounded.
             Part::Auth => {
                 auth_records(store).for_each(|record| records.push(&record));
-                Part::V3(v3::Records::Header)
+                Part::V3(v3::RecordCursor::Header)
             }
             Part::V3(_) if !store.has_v3() => Part::LeasesAfter(0),
             Part::V3(v3) => v3.fill(store, records).map_or(Part::LeasesAfter(0), Part::V3),
@@ -201,7 +201,7 @@ impl Chunks {
             }
             Part::End => {
                 let hash = records.hash();
-                records.write(TAG_END, |out| out.number(hash));
+                records.write(TAG_END, |out| out.varint(hash));
                 Part::Done
             }
             Part::Done => Part::Done,
@@ -211,9 +211,9 @@ impl Chunks {
 
 fn auth_records(store: &Store) -> impl Iterator<Item = Vec<u8>> {
     let auth = &store.auth;
-    let switch = (!auth.is_untouched()).then(|| auth_record(auth));
+    let enabled = (!auth.is_untouched()).then(|| auth_record(auth));
     let roles = auth.stored_roles().map(|role| role_record(role));
-    switch
+    enabled
         .into_iter()
         .chain(auth.users().map(user_record))
         .chain(roles)
@@ -224,14 +224,14 @@ fn header_record(store: &Store) -> Vec<u8> {
     out.byte(TAG_HEADER);
     let auth = u64::from(!store.auth.is_untouched()) * WITH_AUTH;
     let leases = u64::from(!store.leases.is_empty()) * WITH_LEASES;
-    out.number(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * WITH_V3);
-    out.number(store.index);
-    out.number(store.cluster_ms);
-    out.number(store.tree.len() as u64);
-    out.number(store.tree.hash());
-    out.number(store.history.hash());
+    out.varint(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * WITH_V3);
+    out.varint(store.index);
+    out.varint(store.cluster_ms);
+    out.varint(store.tree.len() as u64);
+    out.varint(store.tree.hash());
+    out.varint(store.history.hash());
     for number in store.stats.numbers() {
-        out.number(number);
+        out.varint(number);
     }
     out.finish()
 }
@@ -239,31 +239,31 @@ fn header_record(store: &Store) -> Vec<u8> {
 fn lease_record(number: LeaseNumber, lease: &Lease) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_LEASE);
-    out.number(number.get());
-    out.byte(u8::from(lease.key.is_some()) * FLAG_THERE);
+    out.varint(number.get());
+    out.byte(u8::from(lease.key.is_some()) * FLAG_HAS_KEY);
     match &lease.key {
         Some(key) => out.bytes(key.as_bytes()),
-        None => out.number(lease.deadline.unwrap_or(0)),
+        None => out.varint(lease.deadline.unwrap_or(0)),
     }
     out.finish()
 }
 
 /// When a lease ends is told by the node of its key.
 fn read_lease(from: &mut Reader<'_>) -> Result<(u64, Lease), CodecError> {
-    let number = from.number()?;
+    let number = from.varint()?;
     let (mut key, mut deadline) = (None, None);
-    if from.flags(FLAG_THERE)? == FLAG_THERE {
+    if from.flags(FLAG_HAS_KEY)? == FLAG_HAS_KEY {
         key = Some(from.key()?);
     } else {
-        deadline = Some(from.number()?);
+        deadline = Some(from.varint()?);
     }
     Ok((number, Lease { key, deadline }))
 }
 
 fn write_stored_node(out: &mut Writer, key: &Key, node: &Node, has_leases: bool) {
-    write_node(out, &EventNode::of(key, node));
+    write_node(out, &EventNode::from_node(key, node));
     if has_leases {
-        out.number(node.lease.map_or(0, LeaseNumber::get));
+        out.varint(node.lease.map_or(0, LeaseNumber::get));
     }
 }
 
@@ -275,8 +275,8 @@ fn slot_record(event: Option<&Event>) -> Vec<u8> {
     };
     out.byte(TAG_EVENT);
     out.byte(action_tag(event.action));
-    out.number(event.index);
-    out.number(event.cluster_ms);
+    out.varint(event.index);
+    out.varint(event.cluster_ms);
     out.byte(u8::from(event.refresh) * FLAG_REFRESH + u8::from(event.prev.is_some()) * FLAG_PREV);
     write_node(&mut out, &event.node);
     if let Some(prev) = &event.prev {
@@ -292,10 +292,10 @@ fn write_node(out: &mut Writer, node: &EventNode) {
             + u8::from(node.value.is_some()) * FLAG_VALUE
             + u8::from(node.deadline.is_some()) * FLAG_DEADLINE,
     );
-    out.number(node.modified);
-    out.number(node.created);
+    out.varint(node.modified);
+    out.varint(node.created);
     if let Some(deadline) = node.deadline {
-        out.number(deadline);
+        out.varint(deadline);
     }
     if let Some(value) = &node.value {
         out.bytes(value);
@@ -305,10 +305,10 @@ fn write_node(out: &mut Writer, node: &EventNode) {
 fn read_node(from: &mut Reader<'_>) -> Result<EventNode, CodecError> {
     let key = from.key()?;
     let flags = from.flags(FLAG_DIR | FLAG_VALUE | FLAG_DEADLINE)?;
-    let modified = from.number()?;
-    let created = from.number()?;
+    let modified = from.varint()?;
+    let created = from.varint()?;
     let deadline = if flags & FLAG_DEADLINE != 0 {
-        Some(from.number()?)
+        Some(from.varint()?)
     } else {
         None
     };
@@ -329,8 +329,8 @@ fn read_node(from: &mut Reader<'_>) -> Result<EventNode, CodecError> {
 
 fn read_event(from: &mut Reader<'_>) -> Result<Event, CodecError> {
     let action = read_action(from.byte()?)?;
-    let index = from.number()?;
-    let cluster_ms = from.number()?;
+    let index = from.varint()?;
+    let cluster_ms = from.varint()?;
     let flags = from.flags(FLAG_REFRESH | FLAG_PREV)?;
     let node = read_node(from)?;
     let prev = if flags & FLAG_PREV != 0 {
@@ -378,7 +378,7 @@ fn read_action(tag: u8) -> Result<Action, CodecError> {
 pub struct Restorer {
     store: Store,
     header: Option<Header>,
-    v3: v3::Restoring,
+    v3: v3::KeyspaceRestorer,
     slots: VecDeque<Option<Arc<Event>>>,
     bytes: Vec<u8>,
     sequence: u64,
@@ -451,14 +451,14 @@ impl Restorer {
         let tag = from.byte()?;
         match (tag, &self.header) {
             _ if self.ended => return Err(SnapshotError::Order { tag }),
-            (TAG_HEADER, None) => self.take_header(&mut from)?,
+            (TAG_HEADER, None) => self.restore_header(&mut from)?,
             (TAG_AUTH | TAG_USER | TAG_ROLE, Some(header))
                 if header.has_auth && self.store.tree.len() == 0 =>
             {
-                self.take_auth(tag, &mut from)?;
+                self.restore_auth(tag, &mut from)?;
             }
             (_, Some(header)) if header.has_v3 && v3::is_record(tag) => {
-                self.v3.take(tag, &mut from, &mut self.store)?;
+                self.v3.restore_record(tag, &mut from, &mut self.store)?;
             }
             (TAG_LEASE, Some(header)) if header.has_leases && self.store.tree.len() == 0 => {
                 let (number, lease) = read_lease(&mut from)?;
@@ -469,15 +469,15 @@ impl Restorer {
             }
             (TAG_NODE, Some(header)) if self.slots.is_empty() => {
                 let has_leases = header.has_leases;
-                let shown = read_node(&mut from)?;
-                let lease = if has_leases { from.number()? } else { 0 };
-                self.take_node(shown, LeaseNumber::new(lease))?;
+                let decoded = read_node(&mut from)?;
+                let lease = if has_leases { from.varint()? } else { 0 };
+                self.restore_node(decoded, LeaseNumber::new(lease))?;
             }
-            (TAG_EVENT, Some(_)) => self.take_slot(Some(read_event(&mut from)?))?,
-            (TAG_NO_EVENT, Some(_)) => self.take_slot(None)?,
+            (TAG_EVENT, Some(_)) => self.restore_slot(Some(read_event(&mut from)?))?,
+            (TAG_NO_EVENT, Some(_)) => self.restore_slot(None)?,
             (TAG_END, Some(header)) => {
                 self.v3.finish(&mut self.store)?;
-                self.check_end(header, from.number()?)?;
+                self.check_end(header, from.varint()?)?;
                 self.ended = true;
             }
             _ => return Err(SnapshotError::Order { tag }),
@@ -487,23 +487,23 @@ impl Restorer {
         Ok(())
     }
 
-    fn take_header(&mut self, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        let version = from.number()?;
+    fn restore_header(&mut self, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        let version = from.varint()?;
         let parts = version.wrapping_sub(SNAPSHOT_VERSION);
         if parts & !(WITH_AUTH | WITH_LEASES | WITH_V3) != 0 {
             return Err(CodecError::Version { version }.into());
         }
-        self.store.index = from.number()?;
+        self.store.index = from.varint()?;
         if self.store.index > MAX_INDEX {
             return Err(SnapshotError::Header);
         }
-        self.store.cluster_ms = from.number()?;
-        let nodes = from.number()?;
-        let tree_hash = from.number()?;
-        let history_hash = from.number()?;
+        self.store.cluster_ms = from.varint()?;
+        let nodes = from.varint()?;
+        let tree_hash = from.varint()?;
+        let history_hash = from.varint()?;
         let mut numbers = [0; 13];
         for number in &mut numbers {
-            *number = from.number()?;
+            *number = from.varint()?;
         }
         self.store.stats = Stats::from_numbers(numbers);
         let slots = usize::try_from(self.store.index)
@@ -521,29 +521,30 @@ impl Restorer {
         Ok(())
     }
 
-    fn take_auth(&mut self, tag: u8, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn restore_auth(&mut self, tag: u8, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
         let auth = &mut self.store.auth;
-        let taken = match tag {
+        let valid = match tag {
             TAG_AUTH if auth.is_untouched() => {
-                auth.restore_switch(read_auth(from)?);
+                auth.restore_enabled(read_auth(from)?);
                 true
             }
             TAG_USER => auth.restore_user(read_user(from)?),
             TAG_ROLE => auth.restore_role(read_role(from)?),
             _ => false,
         };
-        if taken { Ok(()) } else { Err(SnapshotError::Auth) }
+        if valid { Ok(()) } else { Err(SnapshotError::Auth) }
     }
 
-    fn take_node(&mut self, shown: EventNode, lease: Option<LeaseNumber>) -> Result<(), SnapshotError> {
-        let whole = shown.dir == shown.value.is_none();
-        let numbered = shown.created <= shown.modified && shown.modified <= self.store.index;
-        let length = shown.key.as_bytes().len();
-        let placed =
-            matches!(self.store.tree.locate(&shown.key), Lookup::Missing { first } if first == length);
-        let hangs = lease.is_none_or(|number| shown.deadline.is_none() && self.store.leases.has(number));
-        if !(whole && numbered && placed && hangs) {
-            return Err(SnapshotError::Node { key: shown.key });
+    fn restore_node(&mut self, decoded: EventNode, lease: Option<LeaseNumber>) -> Result<(), SnapshotError> {
+        let type_ok = decoded.dir == decoded.value.is_none();
+        let indexes_ok = decoded.created <= decoded.modified && decoded.modified <= self.store.index;
+        let length = decoded.key.as_bytes().len();
+        let parent_ok =
+            matches!(self.store.tree.locate(&decoded.key), Lookup::Missing { first } if first == length);
+        let lease_ok =
+            lease.is_none_or(|number| decoded.deadline.is_none() && self.store.leases.contains(number));
+        if !(type_ok && indexes_ok && parent_ok && lease_ok) {
+            return Err(SnapshotError::Node { key: decoded.key });
         }
         let EventNode {
             key,
@@ -552,7 +553,7 @@ impl Restorer {
             deadline,
             modified,
             created,
-        } = shown;
+        } = decoded;
         self.store.put_node(
             &key,
             Node {
@@ -566,7 +567,7 @@ impl Restorer {
         Ok(())
     }
 
-    fn take_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
+    fn restore_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
         let slots = self.header.as_ref().map_or(0, |header| header.slots);
         let left = slots.saturating_sub(self.slots.len());
         // With one slot left this is the newest index.
@@ -588,7 +589,7 @@ impl Restorer {
         if header.has_auth == self.store.auth.is_untouched() {
             return Err(SnapshotError::Auth);
         }
-        if header.has_leases == self.store.leases.is_empty() || !self.store.leases_hold() {
+        if header.has_leases == self.store.leases.is_empty() || !self.store.leases_are_consistent() {
             return Err(SnapshotError::Leases);
         }
         if hash != self.hash || self.store.tree.hash() != header.tree_hash {
@@ -601,7 +602,7 @@ impl Restorer {
 /// The record at a place and where the next begins; none if it is not complete yet.
 fn next_record(bytes: &[u8], at: usize) -> Result<Option<(&[u8], usize)>, SnapshotError> {
     let mut from = Reader::new(&bytes[at..]);
-    let length = match from.number() {
+    let length = match from.varint() {
         Ok(length) => usize::try_from(length).unwrap_or(usize::MAX),
         Err(CodecError::Truncated) => return Ok(None),
         Err(error) => return Err(error.into()),
@@ -613,7 +614,7 @@ fn next_record(bytes: &[u8], at: usize) -> Result<Option<(&[u8], usize)>, Snapsh
         }
         .into());
     }
-    let start = bytes.len() - from.left();
+    let start = bytes.len() - from.remaining();
     Ok(bytes
         .get(start..start + length)
         .map(|record| (record, start + length)))

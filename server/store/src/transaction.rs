@@ -2,7 +2,7 @@
 
 use crate::apply::{Applied, Store};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::command::{Condition, Kind, read_condition, read_write, write_condition, write_kind};
+use crate::command::{Condition, Kind, read_condition, read_key_write, write_condition, write_kind};
 use crate::error::{StoreError, code};
 use crate::key::{Key, Value};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl Store {
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Result<Applied, StoreError> {
         for requirement in &transaction.conditions {
             self.require(requirement)
-                .map_err(|error| naming(&requirement.key, error))?;
+                .map_err(|error| with_key(&requirement.key, error))?;
         }
         // The history is long and not needed for the writes: without it a copy of the state is cheap.
         let history = std::mem::take(&mut self.history);
@@ -54,7 +54,7 @@ impl Store {
                         ..error
                     };
                     return Err(match kind.key() {
-                        Some(key) => naming(key, error),
+                        Some(key) => with_key(key, error),
                         None => error,
                     });
                 }
@@ -75,7 +75,7 @@ impl Store {
         } = requirement;
         if *exists == Some(false) {
             return if self.tree.contains(key) {
-                self.refuse(code::KEY_EXISTS, key)
+                self.reject(code::KEY_EXISTS, key)
             } else {
                 Ok(())
             };
@@ -86,18 +86,18 @@ impl Store {
         let node = self.existing(key)?;
         match &node.value {
             Some(value) => self.compare(condition, value, node.modified),
-            None if condition.prev_value.is_some() => self.refuse(code::NOT_A_FILE, key),
+            None if condition.prev_value.is_some() => self.reject(code::NOT_A_FILE, key),
             None => self.compare(condition, &Value::default(), node.modified),
         }
     }
 }
 
 /// The error with the key that it is about in its cause: alone that would not tell which of several it was.
-fn naming(key: &Key, error: StoreError) -> StoreError {
+fn with_key(key: &Key, error: StoreError) -> StoreError {
     let key = key.to_string();
-    let names_only = error.code != code::NOT_A_DIRECTORY && key.starts_with(&error.cause);
+    let cause_is_key = error.code != code::NOT_A_DIRECTORY && key.starts_with(&error.cause);
     StoreError {
-        cause: if names_only {
+        cause: if cause_is_key {
             key
         } else {
             format!("{key}: {}", error.cause)
@@ -110,7 +110,7 @@ const FLAG_EXISTS: u8 = 1;
 const FLAG_ABSENT: u8 = 2;
 
 pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
-    out.number(transaction.conditions.len() as u64);
+    out.varint(transaction.conditions.len() as u64);
     for requirement in &transaction.conditions {
         out.bytes(requirement.key.as_bytes());
         out.byte(match requirement.exists {
@@ -120,7 +120,7 @@ pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
         });
         write_condition(out, &requirement.condition);
     }
-    out.number(transaction.writes.len() as u64);
+    out.varint(transaction.writes.len() as u64);
     for kind in &transaction.writes {
         write_kind(out, kind);
     }
@@ -129,7 +129,7 @@ pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
 /// Memory is taken as the parts come: their number alone proves nothing.
 pub(crate) fn read_transaction(from: &mut Reader<'_>) -> Result<Transaction, CodecError> {
     let mut transaction = Transaction::default();
-    for _ in 0..from.number()? {
+    for _ in 0..from.varint()? {
         transaction.conditions.push(Requirement {
             key: from.key()?,
             exists: match from.byte()? {
@@ -141,9 +141,9 @@ pub(crate) fn read_transaction(from: &mut Reader<'_>) -> Result<Transaction, Cod
             condition: read_condition(from)?,
         });
     }
-    for _ in 0..from.number()? {
+    for _ in 0..from.varint()? {
         let tag = from.byte()?;
-        transaction.writes.push(read_write(from, tag)?);
+        transaction.writes.push(read_key_write(from, tag)?);
     }
     Ok(transaction)
 }

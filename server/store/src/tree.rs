@@ -3,7 +3,7 @@
 //! Invariant: every proper prefix of a key in the map, but the root, is in the map as a directory.
 
 use crate::digest::{mix, mix_bytes, mix_optional};
-use crate::key::{Key, Value, below};
+use crate::key::{Key, Value, descendant_range};
 use crate::lease::LeaseNumber;
 use crate::pages::Pages;
 use std::fmt;
@@ -27,7 +27,7 @@ impl Node {
     }
 
     /// Whether it ends some time.
-    pub(crate) fn is_timed(&self) -> bool {
+    pub(crate) fn can_expire(&self) -> bool {
         self.deadline.is_some() || self.lease.is_some()
     }
 
@@ -75,7 +75,7 @@ impl Tree {
             match self.nodes.get(&key.as_bytes()[..end]) {
                 Some(node) if node.is_dir() => {
                     return Lookup::Missing {
-                        first: key.next_end(end),
+                        first: key.next_component_end(end),
                     };
                 }
                 Some(_) => return Lookup::Blocked { file: end },
@@ -83,7 +83,7 @@ impl Tree {
             }
         }
         Lookup::Missing {
-            first: key.next_end(0),
+            first: key.next_component_end(0),
         }
     }
 
@@ -119,9 +119,9 @@ impl Tree {
 
     /// Removes everything strictly below a key, and shows those nodes to `timed` that have a deadline or hang on a lease. Only they
     /// cost a step each.
-    pub(crate) fn remove_descendants(&mut self, key: &Key, timed: impl FnMut(&Key, &Node)) {
-        let (from, to) = below(key.as_bytes());
-        self.nodes.remove_between(&from, &to, timed);
+    pub(crate) fn remove_descendants(&mut self, key: &Key, on_expiring: impl FnMut(&Key, &Node)) {
+        let (from, to) = descendant_range(key.as_bytes());
+        self.nodes.remove_between(&from, &to, on_expiring);
     }
 
     /// Everything strictly below a key, in the order of bytes.
@@ -129,7 +129,7 @@ impl Tree {
         &'a self,
         key: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
-        let (from, to) = below(key);
+        let (from, to) = descendant_range(key);
         self.between(&from, &to)
     }
 
@@ -145,8 +145,8 @@ impl Tree {
             .take_while(move |(key, _)| *key.as_bytes() < *to)
     }
 
-    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
-        self.nodes.into_pieces()
+    pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
+        self.nodes.into_chunks()
     }
 
     /// The nodes after a key, in the order of bytes.

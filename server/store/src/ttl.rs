@@ -19,7 +19,7 @@ impl Deadlines {
         }
     }
 
-    pub(crate) fn soonest(&self) -> Option<u64> {
+    pub(crate) fn earliest(&self) -> Option<u64> {
         self.0.get_min().map(|(deadline, _)| *deadline)
     }
 

@@ -6,14 +6,14 @@ mod codec;
 mod snapshot;
 
 pub(crate) use codec::{read_command, write_command};
-pub(crate) use snapshot::{Records, Restoring, is_record};
+pub(crate) use snapshot::{KeyspaceRestorer, RecordCursor, is_record};
 
 use crate::apply::{Applied, Store};
 use crate::auth::{Caller, UserChange};
 use crate::command::{LIMITS_LEVEL, V3_LEVEL};
 use berth_etcd3::kv::{Operation, TxnRequest};
 use berth_etcd3::{Error, Message as _};
-use berth_mvcc::{Keyspace, Outcome};
+use berth_mvcc::{Keyspace, TxnOutcome};
 use imbl::OrdSet;
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ pub enum V3Write {
     /// Ends leases whose time is over, each named by its id and its serial.
     Expire(Vec<(i64, u64)>),
     /// The member with this id is about to be added, and gets no vote before a client promotes it.
-    HoldLearner(u64),
+    MarkManualLearner(u64),
     /// Changes users and roles.
     Users(UserChange),
 }
@@ -82,14 +82,14 @@ pub struct V3Applied {
     /// The revision afterwards.
     pub revision: i64,
     /// Why it was refused; else what a transaction did, or nothing for the other commands.
-    pub outcome: Result<Option<Outcome>, Error>,
+    pub outcome: Result<Option<TxnOutcome>, Error>,
 }
 
 /// What the state holds for v3 beside its part of users and roles.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct V3State {
     pub(crate) keyspace: Arc<Keyspace>,
-    pub(crate) held_learners: OrdSet<u64>,
+    pub(crate) manual_learners: OrdSet<u64>,
     pub(crate) token_key: Option<TokenKey>,
 }
 
@@ -152,14 +152,14 @@ impl Store {
     }
 
     /// Whether a member stays without a vote until a client promotes it.
-    pub fn holds_learner(&self, id: u64) -> bool {
-        self.v3.held_learners.contains(&id)
+    pub fn needs_manual_promotion(&self, id: u64) -> bool {
+        self.v3.manual_learners.contains(&id)
     }
 
     /// Whether a command of v3 has left a trace. A state without is stored as members of earlier versions store it.
     pub(crate) fn has_v3(&self) -> bool {
         !self.v3.keyspace.is_untouched()
-            || !self.v3.held_learners.is_empty()
+            || !self.v3.manual_learners.is_empty()
             || self.auth.revision() > 0
             || self.v3.token_key.is_some()
     }
@@ -173,12 +173,12 @@ impl Store {
         }
     }
 
-    fn write_v3(&mut self, caller: &Caller, write: &V3Write) -> Result<Option<Outcome>, Error> {
-        let rights = self.auth.rights(caller)?;
+    fn write_v3(&mut self, caller: &Caller, write: &V3Write) -> Result<Option<TxnOutcome>, Error> {
+        let permissions = self.auth.caller_permissions(caller)?;
         let keyspace = &mut self.v3.keyspace;
         match write {
             V3Write::Txn(txn) => {
-                rights.check_txn(txn, keyspace)?;
+                permissions.check_txn(txn, keyspace)?;
                 return Arc::make_mut(keyspace).txn(txn).map(Some);
             }
             V3Write::LimitedTxn {
@@ -186,35 +186,35 @@ impl Store {
                 max_steps,
                 quota,
             } => {
-                rights.check_txn(txn, keyspace)?;
+                permissions.check_txn(txn, keyspace)?;
                 keyspace.check_cost(txn, *max_steps, *quota)?;
                 return Arc::make_mut(keyspace).txn(txn).map(Some);
             }
             V3Write::SetTokenKey(key) => {
-                rights.check_root()?;
+                permissions.check_root()?;
                 self.v3.token_key.get_or_insert(*key);
             }
             V3Write::Grant { id, ttl } => Arc::make_mut(keyspace).grant(*id, *ttl)?,
             V3Write::Revoke(id) => {
-                rights.check_lease(*id, keyspace)?;
+                permissions.check_lease(*id, keyspace)?;
                 Arc::make_mut(keyspace).revoke(*id)?;
             }
             V3Write::Compact(revision) => {
-                rights.check_root()?;
+                permissions.check_root()?;
                 Arc::make_mut(keyspace).compact(*revision)?;
             }
             V3Write::Expire(leases) => {
-                rights.check_root()?;
+                permissions.check_root()?;
                 for (id, serial) in leases {
                     Arc::make_mut(keyspace).expire(*id, *serial);
                 }
             }
-            V3Write::HoldLearner(id) => {
-                rights.check_root()?;
-                self.v3.held_learners.insert(*id);
+            V3Write::MarkManualLearner(id) => {
+                permissions.check_root()?;
+                self.v3.manual_learners.insert(*id);
             }
             V3Write::Users(change) => {
-                rights.check_root()?;
+                permissions.check_root()?;
                 self.auth.change_v3(change)?;
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::apply::{Applied, Store};
 use crate::event::Event;
-use crate::key::{Key, below};
+use crate::key::{Key, descendant_range};
 use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -30,10 +30,10 @@ struct Watch {
 
 /// What became of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Registered {
+pub enum RegisterOutcome {
     /// The history has what was asked for. A stream gets all of it and stays open; any other watch gets the first
     /// event and is not open.
-    Now(Vec<Arc<Event>>),
+    FromHistory(Vec<Arc<Event>>),
     /// Open, nothing to tell yet.
     Waiting,
     /// Not open: the history does not reach back so far. See [`crate::StoreError::history_cleared`].
@@ -41,13 +41,13 @@ pub enum Registered {
         /// The oldest index that is known.
         oldest: u64,
         /// The index that was asked for.
-        asked: u64,
+        requested: u64,
     },
 }
 
 /// An event for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct WatchNotification {
     /// Whose.
     pub watch: WatchId,
     /// What happened.
@@ -82,7 +82,7 @@ impl Watches {
         stream: bool,
         since: Option<u64>,
         store: &Store,
-    ) -> Registered {
+    ) -> RegisterOutcome {
         self.unregister(id);
         let since = since.filter(|since| *since > 0).unwrap_or(store.index + 1);
         self.open(
@@ -117,10 +117,10 @@ impl Watches {
     }
 
     /// The notices that a command causes. Watches that are no streams are closed with their first.
-    pub fn hear(&mut self, applied: &Applied) -> Vec<Notice> {
-        let mut notices = Vec::new();
+    pub fn dispatch(&mut self, applied: &Applied) -> Vec<WatchNotification> {
+        let mut notifications = Vec::new();
         if self.is_empty() {
-            return notices;
+            return notifications;
         }
         for event in &applied.events {
             for watch in self.matches(event, applied.before(event.index)) {
@@ -128,104 +128,109 @@ impl Watches {
                 if last {
                     self.unregister(watch);
                 }
-                notices.push(Notice {
+                notifications.push(WatchNotification {
                     watch,
                     event: Arc::clone(event),
                     last,
                 });
             }
         }
-        notices
+        notifications
     }
 
     /// After the state was replaced by a later one (`seen` was the index before): what each open watch missed. Watches for
     /// which nothing happened are not named.
-    pub fn catch_up(&mut self, seen: u64, store: &Store) -> Vec<(WatchId, Registered)> {
+    pub fn catch_up(&mut self, previous_index: u64, store: &Store) -> Vec<(WatchId, RegisterOutcome)> {
         let mut outcomes = Vec::new();
         for id in self.by_id.keys().copied().collect::<Vec<_>>() {
             let Some(watch) = self.by_id.get(&id).cloned() else {
                 continue;
             };
             self.unregister(id);
-            let since = watch.since.max(seen + 1);
+            let since = watch.since.max(previous_index + 1);
             match self.open(id, Watch { since, ..watch }, store) {
-                Registered::Waiting => {}
-                outcome @ (Registered::Now(_) | Registered::Cleared { .. }) => outcomes.push((id, outcome)),
+                RegisterOutcome::Waiting => {}
+                outcome @ (RegisterOutcome::FromHistory(_) | RegisterOutcome::Cleared { .. }) => {
+                    outcomes.push((id, outcome))
+                }
             }
         }
         outcomes
     }
 
-    fn open(&mut self, id: WatchId, watch: Watch, store: &Store) -> Registered {
+    fn open(&mut self, id: WatchId, watch: Watch, store: &Store) -> RegisterOutcome {
         if let Some(oldest) = store
             .history
-            .oldest_if_cut()
+            .oldest_if_truncated()
             .filter(|oldest| watch.since < *oldest)
         {
-            return Registered::Cleared {
+            return RegisterOutcome::Cleared {
                 oldest,
-                asked: watch.since,
+                requested: watch.since,
             };
         }
-        let most = if watch.stream { usize::MAX } else { 1 };
+        let limit = if watch.stream { usize::MAX } else { 1 };
         let found = store
             .history
             .since(watch.since)
-            .filter(|event| watch.wants_past(event));
-        let events: Vec<Arc<Event>> = found.take(most).cloned().collect();
+            .filter(|event| watch.matches_historical(event));
+        let events: Vec<Arc<Event>> = found.take(limit).cloned().collect();
         if watch.stream || events.is_empty() {
             self.by_key.entry(watch.key.clone()).or_default().insert(id);
             self.by_id.insert(id, watch);
         }
         if events.is_empty() {
-            Registered::Waiting
+            RegisterOutcome::Waiting
         } else {
-            Registered::Now(events)
+            RegisterOutcome::FromHistory(events)
         }
     }
 
     /// Which open watches want an event, in the order of their ids. `before` are the nodes before a removal of a
     /// directory: watches on what existed below it are told too.
     fn matches(&self, event: &Event, before: Option<&Tree>) -> BTreeSet<WatchId> {
-        let mut wanted = BTreeSet::new();
+        let mut matched = BTreeSet::new();
         if event.refresh {
-            return wanted;
+            return matched;
         }
         let key = &event.node.key;
         let root = Some(1).filter(|_| !key.is_root());
         let prefixes = key.ancestor_ends().chain(root).chain([key.as_bytes().len()]);
         for end in prefixes {
             let ids = self.by_key.get(&key.as_bytes()[..end]).into_iter().flatten();
-            wanted.extend(ids.filter(|id| self.by_id.get(id).is_some_and(|watch| watch.wants(event))));
+            matched.extend(ids.filter(|id| self.by_id.get(id).is_some_and(|watch| watch.matches(event))));
         }
         if let Some(before) = before.filter(|_| event.removes_directory()) {
-            let (from, to) = below(key.as_bytes());
+            let (from, to) = descendant_range(key.as_bytes());
             let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
             for (watched, ids) in self.by_key.range::<[u8], _>(range) {
                 if before.contains(watched) {
                     let due =
                         |id: &&WatchId| self.by_id.get(id).is_some_and(|watch| event.index >= watch.since);
-                    wanted.extend(ids.iter().filter(due));
+                    matched.extend(ids.iter().filter(due));
                 }
             }
         }
-        wanted
+        matched
     }
 }
 
 impl Watch {
     /// Whether it is told of a change of its own key, or of one below it.
-    fn wants(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let key = &event.node.key;
         !event.refresh
             && event.index >= self.since
-            && (*key == self.key || self.recursive && self.key.is_above(key) && !is_hidden(&self.key, key))
+            && (*key == self.key
+                || self.recursive && self.key.is_ancestor_of(key) && !is_hidden(&self.key, key))
     }
 
     /// The same for the history, where it is not known any more what existed below a removed directory.
-    fn wants_past(&self, event: &Event) -> bool {
-        self.wants(event)
-            || event.index >= self.since && event.removes_directory() && event.node.key.is_above(&self.key)
+    fn matches_historical(&self, event: &Event) -> bool {
+        self.matches(event)
+            || event.index >= self.since
+                && event.removes_directory()
+                && event.node.key.is_ancestor_of(&self.key)
     }
 }
 
@@ -245,7 +250,7 @@ mod tests {
     use crate::Key;
 
     #[test]
-    fn hidden_is_what_comes_after_the_watched_part() {
+    fn only_components_below_the_watched_key_can_hide() {
         let hidden = |a: &str, b: &str| is_hidden(&Key::parse(a).unwrap(), &Key::parse(b).unwrap());
         assert!(hidden("/", "/_foo") && hidden("/_foo", "/_foo/_foo") && hidden("/a", "/a/b/_c/d"));
         assert!(!hidden("/_foo", "/_foo") && !hidden("/_foo", "/_foo/foo") && !hidden("/", "/a_/b_"));

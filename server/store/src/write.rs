@@ -4,7 +4,7 @@ use crate::apply::{Applied, Store};
 use crate::command::{Condition, Put};
 use crate::error::{StoreError, code};
 use crate::event::{Action, Event};
-use crate::key::{Key, Value, readable};
+use crate::key::{Key, Value, to_string_lossy};
 use crate::tree::{Lookup, Node};
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ impl Store {
     pub(crate) fn set(&mut self, put: &Put) -> Result<Applied, StoreError> {
         let key = &put.key;
         let old = match self.tree.locate(key) {
-            Lookup::Root => return self.refuse_root(),
-            Lookup::Blocked { file } => return self.refuse_blocked(key, file),
-            Lookup::Missing { first } if put.refresh => return self.refuse_missing(key, first),
+            Lookup::Root => return self.reject_root(),
+            Lookup::Blocked { file } => return self.reject_not_a_directory(key, file),
+            Lookup::Missing { first } if put.refresh => return self.reject_not_found(key, first),
             Lookup::Missing { first } => {
-                self.make_parents(key, first);
+                self.create_parents(key, first);
                 None
             }
-            Lookup::Found(node) if node.is_dir() => return self.refuse(code::NOT_A_FILE, key),
+            Lookup::Found(node) if node.is_dir() => return self.reject(code::NOT_A_FILE, key),
             Lookup::Found(node) => Some(node),
         };
         let kept = old
@@ -41,10 +41,10 @@ impl Store {
 
     fn create_at(&mut self, put: &Put, key: &Key) -> Result<Applied, StoreError> {
         match self.tree.locate(key) {
-            Lookup::Root => return self.refuse_root(),
-            Lookup::Blocked { file } => return self.refuse_blocked(key, file),
-            Lookup::Found(_) => return self.refuse(code::KEY_EXISTS, key),
-            Lookup::Missing { first } => self.make_parents(key, first),
+            Lookup::Root => return self.reject_root(),
+            Lookup::Blocked { file } => return self.reject_not_a_directory(key, file),
+            Lookup::Found(_) => return self.reject(code::KEY_EXISTS, key),
+            Lookup::Missing { first } => self.create_parents(key, first),
         }
         let node = self.new_node(put, put.value.clone(), self.index + 1);
         Ok(self.replace(Action::Create, key, node, None, false))
@@ -54,7 +54,7 @@ impl Store {
         let key = &put.key;
         let old = self.existing(key)?;
         if old.is_dir() && !put.value.is_empty() {
-            return self.refuse(code::NOT_A_FILE, key);
+            return self.reject(code::NOT_A_FILE, key);
         }
         Ok(self.change(Action::Update, put, old))
     }
@@ -66,7 +66,7 @@ impl Store {
     ) -> Result<Applied, StoreError> {
         let old = self.existing(&put.key)?;
         let Some(value) = &old.value else {
-            return self.refuse(code::NOT_A_FILE, &put.key);
+            return self.reject(code::NOT_A_FILE, &put.key);
         };
         self.compare(condition, value, old.modified)?;
         Ok(self.change(Action::CompareAndSwap, put, old))
@@ -101,8 +101,8 @@ impl Store {
             action,
             index: self.index + 1,
             cluster_ms: self.cluster_ms,
-            node: self.shown(key, &node),
-            prev: old.as_ref().map(|old| self.shown(key, old)),
+            node: self.event_node(key, &node),
+            prev: old.as_ref().map(|old| self.event_node(key, old)),
             refresh,
         };
         // The answer to an update of a directory shows the new index; the directory itself keeps its old one.
@@ -128,7 +128,7 @@ impl Store {
     }
 
     /// Makes the directories from the first missing part of a key to its parent, with the index of this write.
-    fn make_parents(&mut self, key: &Key, first: usize) {
+    fn create_parents(&mut self, key: &Key, first: usize) {
         let index = self.index + 1;
         let mut end = first;
         while end < key.as_bytes().len() {
@@ -140,17 +140,17 @@ impl Store {
                 lease: None,
             };
             self.put_node(&key.prefix(end), node);
-            end = key.next_end(end);
+            end = key.next_component_end(end);
         }
     }
 
     /// The node to change or remove.
     pub(crate) fn existing(&self, key: &Key) -> Result<Arc<Node>, StoreError> {
         match self.tree.locate(key) {
-            Lookup::Root => self.refuse_root(),
+            Lookup::Root => self.reject_root(),
             Lookup::Found(node) => Ok(node),
-            Lookup::Missing { first } => self.refuse_missing(key, first),
-            Lookup::Blocked { file } => self.refuse_blocked(key, file),
+            Lookup::Missing { first } => self.reject_not_found(key, first),
+            Lookup::Blocked { file } => self.reject_not_a_directory(key, file),
         }
     }
 
@@ -162,13 +162,13 @@ impl Store {
         modified: u64,
     ) -> Result<(), StoreError> {
         let mut differences = Vec::new();
-        if let Some(wanted) = condition
+        if let Some(expected) = condition
             .prev_value
             .as_ref()
-            .filter(|wanted| !wanted.is_empty() && *wanted != value)
+            .filter(|expected| !expected.is_empty() && *expected != value)
         {
-            let [wanted, found] = [wanted, value].map(|value| excerpt(value));
-            differences.push(format!("[{wanted} != {found}]"));
+            let [expected, found] = [expected, value].map(|value| excerpt(value));
+            differences.push(format!("[{expected} != {found}]"));
         }
         if condition.prev_index != 0 && condition.prev_index != modified {
             differences.push(format!("[{} != {modified}]", condition.prev_index));
@@ -176,15 +176,15 @@ impl Store {
         if differences.is_empty() {
             return Ok(());
         }
-        self.refuse(code::COMPARE_FAILED, differences.join(" "))
+        self.reject(code::COMPARE_FAILED, differences.join(" "))
     }
 
-    fn refuse_missing<T>(&self, key: &Key, first: usize) -> Result<T, StoreError> {
-        self.refuse(code::KEY_NOT_FOUND, key.prefix(first))
+    fn reject_not_found<T>(&self, key: &Key, first: usize) -> Result<T, StoreError> {
+        self.reject(code::KEY_NOT_FOUND, key.prefix(first))
     }
 
-    fn refuse_blocked<T>(&self, key: &Key, file: usize) -> Result<T, StoreError> {
-        self.refuse(code::NOT_A_DIRECTORY, key.prefix(file))
+    fn reject_not_a_directory<T>(&self, key: &Key, file: usize) -> Result<T, StoreError> {
+        self.reject(code::NOT_A_DIRECTORY, key.prefix(file))
     }
 }
 
@@ -192,7 +192,7 @@ impl Store {
 fn excerpt(value: &[u8]) -> String {
     const MAX_BYTES: usize = 1 << 10;
     if value.len() <= MAX_BYTES {
-        return readable(value).into_owned();
+        return to_string_lossy(value).into_owned();
     }
-    format!("{}...", readable(&value[..MAX_BYTES]))
+    format!("{}...", to_string_lossy(&value[..MAX_BYTES]))
 }

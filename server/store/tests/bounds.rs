@@ -7,7 +7,7 @@
 
 use berth_store::{
     CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, HISTORY_EVENTS, Key, Kind, MAX_COMMAND_BYTES,
-    Put, Registered, Restorer, SnapshotError, Store, WatchId, Watches, restore,
+    Put, RegisterOutcome, Restorer, SnapshotError, Store, WatchId, Watches, restore,
 };
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ fn one_tick_expires_a_bounded_number_of_nodes() {
 }
 
 #[test]
-fn a_large_state_travels_in_small_chunks() {
+fn large_state_round_trips_through_small_chunks() {
     let mut store = Store::new();
     store.apply(&Command::bump()).unwrap();
     for number in 0..3000 {
@@ -70,7 +70,7 @@ fn a_large_state_travels_in_small_chunks() {
 }
 
 #[test]
-fn chunks_must_be_whole_and_in_order() {
+fn chunks_must_be_complete_and_in_order() {
     let mut store = Store::new();
     for number in 0..1000 {
         set(&mut store, &format!("/{number}"), b"some value");
@@ -83,10 +83,10 @@ fn chunks_must_be_whole_and_in_order() {
         restore(swapped).unwrap_err(),
         SnapshotError::Sequence { expected: 1 }
     );
-    let mut doubled = chunks.clone();
-    doubled.insert(1, chunks[0].clone());
+    let mut duplicated = chunks.clone();
+    duplicated.insert(1, chunks[0].clone());
     assert_eq!(
-        restore(doubled).unwrap_err(),
+        restore(duplicated).unwrap_err(),
         SnapshotError::Sequence { expected: 1 }
     );
     for length in 0..chunks.len() {
@@ -121,7 +121,7 @@ fn unknown_versions_are_refused() {
 }
 
 #[test]
-fn watches_catch_up_when_the_state_jumps() {
+fn watches_catch_up_after_a_snapshot_install() {
     let mut store = Store::new();
     let mut watches = Watches::new();
     let open = |watches: &mut Watches, id, path, stream, since, store: &Store| {
@@ -129,29 +129,29 @@ fn watches_catch_up_when_the_state_jumps() {
     };
     assert_eq!(
         open(&mut watches, 1, "/a", false, None, &store),
-        Registered::Waiting
+        RegisterOutcome::Waiting
     );
     assert_eq!(
         open(&mut watches, 2, "/a", true, None, &store),
-        Registered::Waiting
+        RegisterOutcome::Waiting
     );
     assert_eq!(
         open(&mut watches, 3, "/b", true, None, &store),
-        Registered::Waiting
+        RegisterOutcome::Waiting
     );
     assert_eq!(
         open(&mut watches, 4, "/a", true, Some(3), &store),
-        Registered::Waiting
+        RegisterOutcome::Waiting
     );
-    let seen = store.index();
+    let previous_index = store.index();
     let [one, two] = [&b"1"[..], b"2"].map(|value| set(&mut store, "/a", value));
-    let outcomes = watches.catch_up(seen, &store);
+    let outcomes = watches.catch_up(previous_index, &store);
     let (first, both) = (vec![Arc::clone(&one)], vec![one, two]);
     assert_eq!(
         outcomes,
         [
-            (WatchId(1), Registered::Now(first)),
-            (WatchId(2), Registered::Now(both))
+            (WatchId(1), RegisterOutcome::FromHistory(first)),
+            (WatchId(2), RegisterOutcome::FromHistory(both))
         ]
     );
     assert_eq!(watches.len(), 3);
@@ -159,14 +159,20 @@ fn watches_catch_up_when_the_state_jumps() {
     let three = set(&mut store, "/a", b"3");
     let outcomes = watches.catch_up(2, &store);
     assert_eq!(outcomes.len(), 2);
-    assert_eq!(outcomes[1], (WatchId(4), Registered::Now(vec![three])));
+    assert_eq!(
+        outcomes[1],
+        (WatchId(4), RegisterOutcome::FromHistory(vec![three]))
+    );
 
-    let seen = store.index();
+    let previous_index = store.index();
     for _ in 0..=HISTORY_EVENTS {
         set(&mut store, "/c", b"");
     }
-    let outcomes = watches.catch_up(seen, &store);
-    let cleared = Registered::Cleared { oldest: 5, asked: 4 };
+    let outcomes = watches.catch_up(previous_index, &store);
+    let cleared = RegisterOutcome::Cleared {
+        oldest: 5,
+        requested: 4,
+    };
     assert_eq!(outcomes, [2, 3, 4].map(|id| (WatchId(id), cleared.clone())));
     assert!(watches.is_empty());
 }

@@ -15,7 +15,7 @@ use berth_store::{
 };
 use mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
 
-const PATH_WORDS: &[&[u8]] = &[
+const PATH_TOKENS: &[&[u8]] = &[
     b"/", b"//", b"/.", b"/..", b"/../", b"/./", b"...", b"..", b".", b"/a/b/c", b"\0", b"\xff", b"a",
 ];
 
@@ -23,12 +23,12 @@ const PATH_WORDS: &[&[u8]] = &[
 fn slow_clean(path: &[u8]) -> Vec<u8> {
     let mut text = [b"/", path, b"/"].concat();
     loop {
-        let spot = |what: &[u8]| text.windows(what.len()).position(|window| window == what);
-        if let Some(at) = spot(b"//") {
+        let find = |needle: &[u8]| text.windows(needle.len()).position(|window| window == needle);
+        if let Some(at) = find(b"//") {
             text.remove(at);
-        } else if let Some(at) = spot(b"/./") {
+        } else if let Some(at) = find(b"/./") {
             text.drain(at..at + 2);
-        } else if let Some(at) = spot(b"/../") {
+        } else if let Some(at) = find(b"/../") {
             let parent = text[..at].iter().rposition(|byte| *byte == b'/').unwrap_or(0);
             text.drain(parent..at + 3);
         } else {
@@ -42,8 +42,8 @@ fn slow_clean(path: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn keys_are_those_of_a_slow_reference() {
-    let mut inputs = Mutator::new("path", Vec::new(), PATH_WORDS, 2 * MAX_KEY_BYTES);
+fn key_parsing_matches_the_reference() {
+    let mut inputs = Mutator::new("path", Vec::new(), PATH_TOKENS, 2 * MAX_KEY_BYTES);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };
@@ -54,13 +54,13 @@ fn keys_are_those_of_a_slow_reference() {
             && !names.is_empty()
         {
             let parent = Key::parse(&key.as_bytes()[..key.as_bytes().len() - key.name().len()]).unwrap();
-            assert!(parent.is_above(&key) && !key.is_above(&parent));
+            assert!(parent.is_ancestor_of(&key) && !key.is_ancestor_of(&parent));
         }
     }
 }
 
 #[test]
-fn a_key_has_limits() {
+fn key_length_and_depth_are_limited() {
     for (bytes, fits) in [
         (MAX_KEY_BYTES - 1, true),
         (MAX_KEY_BYTES, true),
@@ -78,7 +78,7 @@ fn a_key_has_limits() {
 }
 
 #[test]
-fn the_largest_key_takes_a_child_in_order_and_comes_back() {
+fn in_order_child_of_the_largest_key_survives_a_snapshot() {
     let mut store = Store::new();
     let deep = "/a".repeat(MAX_DEPTH);
     let long = format!("/{}", "k".repeat(MAX_KEY_BYTES - 1));
@@ -92,7 +92,7 @@ fn the_largest_key_takes_a_child_in_order_and_comes_back() {
 }
 
 #[test]
-fn a_time_to_live_has_a_limit_and_no_number_overflows() {
+fn ttl_is_capped_and_deadlines_do_not_overflow() {
     let mut store = Store::new();
     for (ttl, cluster_ms, deadline) in [
         (0, 5, 5),
@@ -115,7 +115,7 @@ fn a_time_to_live_has_a_limit_and_no_number_overflows() {
 fn transaction() -> Kind {
     let key = |path: &str| Key::parse(path).unwrap();
     let file = |path: &str, value: &str| Put::file(key(path), value.as_bytes());
-    let hanging = |path, lease| {
+    let attached = |path, lease| {
         Kind::Set(Put {
             lease: Some(key(lease)),
             ..file(path, "h")
@@ -129,9 +129,9 @@ fn transaction() -> Kind {
         }],
         writes: vec![
             Kind::Set(file("/lease", "l").with_ttl(7)),
-            hanging("/hangs", "/lease"),
+            attached("/hangs", "/lease"),
             Kind::Set(file("/over", "o").with_ttl(7)),
-            hanging("/due", "/over"),
+            attached("/due", "/over"),
             Kind::Delete {
                 key: key("/over"),
                 dir: false,
@@ -200,7 +200,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn kept_commands_still_decode() {
+fn corpus_commands_still_decode() {
     for (name, bytes) in corpus("command") {
         let decoded = Command::decode(&bytes);
         if name.starts_with("bad") {
@@ -212,16 +212,16 @@ fn kept_commands_still_decode() {
 }
 
 #[test]
-fn changed_commands_are_refused_or_mean_what_they_say() {
+fn mutated_commands_are_rejected_or_apply_consistently() {
     let seeds = commands().iter().map(Command::encode).collect();
-    let words: &[&[u8]] = &[
+    let tokens: &[&[u8]] = &[
         b"/",
         b"/a",
         b"/../",
         b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
         b"\x80\x80\x00",
     ];
-    let mut inputs = Mutator::new("command", seeds, words, 1 << 10);
+    let mut inputs = Mutator::new("command", seeds, tokens, 1 << 10);
     let mut store = Store::new();
     let mut decoded = 0_u64;
     for round in 0..rounds(ROUNDS) {
@@ -265,7 +265,7 @@ fn small_state() -> Store {
     store
 }
 
-fn joined(store: &Store) -> Vec<u8> {
+fn snapshot_bytes(store: &Store) -> Vec<u8> {
     store.chunks().flat_map(|(_, chunk)| chunk).collect()
 }
 
@@ -279,19 +279,19 @@ fn read_snapshot(bytes: &[u8], chunk: usize) -> Result<Store, SnapshotError> {
 }
 
 #[test]
-fn kept_snapshots_still_read() {
+fn corpus_snapshots_still_restore() {
     for (name, bytes) in corpus("snapshot") {
         let read = read_snapshot(&bytes, CHUNK_BYTES);
         assert_eq!(read.is_err(), name.starts_with("bad"), "{name}");
         if let Ok(store) = read {
-            assert_eq!(joined(&store), bytes, "{name}");
+            assert_eq!(snapshot_bytes(&store), bytes, "{name}");
         }
     }
 }
 
 #[test]
-fn no_changed_snapshot_is_taken_for_a_state() {
-    let originals: Vec<Vec<u8>> = [Store::new(), small_state()].iter().map(joined).collect();
+fn mutated_snapshots_are_rejected() {
+    let originals: Vec<Vec<u8>> = [Store::new(), small_state()].iter().map(snapshot_bytes).collect();
     let kept = corpus("snapshot").into_iter().map(|(_, bytes)| bytes);
     let known: Vec<Vec<u8>> = originals.iter().cloned().chain(kept).collect();
     let mut inputs = Mutator::new("snapshot", originals, &[b"\x05", b"\x02\x02/a"], 2 * CHUNK_BYTES);
@@ -303,7 +303,7 @@ fn no_changed_snapshot_is_taken_for_a_state() {
         let chunk = 1 + noise.below(CHUNK_BYTES);
         if let Ok(store) = read_snapshot(&input, chunk) {
             assert!(known.contains(&input), "a snapshot that nobody wrote was taken");
-            assert_eq!(joined(&store), input);
+            assert_eq!(snapshot_bytes(&store), input);
             same += 1;
         }
     }
@@ -311,7 +311,7 @@ fn no_changed_snapshot_is_taken_for_a_state() {
 }
 
 #[test]
-fn chunks_out_of_place_are_refused() {
+fn out_of_order_chunks_are_rejected() {
     let mut store = small_state();
     let value = vec![b'x'; 5 * CHUNK_BYTES];
     store

@@ -6,8 +6,8 @@
 )]
 
 use berth_store::{
-    Applied, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, Registered, Requirement, Stats,
-    Store, StoreError, Transaction, WatchId, Watches, restore,
+    Applied, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, RegisterOutcome, Requirement,
+    Stats, Store, StoreError, Transaction, WatchId, Watches, restore,
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ fn directories() {
 }
 
 #[test]
-fn times_to_live() {
+fn ttls() {
     check(include_str!("tables/ttl.txt"));
 }
 
@@ -58,7 +58,7 @@ fn watches() {
 }
 
 #[test]
-fn the_past() {
+fn event_history() {
     check(include_str!("tables/history.txt"));
 }
 
@@ -76,8 +76,8 @@ fn check(table: &str) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        for answer in world.request(line) {
-            writeln!(actual, "    {answer}").unwrap();
+        for response in world.request(line) {
+            writeln!(actual, "    {response}").unwrap();
         }
     }
     assert!(actual == table, "the answers are:\n{actual}");
@@ -95,11 +95,11 @@ struct World {
 
 impl World {
     fn request(&mut self, line: &str) -> Vec<String> {
-        let mut words = line.split(' ');
-        let verb = words.next().unwrap();
-        let first = words.next().unwrap_or_default().to_owned();
-        let options: BTreeMap<&str, &str> = words
-            .map(|word| word.split_once('=').unwrap_or((word, "true")))
+        let mut tokens = line.split(' ');
+        let verb = tokens.next().unwrap();
+        let first = tokens.next().unwrap_or_default().to_owned();
+        let options: BTreeMap<&str, &str> = tokens
+            .map(|token| token.split_once('=').unwrap_or((token, "true")))
             .collect();
         let is = |name: &str| options.get(name) == Some(&"true");
         match verb {
@@ -122,7 +122,7 @@ impl World {
                 assert_eq!(self.store.digest(), digest);
             }
             "STATS" => return stats(self.store.stats()),
-            "GET" => return got(self.store.view().get(&key(&first), is("recursive"))),
+            "GET" => return render_get(self.store.view().get(&key(&first), is("recursive"))),
             "WATCH" => return self.watch(&first, &options),
             "UNWATCH" => {
                 let id = self.names.iter().position(|name| *name == first).unwrap();
@@ -132,7 +132,7 @@ impl World {
             "IF" => {
                 let requirement = Requirement {
                     key: key(&first),
-                    exists: options.get("prevExist").map(|word| *word == "true"),
+                    exists: options.get("prevExist").map(|token| *token == "true"),
                     condition: condition(&options),
                 };
                 self.open.as_mut().unwrap().conditions.push(requirement);
@@ -162,26 +162,26 @@ impl World {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
         let applied = match self.store.apply(&command) {
             Ok(applied) => applied,
-            Err(error) => return vec![refused(&error)],
+            Err(error) => return vec![render_error(&error)],
         };
         assert!(several || applied.events.len() == 1);
         let mut lines: Vec<String> = applied.events.iter().map(|event| render_event(event)).collect();
-        lines.extend(self.hear(&applied));
+        lines.extend(self.render_notifications(&applied));
         lines
     }
 
-    fn hear(&mut self, applied: &Applied) -> Vec<String> {
-        let notices = self.watches.hear(applied);
-        let line = |notice: &berth_store::Notice| {
-            let name = &self.names[usize::try_from(notice.watch.0).unwrap()];
-            let end = if notice.last { ", ends" } else { "" };
+    fn render_notifications(&mut self, applied: &Applied) -> Vec<String> {
+        let notifications = self.watches.dispatch(applied);
+        let line = |notification: &berth_store::WatchNotification| {
+            let name = &self.names[usize::try_from(notification.watch.0).unwrap()];
+            let end = if notification.last { ", ends" } else { "" };
             format!(
                 "-> {name}: {} {}{end}",
-                notice.event.action.name(),
-                notice.event.node.key
+                notification.event.action.name(),
+                notification.event.node.key
             )
         };
-        notices.iter().map(line).collect()
+        notifications.iter().map(line).collect()
     }
 
     fn watch(&mut self, name: &str, options: &BTreeMap<&str, &str>) -> Vec<String> {
@@ -194,15 +194,15 @@ impl World {
             .watches
             .register(id, watched, recursive, stream, since, &self.store)
         {
-            Registered::Now(events) => events
+            RegisterOutcome::FromHistory(events) => events
                 .iter()
                 .map(|event| format!("-> {name}: {} {}", event.index, render_event(event)))
                 .collect(),
-            Registered::Waiting => vec!["waits".to_owned()],
-            Registered::Cleared { oldest, asked } => {
-                vec![refused(&StoreError::history_cleared(
+            RegisterOutcome::Waiting => vec!["waits".to_owned()],
+            RegisterOutcome::Cleared { oldest, requested } => {
+                vec![render_error(&StoreError::history_cleared(
                     oldest,
-                    asked,
+                    requested,
                     self.store.index(),
                 ))]
             }
@@ -254,7 +254,7 @@ fn kind(verb: &str, path: &str, options: &BTreeMap<&str, &str>) -> Kind {
     }
 }
 
-fn refused(error: &StoreError) -> String {
+fn render_error(error: &StoreError) -> String {
     format!(
         "{} {} ({}) index {}",
         error.code,
@@ -316,14 +316,14 @@ fn attributes(
     text
 }
 
-fn got(answer: Result<NodeView, StoreError>) -> Vec<String> {
-    match answer {
+fn render_get(response: Result<NodeView, StoreError>) -> Vec<String> {
+    match response {
         Ok(node) => {
             let mut lines = Vec::new();
             list(&node, 0, &mut lines);
             lines
         }
-        Err(error) => vec![refused(&error)],
+        Err(error) => vec![render_error(&error)],
     }
 }
 

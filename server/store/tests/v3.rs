@@ -110,7 +110,7 @@ fn commands() -> Vec<Command> {
             put("b", 2),
             V3Write::Revoke(1),
             V3Write::Expire(vec![(2, 2), (-3, 99)]),
-            V3Write::HoldLearner(u64::MAX),
+            V3Write::MarkManualLearner(u64::MAX),
         ]);
     let callers = [Caller::Cluster, Caller::Certified("root".to_owned())]
         .into_iter()
@@ -133,23 +133,23 @@ fn state() -> Store {
     store
 }
 
-fn joined(store: &Store) -> Vec<u8> {
+fn snapshot_bytes(store: &Store) -> Vec<u8> {
     store.chunks().flat_map(|(_, chunk)| chunk).collect()
 }
 
 #[test]
-fn a_member_that_restores_a_snapshot_at_any_step_goes_on_like_the_others() {
-    let (mut whole, mut restored) = (Store::new(), Store::new());
+fn restoring_a_snapshot_after_any_command_gives_the_same_state() {
+    let (mut original, mut restored) = (Store::new(), Store::new());
     for command in commands() {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
-        let before = whole.digest();
+        let before = original.digest();
         assert_eq!(
-            (apply(&mut whole, &command), apply(&mut restored, &command)),
+            (apply(&mut original, &command), apply(&mut restored, &command)),
             (Ok(()), Ok(()))
         );
         restored = restore(restored.chunks()).unwrap();
         assert!(
-            whole.digest() == restored.digest() && whole.digest() != before,
+            original.digest() == restored.digest() && original.digest() != before,
             "{command:?}"
         );
     }
@@ -165,20 +165,20 @@ fn a_member_that_restores_a_snapshot_at_any_step_goes_on_like_the_others() {
 }
 
 #[test]
-fn a_refused_command_leaves_a_state_that_older_members_read() {
+fn rejected_command_keeps_the_old_snapshot_format() {
     let mut store = Store::new();
     assert_eq!(
         apply(&mut store, &command(Caller::Anonymous, put("a", 7))),
         Err(Error::LeaseNotFound)
     );
     assert_eq!(
-        (joined(&store), store.digest()),
-        (joined(&Store::new()), Store::new().digest())
+        (snapshot_bytes(&store), store.digest()),
+        (snapshot_bytes(&Store::new()), Store::new().digest())
     );
 }
 
 #[test]
-fn a_password_that_was_changed_meanwhile_writes_nothing() {
+fn write_authenticated_with_an_old_password_is_rejected() {
     let mut store = state();
     let before = Caller::logged_in(store.auth().user("root").unwrap());
     let (name, hash) = ("root".to_owned(), "4".to_owned());
@@ -197,25 +197,25 @@ fn a_password_that_was_changed_meanwhile_writes_nothing() {
 }
 
 #[test]
-fn the_bytes_of_the_first_version_mean_the_same() {
-    let kept = |name| {
+fn encoding_matches_the_first_version_corpus() {
+    let recorded = |name| {
         corpus(name)
             .into_iter()
             .map(|(_, bytes)| bytes)
             .collect::<Vec<_>>()
     };
     assert_eq!(
-        kept("v3-command"),
+        recorded("v3-command"),
         commands().iter().map(Command::encode).collect::<Vec<_>>()
     );
-    assert_eq!(kept("v3-snapshot"), [joined(&state())]);
+    assert_eq!(recorded("v3-snapshot"), [snapshot_bytes(&state())]);
 }
 
 #[test]
-fn changed_commands_leave_a_state_that_can_be_stored() {
+fn state_survives_a_snapshot_after_mutated_commands() {
     let seeds = commands().iter().map(Command::encode).collect();
-    let words: &[&[u8]] = &[b"\0", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"root"];
-    let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, words, 1 << 10), state());
+    let tokens: &[&[u8]] = &[b"\0", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"root"];
+    let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, tokens, 1 << 10), state());
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };
@@ -231,8 +231,8 @@ fn changed_commands_leave_a_state_that_can_be_stored() {
 }
 
 #[test]
-fn no_changed_snapshot_is_taken_for_a_state() {
-    let original = joined(&state());
+fn mutated_snapshots_are_rejected() {
+    let original = snapshot_bytes(&state());
     let mut inputs = Mutator::new(
         "v3-snapshot",
         vec![original.clone()],
@@ -247,7 +247,7 @@ fn no_changed_snapshot_is_taken_for_a_state() {
 }
 
 #[test]
-fn the_limits_in_an_entry_decide_and_an_entry_without_them_applies_as_before() {
+fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
     let mut store = Store::new();
     let apply = |store: &mut Store, write| {
         let command = Command::decode(&command(Caller::Cluster, write).encode()).unwrap();

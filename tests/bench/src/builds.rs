@@ -5,19 +5,19 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Dockerd, Engine, Scratch, busybox_rootfs, peer_version, request_unix};
+use berth_harness::{Berth, Dockerd, Engine, Scratch, busybox_rootfs, reference_version, request_unix};
 use serde_json::Value;
 
 use crate::clients::Client;
 use crate::compose;
 use crate::containers::import;
-use crate::figures::{median, rounds, table};
+use crate::stats::{median, rounds, table};
 
 /// Measured rounds of each row, unless `BERTH_BENCH_ROUNDS` says otherwise.
 const ROUNDS: usize = 15;
 
 /// Ten steps behind `FROM`, one of each usual kind.
-const CACHED: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN echo one > one\nCOPY b c ./\nRUN echo two > two\n\
+const CACHED_DOCKERFILE: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN echo one > one\nCOPY b c ./\nRUN echo two > two\n\
                       LABEL a=b\nEXPOSE 80\nUSER 1000\nCMD [\"true\"]\n";
 
 /// What is measured, each in milliseconds.
@@ -28,18 +28,18 @@ const ROWS: [&str; 4] = [
     "a container of `true`: create, start, wait, remove",
 ];
 
-struct Side {
+struct BenchTarget {
     name: &'static str,
     client: Client,
     socket: PathBuf,
     /// The folders of the builds.
     cached: String,
-    nothing: String,
+    baseline: String,
     run: String,
 }
 
 /// A folder with a Dockerfile.
-fn folder(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
+fn context_dir(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
     let folder = scratch.join(name);
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("Dockerfile"), dockerfile)?;
@@ -49,51 +49,56 @@ fn folder(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<Str
     Ok(folder.to_string_lossy().into_owned())
 }
 
-impl Side {
+impl BenchTarget {
     fn new(name: &'static str, client: Client, socket: PathBuf, scratch: &Scratch) -> anyhow::Result<Self> {
         import(&socket, &busybox_rootfs(scratch.path()))?;
         Ok(Self {
             name,
             client,
             socket,
-            cached: folder(scratch, "cached", CACHED)?,
-            nothing: folder(scratch, "nothing", "FROM app\n")?,
-            run: folder(scratch, "run", "FROM app\nRUN true\n")?,
+            cached: context_dir(scratch, "cached", CACHED_DOCKERFILE)?,
+            baseline: context_dir(scratch, "nothing", "FROM app\n")?,
+            run: context_dir(scratch, "run", "FROM app\nRUN true\n")?,
         })
     }
 
-    fn client(&self, words: &[&str]) -> anyhow::Result<f64> {
-        self.client.time(&self.socket, words).context(self.name)
+    fn time_client(&self, args: &[&str]) -> anyhow::Result<f64> {
+        self.client.time(&self.socket, args).context(self.name)
     }
 
-    fn container(&self) -> anyhow::Result<f64> {
-        let ask = |method: &str, target: &str, body: &[u8]| {
+    fn time_container(&self) -> anyhow::Result<f64> {
+        let send = |method: &str, target: &str, body: &[u8]| {
             let json = [("Content-Type", "application/json")];
-            let answer = request_unix(&self.socket, method, target, &json, body)?;
-            ensure!(answer.status < 300, "{} {target}: {}", self.name, answer.text());
-            Ok(answer)
+            let response = request_unix(&self.socket, method, target, &json, body)?;
+            ensure!(
+                response.status < 300,
+                "{} {target}: {}",
+                self.name,
+                response.text()
+            );
+            Ok(response)
         };
-        let begun = Instant::now();
-        let made = ask(
+        let started = Instant::now();
+        let created = send(
             "POST",
             "/v1.41/containers/create",
             br#"{"Image":"app","Cmd":["true"]}"#,
         )?;
-        let made: Value = serde_json::from_slice(&made.body)?;
-        let place = format!("/v1.41/containers/{}", made["Id"].as_str().unwrap_or_default());
-        ask("POST", &format!("{place}/start"), b"")?;
-        ask("POST", &format!("{place}/wait"), b"")?;
-        ask("DELETE", &place, b"")?;
-        Ok(begun.elapsed().as_secs_f64() * 1e3)
+        let created: Value = serde_json::from_slice(&created.body)?;
+        let path = format!("/v1.41/containers/{}", created["Id"].as_str().unwrap_or_default());
+        send("POST", &format!("{path}/start"), b"")?;
+        send("POST", &format!("{path}/wait"), b"")?;
+        send("DELETE", &path, b"")?;
+        Ok(started.elapsed().as_secs_f64() * 1e3)
     }
 
     fn round(&self) -> anyhow::Result<[f64; ROWS.len()]> {
-        let nothing = self.client(&["build", "--no-cache", &self.nothing])?;
+        let baseline = self.time_client(&["build", "--no-cache", &self.baseline])?;
         Ok([
-            self.client(&["build", "-t", "built", &self.cached])?,
-            self.client(&["buildx", "version"])?,
-            self.client(&["build", "--no-cache", &self.run])? - nothing,
-            self.container()?,
+            self.time_client(&["build", "-t", "built", &self.cached])?,
+            self.time_client(&["buildx", "version"])?,
+            self.time_client(&["build", "--no-cache", &self.run])? - baseline,
+            self.time_container()?,
         ])
     }
 }
@@ -104,18 +109,18 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let client = Client::new(&scratch)?;
     println!(
         "\n# builds: medians of {rounds}, beside docker {} with its BuildKit; buildx {}, Compose {}",
-        peer_version("dockerd"),
+        reference_version("dockerd"),
         client.version(&["buildx", "version"])?,
         client.version(&["compose", "version"])?
     );
     let berth = Berth::new(crate::berth_program()?);
     let mut engine = Engine::start(&berth, &scratch, &[]);
-    let ours = Side::new("berth", client.clone(), engine.socket(), &scratch)?;
+    let ours = BenchTarget::new("berth", client.clone(), engine.socket(), &scratch)?;
     let measured = std::thread::scope(|scope| {
         // dockerd takes its thread into a network of its own.
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);
-            let theirs = Side::new("docker", client.clone(), dockerd.socket(), &scratch)?;
+            let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;
             let sockets = [ours.socket.clone(), theirs.socket.clone()];
             let measured = measure(rounds, &[ours, theirs])
                 .and_then(|()| compose::measure(&scratch, rounds, &client, sockets));
@@ -128,22 +133,22 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measured
 }
 
-fn measure(rounds: usize, sides: &[Side; 2]) -> anyhow::Result<()> {
-    let mut seen: [Vec<[f64; ROWS.len()]>; 2] = [Vec::new(), Vec::new()];
+fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
+    let mut samples: [Vec<[f64; ROWS.len()]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds {
-        for (side, seen) in sides.iter().zip(&mut seen) {
-            let times = side.round()?;
+        for (target, samples) in targets.iter().zip(&mut samples) {
+            let times = target.round()?;
             // The first one does the steps.
             if round > 0 {
-                seen.push(times);
+                samples.push(times);
             }
         }
     }
-    let rows = ROWS.iter().enumerate().map(|(at, what)| {
+    let rows = ROWS.iter().enumerate().map(|(at, label)| {
         let [ours, theirs] =
-            [&seen[0], &seen[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
+            [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
         vec![
-            (*what).to_owned(),
+            (*label).to_owned(),
             format!("{ours:.1}"),
             format!("{theirs:.1}"),
             format!("{:.2}", ours / theirs),

@@ -6,67 +6,69 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Scratch, peer_client};
+use berth_harness::{Scratch, reference_client_path};
 
 /// Where packages have the plugins.
-const PLUGINS: &str = "/usr/libexec/docker/cli-plugins";
+const PLUGIN_DIR: &str = "/usr/libexec/docker/cli-plugins";
 
 /// The client, with settings of its own.
 #[derive(Clone)]
 pub(crate) struct Client {
     program: PathBuf,
-    settings: PathBuf,
+    config_dir: PathBuf,
 }
 
 impl Client {
     pub(crate) fn new(scratch: &Scratch) -> anyhow::Result<Self> {
-        let settings = scratch.join("client");
-        let plugins = settings.join("cli-plugins");
+        let config_dir = scratch.join("client");
+        let plugins = config_dir.join("cli-plugins");
         std::fs::create_dir_all(&plugins)?;
         for name in ["docker-buildx", "docker-compose"] {
-            let program = peer_client(&format!("{PLUGINS}/{name}"));
+            let program = reference_client_path(&format!("{PLUGIN_DIR}/{name}"));
             ensure!(program.exists(), "{} is missing", program.display());
             symlink(program, plugins.join(name))?;
         }
-        let program = peer_client("/usr/bin/docker");
-        Ok(Self { program, settings })
+        let program = reference_client_path("/usr/bin/docker");
+        Ok(Self { program, config_dir })
     }
 
     /// A command line for a daemon.
-    pub(crate) fn command(&self, socket: &Path, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, socket: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command
-            .args(words)
+            .args(args)
             .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-            .env("DOCKER_CONFIG", &self.settings)
+            .env("DOCKER_CONFIG", &self.config_dir)
             .stdin(Stdio::null());
         command
     }
 
     /// Runs a command line to its end; gives its milliseconds.
-    pub(crate) fn time(&self, socket: &Path, words: &[&str]) -> anyhow::Result<f64> {
-        time(&mut self.command(socket, words))
+    pub(crate) fn time(&self, socket: &Path, args: &[&str]) -> anyhow::Result<f64> {
+        time(&mut self.command(socket, args))
     }
 
     /// The version of the client or, with its name, of a plugin.
-    pub(crate) fn version(&self, words: &[&str]) -> anyhow::Result<String> {
-        let nobody = Path::new("/nonexistent");
-        let output = self.command(nobody, words).output()?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let mut words = said.split_whitespace().map(|word| word.trim_start_matches('v'));
-        let version = words.find(|word| word.starts_with(|letter: char| letter.is_ascii_digit()));
-        let version = version.with_context(|| format!("no version in {said:?}"))?;
-        let end = version.find(|letter: char| !letter.is_ascii_digit() && letter != '.');
+    pub(crate) fn version(&self, tokens: &[&str]) -> anyhow::Result<String> {
+        let no_socket = Path::new("/nonexistent");
+        let output = self.command(no_socket, tokens).output()?;
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let mut tokens = stdout
+            .split_whitespace()
+            .map(|token| token.trim_start_matches('v'));
+        let version = tokens.find(|token| token.starts_with(|character: char| character.is_ascii_digit()));
+        let version = version.with_context(|| format!("no version in {stdout:?}"))?;
+        let end = version.find(|character: char| !character.is_ascii_digit() && character != '.');
         Ok(version[..end.unwrap_or(version.len())].to_owned())
     }
 }
 
 /// Runs a command to its end; gives its milliseconds.
 pub(crate) fn time(command: &mut Command) -> anyhow::Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let output = command.output().with_context(|| format!("{command:?}"))?;
-    let time = begun.elapsed().as_secs_f64() * 1e3;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {said}");
+    let time = started.elapsed().as_secs_f64() * 1e3;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {stderr}");
     Ok(time)
 }

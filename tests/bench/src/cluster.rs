@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, peer_version, request, request_within};
+use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, reference_version, request, request_within};
 
-use crate::figures::table;
-use crate::load::{HEAD, better, put_one, row, seconds};
+use crate::load::{TABLE_HEADER, best_of_two, put_one, row, seconds};
+use crate::stats::table;
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
@@ -17,13 +17,13 @@ const CONNECTIONS: [u32; 2] = [64, 256];
 /// How often each leader is killed.
 pub(crate) const KILLS: usize = 50;
 /// The election timeout of both sides; it is the default of both.
-const ELECTION: Duration = Duration::from_secs(1);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long one write may take before the next member is asked.
-const PATIENCE: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long writes must have gone well before the next kill.
-const CALM: Duration = Duration::from_millis(500);
+const STABLE_PERIOD: Duration = Duration::from_millis(500);
 /// When a cluster counts as dead.
-const LONGEST_GAP: Duration = Duration::from_secs(60);
+const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 
 /// The requests that are measured: method, query, what they are called, whether the leader is asked.
 const REQUESTS: [(&str, &str, &str, bool); 3] = [
@@ -36,7 +36,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# cluster: {MEMBERS} members of Berth beside {MEMBERS} of etcd {} --enable-v2=true on one machine, \
          64-byte values, {} s each, load by wrk -t1, processor time of all members",
-        peer_version("etcd"),
+        reference_version("etcd"),
         seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
@@ -47,29 +47,29 @@ pub(crate) fn run() -> anyhow::Result<()> {
             let scratch = Scratch::new();
             let etcd = EtcdCluster::start(&scratch, MEMBERS);
             let cluster = Cluster::start(&berth, &scratch, MEMBERS, &[]);
-            cluster.wait_all();
+            cluster.wait_all_healthy();
             let pick = |at: usize| if leader { at } else { (at + 1) % MEMBERS };
             let ours = cluster.client(pick(cluster.leader()));
             let theirs = etcd.client(pick(etcd.leader()));
             put_one(ours)?;
             put_one(theirs)?;
-            let before = log_figures(cluster.client(cluster.leader()))?;
-            let [mine, other] = better(
-                [(ours, &cluster.ids()), (theirs, &etcd.ids())],
+            let before = log_metrics(cluster.client(cluster.leader()))?;
+            let [mine, other] = best_of_two(
+                [(ours, &cluster.pids()), (theirs, &etcd.pids())],
                 (method, query),
                 connections,
                 scratch.path(),
             )?;
             let name = format!("{name}, {connections} connections");
             rows.push(row(&name, &mine, &other));
-            let after = log_figures(cluster.client(cluster.leader()))?;
+            let after = log_metrics(cluster.client(cluster.leader()))?;
             if method == "PUT" {
                 let per_flush = (after.0 - before.0) / (after.1 - before.1).max(1.0);
                 batches.push(vec![name, format!("{per_flush:.1}")]);
             }
         }
     }
-    table(&HEAD, &rows);
+    table(&TABLE_HEADER, &rows);
     table(
         &["entries for each flush of the leader's log", "entries"],
         &batches,
@@ -78,16 +78,16 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 /// Entries that were written to a member's log, and flushes of it.
-fn log_figures(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
+fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
     let page = request(address, "GET", "/metrics", &[], b"")?.text();
-    let figure = |name: &str| {
+    let metric = |name: &str| {
         page.lines()
             .find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
             .with_context(|| format!("no {name}"))
     };
     Ok((
-        figure("berth_log_entries_total")?,
-        figure("berth_log_fsyncs_total")?,
+        metric("berth_log_entries_total")?,
+        metric("berth_log_fsyncs_total")?,
     ))
 }
 
@@ -96,18 +96,18 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     println!(
         "# kills, beside etcd {}: the leader of {MEMBERS} members is killed {kills} times; the time without an \
          acknowledged write, election timeout {} ms",
-        peer_version("etcd"),
-        ELECTION.as_millis()
+        reference_version("etcd"),
+        ELECTION_TIMEOUT.as_millis()
     );
     let berth = Berth::new(crate::berth_program()?);
     let scratch = Scratch::new();
     let mut ours = Cluster::start(&berth, &scratch, MEMBERS, &[]);
-    ours.wait_all();
+    ours.wait_all_healthy();
     let mut gaps = Vec::new();
     for _ in 0..kills {
         let leader = ours.leader();
         let clients = ours.clients();
-        gaps.push(gap(write, &clients, leader, || ours.kill(leader))?);
+        gaps.push(measure_downtime(write, &clients, leader, || ours.kill(leader))?);
         ours.restart(leader);
         ours.wait_healthy(leader);
     }
@@ -117,19 +117,19 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     let mut their_gaps = Vec::new();
     for _ in 0..kills {
         let leader = theirs.leader();
-        their_gaps.push(gap(write, &clients, leader, || theirs.kill(leader))?);
+        their_gaps.push(measure_downtime(write, &clients, leader, || theirs.kill(leader))?);
         theirs.restart(leader);
-        calm(write, &clients, leader)?;
+        wait_until_stable(write, &clients, leader)?;
     }
-    let quantile = |gaps: &mut Vec<Duration>, share: usize| {
+    let quantile = |gaps: &mut Vec<Duration>, percent: usize| {
         gaps.sort_unstable();
-        let at = (gaps.len() * share / 100).min(gaps.len() - 1);
+        let at = (gaps.len() * percent / 100).min(gaps.len() - 1);
         gaps[at].as_millis()
     };
     let mut rows = Vec::new();
-    for (what, share) in [("median", 50), ("p99", 99), ("worst", 100)] {
-        let (mine, other) = (quantile(&mut gaps, share), quantile(&mut their_gaps, share));
-        rows.push(vec![what.to_owned(), mine.to_string(), other.to_string()]);
+    for (label, percent) in [("median", 50), ("p99", 99), ("worst", 100)] {
+        let (mine, other) = (quantile(&mut gaps, percent), quantile(&mut their_gaps, percent));
+        rows.push(vec![label.to_owned(), mine.to_string(), other.to_string()]);
     }
     table(
         &["time without a write after a kill", "Berth ms", "etcd ms"],
@@ -139,42 +139,42 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
 }
 
 /// Writes at a member, and tells whether that was acknowledged.
-type Write = fn(SocketAddr) -> bool;
+type WriteFn = fn(SocketAddr) -> bool;
 
 fn write(address: SocketAddr) -> bool {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    request_within(address, "PUT", "/v2/keys/gap", &form, b"value=1", PATIENCE)
-        .is_ok_and(|answer| answer.status < 300)
+    request_within(address, "PUT", "/v2/keys/gap", &form, b"value=1", WRITE_TIMEOUT)
+        .is_ok_and(|response| response.status < 300)
 }
 
 /// Writes at one member until that went well for a while.
-pub(crate) fn calm(write: Write, clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
-    let begun = Instant::now();
+pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
+    let started = Instant::now();
     let mut since = Instant::now();
-    while since.elapsed() < CALM {
+    while since.elapsed() < STABLE_PERIOD {
         if !write(clients[at]) {
             since = Instant::now();
         }
-        ensure!(begun.elapsed() < LONGEST_GAP, "member {at} takes no writes");
+        ensure!(started.elapsed() < MAX_DOWNTIME, "member {at} takes no writes");
     }
     Ok(())
 }
 
 /// The time from a kill to the first acknowledged write at one of the others.
-pub(crate) fn gap(
-    write: Write,
+pub(crate) fn measure_downtime(
+    write: WriteFn,
     clients: &[SocketAddr],
     leader: usize,
     kill: impl FnOnce(),
 ) -> anyhow::Result<Duration> {
-    calm(write, clients, leader)?;
+    wait_until_stable(write, clients, leader)?;
     kill();
     let killed = Instant::now();
     for at in (0..clients.len()).cycle().filter(|at| *at != leader) {
         if write(clients[at]) {
             break;
         }
-        ensure!(killed.elapsed() < LONGEST_GAP, "no write is taken");
+        ensure!(killed.elapsed() < MAX_DOWNTIME, "no write is taken");
     }
     Ok(killed.elapsed())
 }

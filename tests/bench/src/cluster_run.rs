@@ -11,16 +11,16 @@ use berth_wire::transaction::{Transaction, Write};
 use serde_json::{Value, json};
 
 use crate::containers::JSON;
-use crate::figures::{cpu_seconds, median, rounds, table, wished};
+use crate::stats::{cpu_seconds, from_env, median, rounds, table};
 
 /// Longest wait for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Hosts of the large cluster.
 const HOSTS: u8 = 100;
 /// Requests that the scheduler places.
 const REQUESTS: usize = 10_000;
 /// Seconds of idleness that are measured: each host looks at its status at least once in them.
-const IDLE: u64 = 60;
+const IDLE_SECONDS: u64 = 60;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
@@ -30,38 +30,41 @@ pub(crate) fn run() -> anyhow::Result<()> {
             &rows.into_iter().map(Vec::from).collect::<Vec<_>>(),
         );
     };
-    show(vec![decisions()?]);
-    show(runs(&berth)?);
-    show(many_hosts(&berth, wished("BERTH_BENCH_HOSTS").unwrap_or(HOSTS))?);
+    show(vec![measure_scheduler()?]);
+    show(measure_runs(&berth)?);
+    show(many_hosts(
+        &berth,
+        from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS),
+    )?);
     Ok(())
 }
 
-fn ask(socket: &Path, method: &str, target: &str, body: &Value) -> anyhow::Result<Value> {
+fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyhow::Result<Value> {
     let body = if body.is_null() {
         String::new()
     } else {
         body.to_string()
     };
-    let answer = request_unix_within(socket, method, target, &JSON, body.as_bytes(), PATIENCE)?;
-    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
-    Ok(serde_json::from_str(&answer.text()).unwrap_or_default())
+    let response = request_unix_within(socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
+    ensure!(response.status < 300, "{method} {target}: {}", response.text());
+    Ok(serde_json::from_str(&response.text()).unwrap_or_default())
 }
 
 /// Creates and starts a container; returns its id and the milliseconds that it took.
 fn run_one(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)> {
     let body =
         json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
-    let begun = Instant::now();
-    let made = ask(socket, "POST", "/containers/create", &body)?;
-    let id = made["Id"].as_str().context("an answer without an id")?;
-    ask(socket, "POST", &format!("/containers/{id}/start"), &Value::Null)?;
-    Ok((id.to_owned(), begun.elapsed().as_secs_f64() * 1e3))
+    let started = Instant::now();
+    let created = api_request(socket, "POST", "/containers/create", &body)?;
+    let id = created["Id"].as_str().context("an answer without an id")?;
+    api_request(socket, "POST", &format!("/containers/{id}/start"), &Value::Null)?;
+    Ok((id.to_owned(), started.elapsed().as_secs_f64() * 1e3))
 }
 
-fn runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
+fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     let hosts = Hosts::start(berth, 3);
     hosts.join_all();
-    let ways = [
+    let cases = [
         ("create and start at the host's own socket", "berth.sock", None),
         (
             "at the cluster's socket, on this host",
@@ -76,11 +79,11 @@ fn runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     ];
     let mut times = [const { Vec::new() }; 3];
     for _ in 0..rounds(50) {
-        for ((_, socket, constraint), times) in ways.iter().zip(&mut times) {
+        for ((_, socket, constraint), times) in cases.iter().zip(&mut times) {
             let socket = hosts.path(1, socket);
             let (id, time) = run_one(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
             times.push(time);
-            ask(
+            api_request(
                 &socket,
                 "DELETE",
                 &format!("/containers/{id}?force=1"),
@@ -88,18 +91,18 @@ fn runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
             )?;
         }
     }
-    let row = |((what, ..), times): (&(&str, _, _), _)| {
+    let row = |((label, ..), times): (&(&str, _, _), _)| {
         [
-            (*what).to_owned(),
+            (*label).to_owned(),
             "3 real".to_owned(),
             format!("{:.1} ms", median(times)),
         ]
     };
-    Ok(ways.iter().zip(times).map(row).collect())
+    Ok(cases.iter().zip(times).map(row).collect())
 }
 
 /// The scheduler alone, with a state in which each of its writes arrives.
-fn decisions() -> anyhow::Result<[String; 3]> {
+fn measure_scheduler() -> anyhow::Result<[String; 3]> {
     let mut state = State::default();
     let set = |state: &mut State, key: &str, value: &str| state.apply(key, Some(value), state.index + 1);
     let commit = |state: &mut State, transaction: &Transaction| {
@@ -145,7 +148,7 @@ fn decisions() -> anyhow::Result<[String; 3]> {
         commit(&mut state, &submit(&format!("{number:064}"), &request));
     }
     let mut scheduler = Scheduler::new(&format!("{:032}", 0), "lease");
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let transactions = scheduler.decide(&state, 0);
         if transactions.is_empty() {
@@ -155,26 +158,26 @@ fn decisions() -> anyhow::Result<[String; 3]> {
             .iter()
             .for_each(|transaction| commit(&mut state, transaction));
     }
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let placed = state
         .containers
         .values()
-        .filter(|one| one.placement.is_some())
+        .filter(|container| container.placement.is_some())
         .count();
     ensure!(placed == REQUESTS, "{placed} of {REQUESTS} requests were placed");
-    let what = "decisions a second, half with a constraint, without the store";
+    let label = "decisions a second, half with a constraint, without the store";
     Ok([
-        what.to_owned(),
+        label.to_owned(),
         format!("{HOSTS} simulated"),
         format!("{:.0}", placed as f64 / seconds),
     ])
 }
 
 /// The milliseconds of a `ps` that shows so many running containers.
-fn list(socket: &Path, count: u8) -> anyhow::Result<f64> {
-    let begun = Instant::now();
-    let rows = ask(socket, "GET", "/containers/json", &Value::Null)?;
-    let time = begun.elapsed().as_secs_f64() * 1e3;
+fn time_ps(socket: &Path, count: u8) -> anyhow::Result<f64> {
+    let started = Instant::now();
+    let rows = api_request(socket, "GET", "/containers/json", &Value::Null)?;
+    let time = started.elapsed().as_secs_f64() * 1e3;
     let rows = rows.as_array().into_iter().flatten();
     let running = rows.filter(|row| row["State"] == "running");
     ensure!(running.count() == usize::from(count), "ps lacks containers");
@@ -188,22 +191,22 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     for _ in 0..count {
         run_one(&socket, &[])?;
     }
-    let times = (0..rounds(30)).map(|_| list(&socket, count));
+    let times = (0..rounds(30)).map(|_| time_ps(&socket, count));
     let times = times.collect::<anyhow::Result<Vec<f64>>>()?;
-    let leads = |at: &u8| {
-        let answer = hosts.lan.on(*at, || {
+    let is_leader = |at: &u8| {
+        let response = hosts.lan.on_host(*at, || {
             request(([127, 0, 0, 1], 2379).into(), "GET", "/v2/stats/self", &[], &[])
         });
-        answer.is_ok_and(|answer| answer.json()["state"] == "StateLeader")
+        response.is_ok_and(|response| response.json()["state"] == "StateLeader")
     };
     // A gateway answers for a member, and the members are the oldest hosts.
-    let leader = (0..count).find(leads).context("no host leads the store")?;
+    let leader = (0..count).find(is_leader).context("no host leads the store")?;
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);
-    let seconds = wished("BERTH_BENCH_SECONDS").unwrap_or(IDLE);
-    let (begun, span) = (Instant::now(), Duration::from_secs(seconds));
-    until("the end of the idle time", span + PATIENCE, || {
-        (begun.elapsed() >= span).then_some(())
+    let seconds = from_env("BERTH_BENCH_SECONDS").unwrap_or(IDLE_SECONDS);
+    let (started, span) = (Instant::now(), Duration::from_secs(seconds));
+    until("the end of the idle time", span + REQUEST_TIMEOUT, || {
+        (started.elapsed() >= span).then_some(())
     });
     let share = |at: usize| {
         format!(
@@ -216,10 +219,10 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     let rows = [
         ("the first `ps`, after a `run` for each host", time(times[0])),
         ("`ps` again; one container on each host", time(median(times))),
-        ("`ps` after the idle time", time(list(&socket, count)?)),
+        ("`ps` after the idle time", time(time_ps(&socket, count)?)),
         (
             "`ps` at a socket that was never used, with a handshake for each host",
-            time(list(&hosts.path(count - 1, "cluster.sock"), count)?),
+            time(time_ps(&hosts.path(count - 1, "cluster.sock"), count)?),
         ),
         (
             "idle: share of a processor on the host that leads the store",
@@ -228,6 +231,6 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
         ("the same on the last host", on_last),
     ];
     Ok(rows
-        .map(|(what, figure)| [what.to_owned(), format!("{count} real"), figure])
+        .map(|(label, value)| [label.to_owned(), format!("{count} real"), value])
         .into())
 }

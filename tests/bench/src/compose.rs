@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use berth_harness::Scratch;
 
 use crate::clients::{Client, time};
-use crate::figures::{median, table};
+use crate::stats::{median, table};
 
 const SERVICES: usize = 10;
 
@@ -49,19 +49,19 @@ pub(crate) fn measure(
             Box::new(|| client.command(&dockerd, &["compose"])),
         ),
     ];
-    let mut seen = vec![Vec::new(); clients.len()];
+    let mut samples = vec![Vec::new(); clients.len()];
     for round in 0..=rounds {
-        for ((_, compose), seen) in clients.iter().zip(&mut seen) {
-            let run = |words: &[&str]| time(compose().args(words).current_dir(&project).stdin(Stdio::null()));
+        for ((_, compose), samples) in clients.iter().zip(&mut samples) {
+            let run = |args: &[&str]| time(compose().args(args).current_dir(&project).stdin(Stdio::null()));
             let up = run(&["up", "-d"])?;
             run(&["down"])?;
             // The first one warms everything up.
             if round > 0 {
-                seen.push(up);
+                samples.push(up);
             }
         }
     }
-    let times: Vec<f64> = seen.into_iter().map(median).collect();
+    let times: Vec<f64> = samples.into_iter().map(median).collect();
     let slowest = times.last().copied().unwrap_or_default();
     let rows = clients.iter().zip(&times).map(|((name, _), time)| {
         vec![

@@ -6,21 +6,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{
-    Berth, Engine, Process, Scratch, busybox_rootfs, peer, peer_version, request_unix, until,
+    Berth, Engine, Process, Scratch, busybox_rootfs, reference_command, reference_version, request_unix,
+    until,
 };
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use crate::containers_commands::Bundle;
-use crate::containers_many::Place;
-use crate::figures::{median, resident_mebibytes, table};
-use crate::{containers_flow, containers_flushes, containers_many, figures};
+use crate::containers_many::ProcessMatcher;
+use crate::stats::{median, resident_mebibytes, table};
+use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
 /// Measured rounds of each row, if no other number is wished for; the first of all is thrown away.
 const ROUNDS: usize = 50;
 
 pub(crate) fn rounds() -> usize {
-    figures::rounds(ROUNDS)
+    stats::rounds(ROUNDS)
 }
 
 /// The pause before each start when they are measured alone. One after the other, a start finds locks of the kernel taken
@@ -45,16 +46,22 @@ impl Daemon {
         self.name.starts_with("docker")
     }
 
-    fn ask(&self, method: &str, target: &str, body: &[u8], good: &[u16]) -> anyhow::Result<Value> {
-        let answer = request_unix(&self.socket, method, target, &JSON, body)?;
+    fn request(
+        &self,
+        method: &str,
+        target: &str,
+        body: &[u8],
+        expected_status: &[u16],
+    ) -> anyhow::Result<Value> {
+        let response = request_unix(&self.socket, method, target, &JSON, body)?;
         ensure!(
-            good.contains(&answer.status),
+            expected_status.contains(&response.status),
             "{} {method} {target}: {} {}",
             self.name,
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         );
-        Ok(serde_json::from_slice(&answer.body).unwrap_or(Value::Null))
+        Ok(serde_json::from_slice(&response.body).unwrap_or(Value::Null))
     }
 
     /// The milliseconds of a start.
@@ -65,44 +72,44 @@ impl Daemon {
     /// create, start, wait and remove of `true`: milliseconds of each and of all.
     fn round(&self) -> anyhow::Result<[f64; 5]> {
         let mut times = [0.0; 5];
-        let whole = Instant::now();
-        let mut mark = whole;
+        let round_start = Instant::now();
+        let mut lap_start = round_start;
         let mut lap = |at: usize| {
-            times[at] = mark.elapsed().as_secs_f64() * 1e3;
-            mark = Instant::now();
+            times[at] = lap_start.elapsed().as_secs_f64() * 1e3;
+            lap_start = Instant::now();
         };
         let body = format!(
             "{{\"Image\":\"app\",\"Cmd\":[\"true\"],\"HostConfig\":{{\"NetworkMode\":\"{}\"}}}}",
             self.network
         );
-        let made = self.ask("POST", "/v1.41/containers/create", body.as_bytes(), &[201])?;
-        let id = made["Id"].as_str().context("no id")?.to_owned();
+        let created = self.request("POST", "/v1.41/containers/create", body.as_bytes(), &[201])?;
+        let id = created["Id"].as_str().context("no id")?.to_owned();
         lap(0);
-        self.ask("POST", &format!("/v1.41/containers/{id}/start"), b"", &[204])?;
+        self.request("POST", &format!("/v1.41/containers/{id}/start"), b"", &[204])?;
         lap(1);
-        let code = self.ask("POST", &format!("/v1.41/containers/{id}/wait"), b"", &[200])?;
+        let code = self.request("POST", &format!("/v1.41/containers/{id}/wait"), b"", &[200])?;
         ensure!(code["StatusCode"] == 0, "{code}");
         lap(2);
-        self.ask("DELETE", &format!("/v1.41/containers/{id}"), b"", &[204])?;
+        self.request("DELETE", &format!("/v1.41/containers/{id}"), b"", &[204])?;
         lap(3);
-        times[4] = whole.elapsed().as_secs_f64() * 1e3;
+        times[4] = round_start.elapsed().as_secs_f64() * 1e3;
         Ok(times)
     }
 }
 
 /// Runs the rounds of all daemons in turn, so that a drift of the machine meets all alike.
-fn measured(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
-    let mut seen: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
+fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
+    let mut samples: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
     for round in 0..=rounds() {
-        for (daemon, seen) in daemons.iter().zip(&mut seen) {
+        for (daemon, samples) in daemons.iter().zip(&mut samples) {
             std::thread::park_timeout(pause);
             let times = daemon.round()?;
             if round > 0 {
-                seen.push(times);
+                samples.push(times);
             }
         }
     }
-    Ok(seen
+    Ok(samples
         .into_iter()
         .map(|all| std::array::from_fn(|at| median(all.iter().map(|times| times[at]).collect())))
         .collect())
@@ -111,19 +118,19 @@ fn measured(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>
 /// dockerd on a scratch root and socket, with the test image. Its bridge and its firewall are in a network namespace
 /// of its own, which goes with it.
 fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
-    let begin = || {
+    let start = || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let up = Command::new("ip").args(["link", "set", "lo", "up"]).status()?;
         ensure!(up.success(), "the loopback interface does not come up");
         start_dockerd(scratch, rootfs)
     };
     // Only this thread moves, and what it starts.
-    std::thread::scope(|scope| scope.spawn(begin).join().expect("it does not panic"))
+    std::thread::scope(|scope| scope.spawn(start).join().expect("it does not panic"))
 }
 
 fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
     let socket = scratch.join("docker.sock");
-    let mut command = peer("dockerd");
+    let mut command = reference_command("dockerd");
     command
         .arg(format!("--data-root={}", scratch.join("docker").display()))
         .arg(format!("--exec-root={}", scratch.join("docker-run").display()))
@@ -132,10 +139,14 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
         .args(["--userland-proxy=false", "--log-level=error"]);
     let mut process = Process::start(&mut command, &scratch.join("dockerd.log"));
     until("dockerd's answer", Duration::from_secs(60), || {
-        assert!(process.ended().is_none(), "dockerd ended:\n{}", process.output());
+        assert!(
+            process.exit_status().is_none(),
+            "dockerd ended:\n{}",
+            process.output()
+        );
         request_unix(&socket, "GET", "/_ping", &[], b"")
             .ok()
-            .filter(|answer| answer.status == 200)
+            .filter(|response| response.status == 200)
     });
     import(&socket, rootfs)?;
     Ok((process, socket))
@@ -145,14 +156,14 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
 pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
     let archive = std::fs::read(rootfs)?;
     let tar = [("Content-Type", "application/x-tar")];
-    let answer = request_unix(
+    let response = request_unix(
         socket,
         "POST",
         "/v1.41/images/create?fromSrc=-&repo=app&tag=latest",
         &tar,
         &archive,
     )?;
-    ensure!(answer.status == 200, "import: {}", answer.text());
+    ensure!(response.status == 200, "import: {}", response.text());
     Ok(())
 }
 
@@ -161,14 +172,14 @@ pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
 pub(crate) enum Part {
     All,
     /// Logs and published ports only.
-    Bytes,
+    Throughput,
 }
 
 pub(crate) fn run(part: Part) -> anyhow::Result<()> {
     println!(
         "\n# containers: create, start, wait and remove of `true` from a busybox image, medians of {}, beside docker {}",
         rounds(),
-        peer_version("dockerd")
+        reference_version("dockerd")
     );
     let scratch = Scratch::new();
     let rootfs = busybox_rootfs(scratch.path());
@@ -190,7 +201,7 @@ pub(crate) fn run(part: Part) -> anyhow::Result<()> {
     let processes = [engine.id(), docker.id()];
     let measured = match part {
         Part::All => measure(&daemons, processes, &scratch, &rootfs),
-        Part::Bytes => bytes(&daemons, processes[1]),
+        Part::Throughput => measure_throughput(&daemons, processes[1]),
     };
     docker.stop();
     engine.teardown();
@@ -210,30 +221,30 @@ fn measure(
         ("one after the other, ms", Duration::ZERO),
         ("each alone, ms", PAUSE),
     ] {
-        let medians = measured(daemons, pause)?;
+        let medians = measure_interleaved(daemons, pause)?;
         report(title, daemons, &medians, &bundle.time(pause)?);
     }
     report_memory(&[("idle, with one image", idle), ("after the rounds", both())]);
     containers_flushes::run([&daemons[0], &daemons[1]], scratch.path())?;
-    let place = |name: &str, process: u32| Place {
+    let matcher = |name: &str, process: u32| ProcessMatcher {
         path: scratch.join(name),
         process,
     };
-    let places = [place("engine", processes[0]), place("docker", processes[1])];
-    containers_many::run(daemons, &places)?;
-    bytes(daemons, processes[1])
+    let matchers = [matcher("engine", processes[0]), matcher("docker", processes[1])];
+    containers_many::run(daemons, &matchers)?;
+    measure_throughput(daemons, processes[1])
 }
 
-fn bytes(daemons: &[Daemon; 4], docker_process: u32) -> anyhow::Result<()> {
+fn measure_throughput(daemons: &[Daemon; 4], docker_process: u32) -> anyhow::Result<()> {
     let [berth, docker, bridged, docker_bridged] = daemons;
-    containers_flow::run([berth, docker], [bridged, docker_bridged], docker_process)
+    containers_throughput::run([berth, docker], [bridged, docker_bridged], docker_process)
 }
 
 /// Prints the times of daemons and of whole commands.
 fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(String, f64)]) {
     let docker = |at: usize| medians.get(at).map_or(f64::NAN, |times| times[4]);
     let (plain, bridged) = (docker(1), docker(3));
-    let ratios = |whole: f64| [whole / plain, whole / bridged].map(|ratio| format!("{ratio:.3}"));
+    let ratios = |total: f64| [total / plain, total / bridged].map(|ratio| format!("{ratio:.3}"));
     let mut rows: Vec<Vec<String>> = daemons
         .iter()
         .zip(medians)
@@ -244,14 +255,14 @@ fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(St
             row
         })
         .collect();
-    for (name, whole) in commands {
+    for (name, total) in commands {
         let mut row = vec![name.clone()];
         row.extend(std::iter::repeat_n("-".to_owned(), 4));
-        row.push(format!("{whole:.1}"));
-        row.extend(ratios(*whole));
+        row.push(format!("{total:.1}"));
+        row.extend(ratios(*total));
         rows.push(row);
     }
-    let head = [
+    let header = [
         title,
         "create",
         "start",
@@ -261,7 +272,7 @@ fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(St
         "of docker without a network",
         "of docker with a bridge",
     ];
-    table(&head, &rows);
+    table(&header, &rows);
 }
 
 fn report_memory(memory: &[(&str, [f64; 2])]) {
@@ -277,11 +288,11 @@ fn report_memory(memory: &[(&str, [f64; 2])]) {
             ]
         })
         .collect();
-    let head = [
+    let header = [
         "resident memory",
         "Berth MiB",
         "dockerd MiB (without containerd)",
         "ratio",
     ];
-    table(&head, &rows);
+    table(&header, &rows);
 }

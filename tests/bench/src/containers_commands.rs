@@ -5,17 +5,17 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use berth_harness::{Scratch, peer, peer_version};
+use berth_harness::{Scratch, reference_command, reference_version};
 use serde_json::{Value, json};
 
 use crate::containers::{Daemon, rounds};
-use crate::figures::median;
+use crate::stats::median;
 
 /// The hidden word with which the benchmark times commands in a mount namespace of its own.
-pub(crate) const INSIDE: &str = "__time";
+pub(crate) const TIME_SUBCOMMAND: &str = "__time";
 
 /// Where dockerd's containerd keeps what it hands to the runtime, below the place of its run files.
-const BUNDLES: &str = "docker-run/containerd/daemon/io.containerd.runtime.v2.task/moby";
+const BUNDLE_DIR: &str = "docker-run/containerd/daemon/io.containerd.runtime.v2.task/moby";
 
 /// A root file system and a configuration for commands that take both.
 pub(crate) struct Bundle {
@@ -38,7 +38,7 @@ impl Bundle {
             .status()?;
         ensure!(unpacked.success(), "tar failed");
         let id = docker.start(&["sleep", "1000"], "")?;
-        let config = scratch.join(BUNDLES).join(&id).join("config.json");
+        let config = scratch.join(BUNDLE_DIR).join(&id).join("config.json");
         let mut spec: Value = serde_json::from_slice(&std::fs::read(&config).context("docker's settings")?)?;
         docker.remove(&id)?;
         spec["root"] = json!({ "path": "rootfs" });
@@ -59,12 +59,12 @@ impl Bundle {
         // crun refuses a hybrid cgroup layout: the version 2 mount goes away in a mount namespace of this measurement.
         let script = "umount /sys/fs/cgroup/unified 2>/dev/null; exec \"$@\"";
         // The programs are found where this one looks for them.
-        let inside = peer(std::env::current_exe()?);
+        let inside = reference_command(std::env::current_exe()?);
         let output = Command::new("unshare")
             .args(["--mount", "sh", "-c", script, "sh"])
             .arg(inside.get_program())
             .args(inside.get_args())
-            .arg(INSIDE)
+            .arg(TIME_SUBCOMMAND)
             .args([&self.path, &self.state])
             .arg(pause.as_millis().to_string())
             .stderr(Stdio::inherit())
@@ -74,11 +74,11 @@ impl Bundle {
             "timing the commands failed: {}",
             String::from_utf8_lossy(&output.stdout)
         );
-        let seen: Value = serde_json::from_slice(&output.stdout)?;
-        let rows = seen.as_object().context("no figures")?.iter();
+        let medians: Value = serde_json::from_slice(&output.stdout)?;
+        let rows = medians.as_object().context("no figures")?.iter();
         Ok(rows
             .map(|(name, value)| {
-                let command = format!("{name} {} run", peer_version(name));
+                let command = format!("{name} {} run", reference_version(name));
                 (command, value.as_f64().unwrap_or(0.0))
             })
             .collect())
@@ -86,14 +86,14 @@ impl Bundle {
 }
 
 /// The inner half of [`Bundle::time`]: times each command and prints the medians as JSON.
-pub(crate) fn time_commands(words: &[&str]) -> anyhow::Result<()> {
-    let [bundle, state, pause] = words else {
+pub(crate) fn time_commands(args: &[&str]) -> anyhow::Result<()> {
+    let [bundle, state, pause] = args else {
         bail!("two paths and a pause expected")
     };
     let pause = Duration::from_millis(pause.parse()?);
-    let mut seen: [Vec<f64>; 2] = [Vec::new(), Vec::new()];
+    let mut samples: [Vec<f64>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds() {
-        for (program, seen) in ["crun", "runc"].iter().zip(&mut seen) {
+        for (program, samples) in ["crun", "runc"].iter().zip(&mut samples) {
             std::thread::park_timeout(pause);
             let started = Instant::now();
             let status = Command::new(program)
@@ -105,11 +105,11 @@ pub(crate) fn time_commands(words: &[&str]) -> anyhow::Result<()> {
                 .with_context(|| format!("the benchmark needs {program}"))?;
             ensure!(status.success(), "{program} failed with {status}");
             if round > 0 {
-                seen.push(started.elapsed().as_secs_f64() * 1e3);
+                samples.push(started.elapsed().as_secs_f64() * 1e3);
             }
         }
     }
-    let [crun, runc] = seen.map(median);
+    let [crun, runc] = samples.map(median);
     println!("{}", json!({ "crun": crun, "runc": runc }));
     Ok(())
 }

@@ -8,26 +8,26 @@ use std::time::Instant;
 use anyhow::Context;
 
 use crate::containers::{Daemon, rounds};
-use crate::figures::{median, table};
+use crate::stats::{median, table};
 
 /// Containers that are made at once.
-const CROWD: usize = 50;
+const CONCURRENT_CREATES: usize = 50;
 /// Bytes of a record of a container, about.
-const RECORD: usize = 5 * 1024;
+const RECORD_BYTES: usize = 5 * 1024;
 
 /// Milliseconds of one write and flush each, to a file whose room is there.
-fn flush(folder: &Path) -> anyhow::Result<f64> {
-    let path = folder.join("flushed");
+fn flush(directory: &Path) -> anyhow::Result<f64> {
+    let path = directory.join("flushed");
     let file = File::create(&path)?;
-    let record = vec![b'x'; RECORD];
-    file.write_all_at(&vec![0; RECORD * rounds()], 0)?;
+    let record = vec![b'x'; RECORD_BYTES];
+    file.write_all_at(&vec![0; RECORD_BYTES * rounds()], 0)?;
     file.sync_all()?;
     let mut times = Vec::new();
     for round in 0..rounds() {
-        let begun = Instant::now();
-        file.write_all_at(&record, (round * RECORD) as u64)?;
+        let started = Instant::now();
+        file.write_all_at(&record, (round * RECORD_BYTES) as u64)?;
         file.sync_data()?;
-        times.push(begun.elapsed().as_secs_f64() * 1e3);
+        times.push(started.elapsed().as_secs_f64() * 1e3);
     }
     std::fs::remove_file(path)?;
     Ok(median(times))
@@ -36,48 +36,53 @@ fn flush(folder: &Path) -> anyhow::Result<f64> {
 /// Makes a container that is never started; its id and the milliseconds.
 fn create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
     let body = r#"{"Image":"app","Cmd":["true"]}"#;
-    let begun = Instant::now();
-    let made = daemon.ask_long("POST", "/v1.41/containers/create", body, 201)?;
-    let time = begun.elapsed().as_secs_f64() * 1e3;
-    Ok((made["Id"].as_str().context("no id")?.to_owned(), time))
+    let started = Instant::now();
+    let created = daemon.slow_request("POST", "/v1.41/containers/create", body, 201)?;
+    let time = started.elapsed().as_secs_f64() * 1e3;
+    Ok((created["Id"].as_str().context("no id")?.to_owned(), time))
 }
 
 /// Milliseconds of a create by itself, and of each of many at once.
-fn creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
-    let alone = (0..rounds())
+fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
+    let sequential = (0..rounds())
         .map(|_| create(daemon))
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let begun = Instant::now();
-    let crowd = std::thread::scope(|scope| {
-        let all: Vec<_> = (0..CROWD).map(|_| scope.spawn(|| create(daemon))).collect();
+    let started = Instant::now();
+    let concurrent = std::thread::scope(|scope| {
+        let all: Vec<_> = (0..CONCURRENT_CREATES)
+            .map(|_| scope.spawn(|| create(daemon)))
+            .collect();
         all.into_iter()
-            .map(|one| one.join().expect("a client does not panic"))
+            .map(|thread| thread.join().expect("a client does not panic"))
             .collect::<anyhow::Result<Vec<_>>>()
     })?;
     #[allow(clippy::cast_precision_loss, reason = "a small number")]
-    let each = begun.elapsed().as_secs_f64() * 1e3 / CROWD as f64;
-    for (id, _) in alone.iter().chain(&crowd) {
+    let each = started.elapsed().as_secs_f64() * 1e3 / CONCURRENT_CREATES as f64;
+    for (id, _) in sequential.iter().chain(&concurrent) {
         daemon.remove(id)?;
     }
-    Ok([median(alone.into_iter().map(|(_, time)| time).collect()), each])
+    Ok([
+        median(sequential.into_iter().map(|(_, time)| time).collect()),
+        each,
+    ])
 }
 
 /// Measures both daemons, whose data are on the disk of `folder`.
-pub(crate) fn run(daemons: [&Daemon; 2], folder: &Path) -> anyhow::Result<()> {
-    let flush = flush(folder)?;
+pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()> {
+    let flush = flush(directory)?;
     let mut rows = Vec::new();
     for daemon in daemons {
-        let [alone, each] = creates(daemon)?;
+        let [alone, each] = measure_creates(daemon)?;
         let mut row = vec![daemon.name.to_owned()];
         row.extend([flush, alone, each].map(|time| format!("{time:.2}")));
         rows.push(row);
     }
-    let head = [
+    let header = [
         "answers that are on the disk, ms",
         "one flush of it",
         "a create by itself",
         "each of 50 at once",
     ];
-    table(&head, &rows);
+    table(&header, &rows);
     Ok(())
 }

@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use crate::cluster;
 use crate::containers::{JSON, import};
-use crate::dns_load::{Peer, is_known, load, question, socket};
-use crate::figures::{rounds, table};
+use crate::dns_load::{ReferenceServer, load, question, resolves, socket};
 use crate::registered;
+use crate::stats::{rounds, table};
 
 /// Containers that are started and stopped.
 const ROUNDS: usize = 200;
@@ -25,9 +25,9 @@ const NAMES: u16 = 10_000;
 const LOOKUPS: usize = 10_000;
 const MEMBERS: usize = 3;
 /// Between two looks whether a name is there: the container's start needs the processors, too.
-const PAUSE: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// When a name counts as lost.
-const LONGEST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("# discovery");
@@ -39,7 +39,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 
 /// Where a store answers by DNS, as its log says.
 fn dns_address(log: impl Fn() -> String) -> SocketAddr {
-    until("the address of the DNS server", LONGEST, || {
+    until("the address of the DNS server", TIMEOUT, || {
         let log = log();
         log.rsplit_once("dns=")?.1.split_whitespace().next()?.parse().ok()
     })
@@ -52,34 +52,34 @@ fn quantile(times: &mut [Duration], percent: usize) -> f64 {
     times[at].as_secs_f64() * 1e3
 }
 
-fn row(what: &str, times: &mut [Duration], digits: usize) -> Vec<String> {
-    let share = |times: &mut [Duration], percent| format!("{:.digits$}", quantile(times, percent));
-    vec![what.to_owned(), share(times, 50), share(times, 99)]
+fn row(label: &str, times: &mut [Duration], digits: usize) -> Vec<String> {
+    let percentile = |times: &mut [Duration], percent| format!("{:.digits$}", quantile(times, percent));
+    vec![label.to_owned(), percentile(times, 50), percentile(times, 99)]
 }
 
-fn ask(engine: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<Value> {
+fn container_request(engine: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<Value> {
     let target = format!("/v1.41/containers/{target}");
-    let answer = request_unix(engine, method, &target, &JSON, body.as_bytes())?;
-    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
-    Ok(serde_json::from_slice(&answer.body).unwrap_or_default())
+    let response = request_unix(engine, method, &target, &JSON, body.as_bytes())?;
+    ensure!(response.status < 300, "{method} {target}: {}", response.text());
+    Ok(serde_json::from_slice(&response.body).unwrap_or_default())
 }
 
 /// The time from a request until DNS knows a name, or knows it no more.
-fn until_known(
-    known: bool,
+fn time_until_dns_update(
+    should_resolve: bool,
     (server, name): (SocketAddr, &str),
     request: impl FnOnce() -> anyhow::Result<Value> + Send,
 ) -> anyhow::Result<Duration> {
     let (socket, question) = (socket(server)?, question(name));
     std::thread::scope(|scope| {
-        let begun = Instant::now();
+        let started = Instant::now();
         let request = scope.spawn(request);
         // A server that knows nothing yet says so by an error.
-        while is_known(&socket, &question).ok() != Some(known) {
-            ensure!(begun.elapsed() < LONGEST, "{name} is not as it should be");
-            std::thread::park_timeout(PAUSE);
+        while resolves(&socket, &question).ok() != Some(should_resolve) {
+            ensure!(started.elapsed() < TIMEOUT, "{name} is not as it should be");
+            std::thread::park_timeout(POLL_INTERVAL);
         }
-        let time = begun.elapsed();
+        let time = started.elapsed();
         request
             .join()
             .map_err(|_| anyhow::anyhow!("a request failed"))??;
@@ -88,12 +88,12 @@ fn until_known(
 }
 
 /// The time from a request to start a container until the answer. It is removed then.
-fn answer_of_start(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
-    ask(engine, "POST", &format!("create?name={name}"), body)?;
-    let begun = Instant::now();
-    ask(engine, "POST", &format!("{name}/start"), "")?;
-    let time = begun.elapsed();
-    ask(engine, "DELETE", &format!("{name}?force=true"), "")?;
+fn start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
+    container_request(engine, "POST", &format!("create?name={name}"), body)?;
+    let started = Instant::now();
+    container_request(engine, "POST", &format!("{name}/start"), "")?;
+    let time = started.elapsed();
+    container_request(engine, "DELETE", &format!("{name}?force=true"), "")?;
     Ok(time)
 }
 
@@ -105,41 +105,49 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
     let mut engine = Engine::start(berth, &scratch, &["--store", &url, "--listen-dns", "127.0.0.1:0"]);
     import(&engine.socket(), &busybox_rootfs(scratch.path()))?;
     let (dns, path) = (dns_address(|| engine.log()), engine.socket());
-    let (mut found, mut gone) = (Vec::new(), Vec::new());
-    let (mut answered, mut alone) = (Vec::new(), Vec::new());
+    let (mut until_resolves, mut until_removed) = (Vec::new(), Vec::new());
+    let (mut with_registration, mut without_registration) = (Vec::new(), Vec::new());
     let body = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"],\"ExposedPorts\":{\"80/tcp\":{}}}";
     let without_ports = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"]}";
     for round in 0..=rounds(ROUNDS) {
         let name = format!("web{round}");
-        ask(&path, "POST", &format!("create?name={name}"), body)?;
-        let start = || ask(&path, "POST", &format!("{name}/start"), "");
-        let stop = || ask(&path, "POST", &format!("{name}/stop?t=0"), "");
+        container_request(&path, "POST", &format!("create?name={name}"), body)?;
+        let start = || container_request(&path, "POST", &format!("{name}/start"), "");
+        let stop = || container_request(&path, "POST", &format!("{name}/stop?t=0"), "");
         let times = (
-            until_known(true, (dns, &name), start)?,
-            until_known(false, (dns, &name), stop)?,
+            time_until_dns_update(true, (dns, &name), start)?,
+            time_until_dns_update(false, (dns, &name), stop)?,
         );
-        ask(&path, "DELETE", &name, "")?;
+        container_request(&path, "DELETE", &name, "")?;
         // The answer to a start waits for the key, if there is to be one.
-        let with_port = answer_of_start(&path, &name, body)?;
-        let without_port = answer_of_start(&path, &name, without_ports)?;
+        let with_port = start_latency(&path, &name, body)?;
+        let without_port = start_latency(&path, &name, without_ports)?;
         // The first one warms everything up.
         if round > 0 {
-            found.push(times.0);
-            gone.push(times.1);
-            answered.push(with_port);
-            alone.push(without_port);
+            until_resolves.push(times.0);
+            until_removed.push(times.1);
+            with_registration.push(with_port);
+            without_registration.push(without_port);
         }
     }
     engine.teardown();
     let rows = [
-        row("start of a container until DNS finds it", &mut found, 1),
-        row("stop of a container until DNS finds it no more", &mut gone, 1),
+        row("start of a container until DNS finds it", &mut until_resolves, 1),
         row(
-            "start of a container until the answer, with its key",
-            &mut answered,
+            "stop of a container until DNS finds it no more",
+            &mut until_removed,
             1,
         ),
-        row("the same without a port, and so without a key", &mut alone, 1),
+        row(
+            "start of a container until the answer, with its key",
+            &mut with_registration,
+            1,
+        ),
+        row(
+            "the same without a port, and so without a key",
+            &mut without_registration,
+            1,
+        ),
     ];
     table(&["on one host", "median ms", "p99 ms"], &rows);
     Ok(())
@@ -156,24 +164,24 @@ fn names(berth: &Berth) -> anyhow::Result<()> {
         .collect();
     let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| question(name)).collect();
     let cluster = Cluster::start(berth, &scratch, MEMBERS, &["--listen-dns", "127.0.0.1:0"]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     registered::register(cluster.client(cluster.leader()), &names)?;
     let (mut by_http, mut by_dns, mut servers) = (Vec::new(), Vec::new(), Vec::new());
     for member in 0..MEMBERS {
         let server = dns_address(|| cluster.log(member));
         let socket = socket(server)?;
-        until("all names at a member", LONGEST, || {
-            let mut all = questions.iter().map(|question| is_known(&socket, question));
+        until("all names at a member", TIMEOUT, || {
+            let mut all = questions.iter().map(|question| resolves(&socket, question));
             all.all(|known| known.unwrap_or(false)).then_some(())
         });
         let mut connection = Connection::open(cluster.client(member))?;
         for at in (0..names.len()).cycle().take(LOOKUPS) {
-            let begun = Instant::now();
+            let started = Instant::now();
             connection.get(&format!("/v2/keys/services/{}?recursive=true", names[at].0))?;
-            by_http.push(begun.elapsed());
-            let begun = Instant::now();
-            ensure!(is_known(&socket, &questions[at])?, "{} is lost", names[at].0);
-            by_dns.push(begun.elapsed());
+            by_http.push(started.elapsed());
+            let started = Instant::now();
+            ensure!(resolves(&socket, &questions[at])?, "{} is lost", names[at].0);
+            by_dns.push(started.elapsed());
         }
         servers.push(server);
     }
@@ -184,17 +192,20 @@ fn names(berth: &Berth) -> anyhow::Result<()> {
         row("by DNS", &mut by_dns, 2),
     ];
     table(&[&title, "median ms", "p99 ms"], &rows);
-    beside(&scratch, &names, &questions, (servers[0], cluster.ids()[0]))
+    compare_dns_servers(&scratch, &names, &questions, (servers[0], cluster.pids()[0]))
 }
 
 /// As many questions as are answered, by each server in turn, twice; the better run of each counts.
-fn beside(
+fn compare_dns_servers(
     scratch: &Scratch,
     names: &[(String, Ipv4Addr)],
     questions: &[Vec<u8>],
     (address, process): (SocketAddr, u32),
 ) -> anyhow::Result<()> {
-    let peers = [Peer::dnsmasq(scratch, names)?, Peer::unbound(scratch, names)?];
+    let peers = [
+        ReferenceServer::dnsmasq(scratch, names)?,
+        ReferenceServer::unbound(scratch, names)?,
+    ];
     let others = peers
         .iter()
         .map(|peer| (peer.name, peer.address, peer.process.id()));
@@ -204,24 +215,24 @@ fn beside(
             load(address, process, questions)?,
             load(address, process, questions)?,
         ];
-        let better = runs
+        let best = runs
             .into_iter()
             .max_by(|one, other| one.per_second.total_cmp(&other.per_second))
             .context("no run")?;
         rows.push(vec![
             name.to_owned(),
-            format!("{:.0}", better.per_second),
-            format!("{:.3}", better.cpu_per_ten_thousand),
-            better.lost.to_string(),
+            format!("{:.0}", best.per_second),
+            format!("{:.3}", best.cpu_per_ten_thousand),
+            best.lost.to_string(),
         ]);
     }
-    let head = [
+    let header = [
         "DNS with the same names, on two processors",
         "answers a second",
         "CPU s per 10 000",
         "lost",
     ];
-    table(&head, &rows);
+    table(&header, &rows);
     Ok(())
 }
 
@@ -232,7 +243,7 @@ impl Connection {
     fn open(member: SocketAddr) -> anyhow::Result<Connection> {
         let stream = TcpStream::connect(member)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(LONGEST))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Connection(BufReader::new(stream)))
     }
 

@@ -9,22 +9,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use berth_harness::{Process, Scratch, free_port, until};
 
-use crate::figures::cpu_seconds;
+use crate::stats::cpu_seconds;
 
 /// Who asks at the same time, each from a port of its own: servers share their work out by port.
-const ASKERS: usize = 8;
+const CLIENTS: usize = 8;
 /// Questions of each that wait for their answer.
 const WINDOW: usize = 16;
 /// A load ends after so many questions of each asker, or after this time.
-const QUESTIONS: usize = 250_000;
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_QUERIES: usize = 250_000;
+const MAX_DURATION: Duration = Duration::from_secs(5);
 /// After this time without an answer what was asked counts as lost.
-const PATIENCE: Duration = Duration::from_millis(200);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest start of a server with all names.
-const LONGEST_START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// NXDOMAIN.
-const NO_NAME: u8 = 3;
+const NXDOMAIN: u8 = 3;
 
 /// The bytes of a question for the address of `NAME.berth`.
 pub(crate) fn question(name: &str) -> Vec<u8> {
@@ -39,11 +39,11 @@ pub(crate) fn question(name: &str) -> Vec<u8> {
 }
 
 /// Whether an answer has an address; an error if it says anything but yes or no.
-fn has_address(answer: &[u8]) -> anyhow::Result<bool> {
-    let (flags, count) = (answer.get(3).context("no answer")?, answer.get(7));
+fn has_address(response: &[u8]) -> anyhow::Result<bool> {
+    let (flags, count) = (response.get(3).context("no answer")?, response.get(7));
     match flags & 15 {
         0 => Ok(count.is_some_and(|count| *count > 0)),
-        NO_NAME => Ok(false),
+        NXDOMAIN => Ok(false),
         code => bail!("DNS error {code}"),
     }
 }
@@ -52,86 +52,91 @@ fn has_address(answer: &[u8]) -> anyhow::Result<bool> {
 pub(crate) fn socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     Ok(socket)
 }
 
 /// Asks once; whether there is such a name.
-pub(crate) fn is_known(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bool> {
-    let mut answer = [0; 512];
+pub(crate) fn resolves(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bool> {
+    let mut response = [0; 512];
     socket.send(question)?;
-    let length = socket.recv(&mut answer)?;
-    has_address(&answer[..length])
+    let length = socket.recv(&mut response)?;
+    has_address(&response[..length])
 }
 
 /// What a load gave.
-pub(crate) struct Answered {
+pub(crate) struct DnsLoadResult {
     pub(crate) per_second: f64,
     pub(crate) cpu_per_ten_thousand: f64,
     pub(crate) lost: usize,
 }
 
 /// Asks for all of the names in turn, from several ports at the same time.
-pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> anyhow::Result<Answered> {
-    let (begun, used) = (Instant::now(), cpu_seconds(process));
+pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> anyhow::Result<DnsLoadResult> {
+    let (started, used) = (Instant::now(), cpu_seconds(process));
     let all = std::thread::scope(|scope| {
-        let askers: Vec<_> = (0..ASKERS)
-            .map(|asker| scope.spawn(move || ask(server, questions, asker * questions.len() / ASKERS)))
+        let clients: Vec<_> = (0..CLIENTS)
+            .map(|client| {
+                scope.spawn(move || run_client(server, questions, client * questions.len() / CLIENTS))
+            })
             .collect();
-        askers
+        clients
             .into_iter()
-            .map(|asker| asker.join().map_err(|_| anyhow::anyhow!("an asker failed"))?)
+            .map(|client| client.join().map_err(|_| anyhow::anyhow!("an asker failed"))?)
             .collect::<anyhow::Result<Vec<(f64, usize)>>>()
     })?;
-    let (time, used) = (begun.elapsed().as_secs_f64(), cpu_seconds(process) - used);
-    let answered: f64 = all.iter().map(|(answered, _)| answered).sum();
-    ensure!(answered > 0.0, "{server} answered nothing");
-    Ok(Answered {
-        per_second: answered / time,
-        cpu_per_ten_thousand: used / answered * 1e4,
+    let (time, used) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - used);
+    let responses: f64 = all.iter().map(|(responses, _)| responses).sum();
+    ensure!(responses > 0.0, "{server} answered nothing");
+    Ok(DnsLoadResult {
+        per_second: responses / time,
+        cpu_per_ten_thousand: used / responses * 1e4,
         lost: all.iter().map(|(_, lost)| lost).sum(),
     })
 }
 
 /// One asker: how many answers came, and how many did not.
-fn ask(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow::Result<(f64, usize)> {
+fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow::Result<(f64, usize)> {
     let socket = socket(server)?;
-    let mut next = questions.iter().cycle().skip(from).take(QUESTIONS);
-    let (begun, mut answer) = (Instant::now(), [0; 512]);
-    let (mut waiting, mut answered, mut lost) = (0, 0.0, 0);
-    while begun.elapsed() < LONGEST {
-        while waiting < WINDOW
+    let mut next = questions.iter().cycle().skip(from).take(MAX_QUERIES);
+    let (started, mut response) = (Instant::now(), [0; 512]);
+    let (mut outstanding, mut responses, mut lost) = (0, 0.0, 0);
+    while started.elapsed() < MAX_DURATION {
+        while outstanding < WINDOW
             && let Some(question) = next.next()
         {
             socket.send(question)?;
-            waiting += 1;
+            outstanding += 1;
         }
-        if waiting == 0 {
+        if outstanding == 0 {
             break;
         }
-        match socket.recv(&mut answer) {
+        match socket.recv(&mut response) {
             Ok(length) => {
-                ensure!(has_address(&answer[..length])?, "{server} lacks a name");
-                answered += 1.0;
-                waiting -= 1;
+                ensure!(has_address(&response[..length])?, "{server} lacks a name");
+                responses += 1.0;
+                outstanding -= 1;
             }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => lost += std::mem::take(&mut waiting),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => lost += std::mem::take(&mut outstanding),
             Err(error) => return Err(error).with_context(|| server.to_string()),
         }
     }
-    Ok((answered, lost))
+    Ok((responses, lost))
 }
 
 /// A DNS server of others.
-pub(crate) struct Peer {
+pub(crate) struct ReferenceServer {
     pub(crate) name: &'static str,
     pub(crate) address: SocketAddr,
     pub(crate) process: Process,
 }
 
-impl Peer {
+impl ReferenceServer {
     /// Debian's dnsmasq, with the names as a file of hosts.
-    pub(crate) fn dnsmasq(scratch: &Scratch, names: &[(String, Ipv4Addr)]) -> anyhow::Result<Peer> {
+    pub(crate) fn dnsmasq(
+        scratch: &Scratch,
+        names: &[(String, Ipv4Addr)],
+    ) -> anyhow::Result<ReferenceServer> {
         let (hosts, port) = (scratch.join("hosts"), free_port());
         let line = |(name, address): &(String, Ipv4Addr)| format!("{address} {name}.berth\n");
         std::fs::write(&hosts, names.iter().map(line).collect::<String>())?;
@@ -152,11 +157,14 @@ impl Peer {
                 format!("--port={port}"),
                 format!("--addn-hosts={}", hosts.display()),
             ]);
-        Peer::start("dnsmasq", &mut command, port, scratch.path(), names)
+        ReferenceServer::start("dnsmasq", &mut command, port, scratch.path(), names)
     }
 
     /// Debian's unbound with a thread for each of two processors, and the names as local data.
-    pub(crate) fn unbound(scratch: &Scratch, names: &[(String, Ipv4Addr)]) -> anyhow::Result<Peer> {
+    pub(crate) fn unbound(
+        scratch: &Scratch,
+        names: &[(String, Ipv4Addr)],
+    ) -> anyhow::Result<ReferenceServer> {
         let (file, port) = (scratch.join("unbound.conf"), free_port());
         let mut text = format!(
             "server:\n interface: 127.0.0.1@{port}\n num-threads: 2\n so-reuseport: yes\n do-daemonize: no\n \
@@ -170,25 +178,29 @@ impl Peer {
         std::fs::write(&file, text + "remote-control:\n control-enable: no\n")?;
         let mut command = Command::new("unbound");
         command.arg("-d").arg("-c").arg(&file);
-        Peer::start("unbound", &mut command, port, scratch.path(), names)
+        ReferenceServer::start("unbound", &mut command, port, scratch.path(), names)
     }
 
     fn start(
         name: &'static str,
         command: &mut Command,
         port: u16,
-        folder: &Path,
+        directory: &Path,
         names: &[(String, Ipv4Addr)],
-    ) -> anyhow::Result<Peer> {
-        let mut process = Process::start(command, &folder.join(format!("{name}.log")));
+    ) -> anyhow::Result<ReferenceServer> {
+        let mut process = Process::start(command, &directory.join(format!("{name}.log")));
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let (last, _) = names.last().context("no names")?;
         let (socket, last) = (socket(address)?, question(last));
-        until(&format!("an answer of {name}"), LONGEST_START, || {
-            assert!(process.ended().is_none(), "{name} ended: {}", process.output());
-            is_known(&socket, &last).ok().filter(|known| *known)
+        until(&format!("an answer of {name}"), START_TIMEOUT, || {
+            assert!(
+                process.exit_status().is_none(),
+                "{name} ended: {}",
+                process.output()
+            );
+            resolves(&socket, &last).ok().filter(|known| *known)
         });
-        Ok(Peer {
+        Ok(ReferenceServer {
             name,
             address,
             process,

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
-use crate::figures::cpu_seconds;
+use crate::stats::cpu_seconds;
 
 /// How long to write.
-const TIME: Duration = Duration::from_secs(5);
+const WRITE_DURATION: Duration = Duration::from_secs(5);
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one server did.
-pub(crate) struct Delivered {
+pub(crate) struct FanoutResult {
     pub(crate) per_second: f64,
     pub(crate) cpu_per_ten_thousand: f64,
 }
@@ -34,7 +34,7 @@ pub(crate) fn measure(
     process: u32,
     count: usize,
     window: u64,
-) -> anyhow::Result<Delivered> {
+) -> anyhow::Result<FanoutResult> {
     let epoll = Epoll::new(EpollCreateFlags::empty())?;
     let mut watchers = Vec::with_capacity(count);
     for number in 0..count {
@@ -53,36 +53,36 @@ pub(crate) fn measure(
          Content-Length: 70\r\n\r\nvalue={}",
         "x".repeat(64)
     );
-    let (mut written, mut answered) = (0, true);
+    let (mut written, mut is_acknowledged) = (0, true);
     let mut ready = vec![EpollEvent::empty(); 256];
     let cpu = cpu_seconds(process);
-    let begin = Instant::now();
-    while begin.elapsed() < TIME {
+    let started = Instant::now();
+    while started.elapsed() < WRITE_DURATION {
         let slowest = watchers.iter().map(|watcher| watcher.events).min().unwrap_or(0);
-        if answered && written < slowest + window {
+        if is_acknowledged && written < slowest + window {
             writer.write_all(put.as_bytes())?;
             written += 1;
-            answered = false;
+            is_acknowledged = false;
         }
-        let happened = epoll.wait(&mut ready, EpollTimeout::from(1_000_u16))?;
-        ensure!(happened > 0, "no event within a second");
-        for event in &ready[..happened] {
+        let ready_count = epoll.wait(&mut ready, EpollTimeout::from(1_000_u16))?;
+        ensure!(ready_count > 0, "no event within a second");
+        for event in &ready[..ready_count] {
             match watchers.get_mut(usize::try_from(event.data())?) {
                 Some(watcher) => watcher.read()?,
                 None => {
                     let count = writer.read(&mut [0; 4096])?;
                     ensure!(count > 0, "the writer's connection ended");
-                    answered = true;
+                    is_acknowledged = true;
                 }
             }
         }
     }
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let cpu = cpu_seconds(process) - cpu;
     let events: u64 = watchers.iter().map(|watcher| watcher.events).sum();
     #[allow(clippy::cast_precision_loss, reason = "far below 2^52 events")]
     let events = events as f64;
-    Ok(Delivered {
+    Ok(FanoutResult {
         per_second: events / seconds,
         cpu_per_ten_thousand: cpu / events * 1e4,
     })
@@ -92,20 +92,20 @@ impl Watcher {
     /// Opens a watch, and waits for the head of its answer.
     fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let mut socket = TcpStream::connect(address)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         socket.write_all(
             b"GET /v2/keys/fan?wait=true&stream=true&recursive=true HTTP/1.1\r\nHost: bench\r\n\r\n",
         )?;
-        let mut head = Vec::new();
+        let mut header = Vec::new();
         let mut byte = [0];
-        while !head.ends_with(b"\r\n\r\n") {
+        while !header.ends_with(b"\r\n\r\n") {
             socket.read_exact(&mut byte).context("no head of a watch")?;
-            head.push(byte[0]);
+            header.push(byte[0]);
         }
         ensure!(
-            head.starts_with(b"HTTP/1.1 200"),
+            header.starts_with(b"HTTP/1.1 200"),
             "{}",
-            String::from_utf8_lossy(&head)
+            String::from_utf8_lossy(&header)
         );
         socket.set_nonblocking(true)?;
         Ok(Self {

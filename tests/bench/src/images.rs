@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_rootfs, peer_version};
+use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_rootfs, reference_version};
 
 use crate::clients::Client;
 use crate::containers::{Daemon, import};
-use crate::figures::{median, rounds, table};
-use crate::images_pull::{starts, unpack_by_tar};
+use crate::images_pull::{measure_starts, unpack_by_tar};
+use crate::stats::{median, rounds, table};
 
 /// Measured rounds of each row.
 const ROUNDS: usize = 3;
@@ -23,14 +23,14 @@ const DISK_MEBIBYTES: u64 = 12 << 10;
 const REGISTRY_PRIORITY: i32 = 10;
 
 /// One of the two, driven by docker's client.
-struct Side {
+struct DaemonUnderTest {
     name: &'static str,
     client: Client,
     socket: PathBuf,
     registry: String,
 }
 
-impl Side {
+impl DaemonUnderTest {
     /// Runs a command; gives its milliseconds.
     fn time(&self, arguments: &[&str]) -> anyhow::Result<f64> {
         self.client.time(&self.socket, arguments).context(self.name)
@@ -57,7 +57,7 @@ impl Side {
     }
 }
 
-impl Side {
+impl DaemonUnderTest {
     /// The start of a container alone, and while the image is pulled.
     fn starts(&self, scratch: &Scratch) -> anyhow::Result<[f64; 2]> {
         import(&self.socket, &busybox_rootfs(scratch.path()))?;
@@ -67,7 +67,7 @@ impl Side {
             network: "bridge",
         };
         let image = self.image();
-        let times = starts(&daemon, || self.time(&["pull", "-q", &image]).map(drop))?;
+        let times = measure_starts(&daemon, || self.time(&["pull", "-q", &image]).map(drop))?;
         self.time(&["rmi", &image])?;
         Ok(times)
     }
@@ -87,7 +87,7 @@ fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 /// A registry that yields to what is measured: usually it is another host's work.
-fn registry_aside(scratch: &Scratch) -> anyhow::Result<Registry> {
+fn start_low_priority_registry(scratch: &Scratch) -> anyhow::Result<Registry> {
     let start = || {
         // The thread's alone, and that of what it starts.
         rustix::process::setpriority_process(None, REGISTRY_PRIORITY)?;
@@ -97,7 +97,7 @@ fn registry_aside(scratch: &Scratch) -> anyhow::Result<Registry> {
 }
 
 /// Puts an image of programs and libraries of this machine into a registry.
-fn fill(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
+fn push_test_image(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
     let layout = scratch.join("layout");
     let image = format!("{}:1", layout.display());
     run_tool("umoci", &["init", "--layout", &layout.to_string_lossy()])?;
@@ -149,22 +149,22 @@ fn fill(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
 
 /// Plain files and their lengths, in an order that is the same each time.
 fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
-    let mut found = Vec::new();
-    let mut left = vec![root.to_owned()];
-    while let Some(folder) = left.pop() {
-        let entries: Result<Vec<_>, _> = std::fs::read_dir(&folder)?.collect();
+    let mut files = Vec::new();
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
+        let entries: Result<Vec<_>, _> = std::fs::read_dir(&directory)?.collect();
         let mut paths: Vec<PathBuf> = entries?.iter().map(std::fs::DirEntry::path).collect();
         paths.sort();
         for path in paths {
-            let kind = path.symlink_metadata()?;
-            if kind.is_dir() {
-                left.push(path);
-            } else if kind.is_file() {
-                found.push((path, kind.len()));
+            let metadata = path.symlink_metadata()?;
+            if metadata.is_dir() {
+                pending.push(path);
+            } else if metadata.is_file() {
+                files.push((path, metadata.len()));
             }
         }
     }
-    Ok(found)
+    Ok(files)
 }
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -172,18 +172,18 @@ pub(crate) fn run() -> anyhow::Result<()> {
         "\n# images: {LAYERS} layers of {} MiB by docker's client, medians of {}, beside docker {}",
         LAYER_BYTES >> 20,
         rounds(ROUNDS),
-        peer_version("dockerd")
+        reference_version("dockerd")
     );
     // A disk as a fresh host has it: where each deleted file is discarded at once, both sides wait for minutes.
     let host = Scratch::new();
     let disk = Disk::new(host.join("image"), host.join("disk"), DISK_MEBIBYTES);
-    let scratch = Scratch::below(&host.join("disk"));
-    let registry = registry_aside(&scratch)?;
-    fill(&scratch, &registry.address().to_string())?;
+    let scratch = Scratch::new_in(&host.join("disk"));
+    let registry = start_low_priority_registry(&scratch)?;
+    push_test_image(&scratch, &registry.address().to_string())?;
     let berth = Berth::new(crate::berth_program()?);
     let mut engine = Engine::start(&berth, &scratch, &[]);
     let client = Client::new(&scratch)?;
-    let ours = Side {
+    let ours = DaemonUnderTest {
         name: "berth",
         client: client.clone(),
         socket: engine.socket(),
@@ -193,8 +193,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let measured = std::thread::scope(|scope| {
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);
-            let registry = registry_aside(&scratch)?;
-            let theirs = Side {
+            let registry = start_low_priority_registry(&scratch)?;
+            let theirs = DaemonUnderTest {
                 name: "docker",
                 client,
                 socket: dockerd.socket(),
@@ -211,13 +211,13 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measured
 }
 
-fn measure(scratch: &Scratch, sides: &[Side; 2]) -> anyhow::Result<()> {
-    let mut seen: [Vec<[f64; 4]>; 2] = [Vec::new(), Vec::new()];
+fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()> {
+    let mut samples: [Vec<[f64; 4]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds(ROUNDS) {
-        for (side, seen) in sides.iter().zip(&mut seen) {
+        for (side, samples) in sides.iter().zip(&mut samples) {
             let times = side.round(scratch, round)?;
             if round > 0 {
-                seen.push(times);
+                samples.push(times);
             }
         }
     }
@@ -232,7 +232,7 @@ fn measure(scratch: &Scratch, sides: &[Side; 2]) -> anyhow::Result<()> {
         .enumerate()
         .map(|(at, what)| {
             let [ours, theirs] =
-                [&seen[0], &seen[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
+                [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
             vec![
                 (*what).to_owned(),
                 format!("{ours:.0}"),
@@ -245,12 +245,12 @@ fn measure(scratch: &Scratch, sides: &[Side; 2]) -> anyhow::Result<()> {
     println!(
         "\n`tar` unpacks the same layers, as many at once as there are processors, and syncs in {tar:.0} ms"
     );
-    let rows = sides.iter().zip(starts).map(|(side, [alone, meanwhile])| {
+    let rows = sides.iter().zip(starts).map(|(side, [alone, during_pull])| {
         vec![
             side.name.to_owned(),
             format!("{alone:.1}"),
-            format!("{meanwhile:.1}"),
-            format!("{:.2}", meanwhile / alone),
+            format!("{during_pull:.1}"),
+            format!("{:.2}", during_pull / alone),
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();

@@ -7,20 +7,20 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use berth_harness::request;
 
-use crate::figures::{cpu_seconds, wished};
+use crate::stats::{cpu_seconds, from_env};
 
 /// Seconds of each measurement, unless `BERTH_BENCH_SECONDS` says otherwise.
 const SECONDS: u32 = 5;
 
 pub(crate) fn seconds() -> u32 {
-    wished("BERTH_BENCH_SECONDS").unwrap_or(SECONDS)
+    from_env("BERTH_BENCH_SECONDS").unwrap_or(SECONDS)
 }
 
 /// Bytes of a value unless it is said otherwise.
-const VALUE: usize = 64;
+const VALUE_BYTES: usize = 64;
 
 /// The head of a table of rows.
-pub(crate) const HEAD: [&str; 8] = [
+pub(crate) const TABLE_HEADER: [&str; 8] = [
     "what",
     "Berth req/s",
     "etcd req/s",
@@ -32,7 +32,7 @@ pub(crate) const HEAD: [&str; 8] = [
 ];
 
 /// What a run of one load gave.
-pub(crate) struct Measured {
+pub(crate) struct LoadResult {
     pub(crate) per_second: f64,
     pub(crate) p50: f64,
     pub(crate) p99: f64,
@@ -43,25 +43,25 @@ pub(crate) struct Measured {
 pub(crate) fn load(
     address: SocketAddr,
     processes: &[u32],
-    what: (&str, &str),
+    operation: (&str, &str),
     connections: u32,
-    folder: &Path,
-) -> anyhow::Result<Measured> {
-    load_of(address, processes, what, VALUE, connections, folder)
+    directory: &Path,
+) -> anyhow::Result<LoadResult> {
+    load_with_value_size(address, processes, operation, VALUE_BYTES, connections, directory)
 }
 
 /// The same with values of a number of bytes.
-pub(crate) fn load_of(
+pub(crate) fn load_with_value_size(
     address: SocketAddr,
     processes: &[u32],
     (method, query): (&str, &str),
-    value: usize,
+    value_bytes: usize,
     connections: u32,
-    folder: &Path,
-) -> anyhow::Result<Measured> {
-    let script = folder.join("request.lua");
+    directory: &Path,
+) -> anyhow::Result<LoadResult> {
+    let script = directory.join("request.lua");
     let body = if method == "PUT" {
-        format!("wrk.body = \"value={}\"\n", "x".repeat(value))
+        format!("wrk.body = \"value={}\"\n", "x".repeat(value_bytes))
     } else {
         String::new()
     };
@@ -100,7 +100,7 @@ pub(crate) fn load_of(
     if errors > 0.0 {
         bail!("{errors} of {requests} requests failed: {printed}");
     }
-    Ok(Measured {
+    Ok(LoadResult {
         per_second: requests / (micros / 1e6),
         p50: p50 / 1e3,
         p99: p99 / 1e3,
@@ -111,35 +111,35 @@ pub(crate) fn load_of(
 /// Writes the key that the loads use.
 pub(crate) fn put_one(address: SocketAddr) -> anyhow::Result<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    let body = format!("value={}", "x".repeat(VALUE));
-    let answer = request(address, "PUT", "/v2/keys/bench", &form, body.as_bytes())?;
-    ensure!(answer.status == 201, "the first write: {}", answer.text());
+    let body = format!("value={}", "x".repeat(VALUE_BYTES));
+    let response = request(address, "PUT", "/v2/keys/bench", &form, body.as_bytes())?;
+    ensure!(response.status == 201, "the first write: {}", response.text());
     Ok(())
 }
 
 /// The same load on two sides in turns, twice, and the better run of each: the machine's speed drifts.
-pub(crate) fn better(
+pub(crate) fn best_of_two(
     sides: [(SocketAddr, &[u32]); 2],
-    what: (&str, &str),
+    operation: (&str, &str),
     connections: u32,
-    folder: &Path,
-) -> anyhow::Result<[Measured; 2]> {
-    let once = || -> anyhow::Result<[Measured; 2]> {
+    directory: &Path,
+) -> anyhow::Result<[LoadResult; 2]> {
+    let once = || -> anyhow::Result<[LoadResult; 2]> {
         let [ours, theirs] = sides;
         // The other side first: a cold machine is not our advantage.
-        let theirs = load(theirs.0, theirs.1, what, connections, folder)?;
-        let ours = load(ours.0, ours.1, what, connections, folder)?;
+        let theirs = load(theirs.0, theirs.1, operation, connections, directory)?;
+        let ours = load(ours.0, ours.1, operation, connections, directory)?;
         Ok([ours, theirs])
     };
     let ([a, b], [c, d]) = (once()?, once()?);
-    let faster = |one: Measured, two: Measured| if two.per_second > one.per_second { two } else { one };
+    let faster = |one: LoadResult, two: LoadResult| if two.per_second > one.per_second { two } else { one };
     Ok([faster(a, c), faster(b, d)])
 }
 
 /// One row: this load beside the same load on etcd.
-pub(crate) fn row(what: &str, ours: &Measured, theirs: &Measured) -> Vec<String> {
+pub(crate) fn row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<String> {
     vec![
-        what.to_owned(),
+        label.to_owned(),
         format!("{:.0}", ours.per_second),
         format!("{:.0}", theirs.per_second),
         format!("{:.2}x", ours.per_second / theirs.per_second),

@@ -9,13 +9,12 @@ mod cluster_run;
 mod compose;
 mod containers;
 mod containers_commands;
-mod containers_flow;
 mod containers_flushes;
 mod containers_many;
+mod containers_throughput;
 mod discovery;
 mod dns_load;
 mod fanout;
-mod figures;
 mod growth;
 mod images;
 mod images_pull;
@@ -25,6 +24,7 @@ mod plot;
 mod registered;
 mod sizes;
 mod soak;
+mod stats;
 mod store;
 mod v3;
 
@@ -33,17 +33,17 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use containers::Part;
-use figures::rounds;
+use stats::rounds;
 
 const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
-    let newest = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(folder) = newest {
-        berth_harness::take_peers_from(folder);
+    let peers_dir = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(directory) = peers_dir {
+        berth_harness::set_reference_root(directory);
     }
-    let done = match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+    let result = match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => store::run().and_then(|()| containers::run(Part::All)),
         ["store"] => store::run(),
         ["watches"] => store::watches(),
@@ -56,18 +56,18 @@ fn main() -> ExitCode {
         ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
-        ["--plot", folder] => growth::run(Path::new(folder)),
+        ["--plot", directory] => growth::run(Path::new(directory)),
         ["containers"] => containers::run(Part::All),
         ["images"] => images::run(),
         ["builds"] => builds::run(),
-        ["containers", "bytes"] => containers::run(Part::Bytes),
-        [containers_commands::INSIDE, rest @ ..] => containers_commands::time_commands(rest),
+        ["containers", "bytes"] => containers::run(Part::Throughput),
+        [containers_commands::TIME_SUBCOMMAND, rest @ ..] => containers_commands::time_commands(rest),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bench: {error:#}");

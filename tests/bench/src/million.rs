@@ -11,53 +11,53 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
 
-use crate::figures::{cpu_seconds, table, wished};
+use crate::stats::{cpu_seconds, from_env, table};
 
 /// Keys of 64 bytes, unless `BERTH_BENCH_KEYS` names another number, and the directories that they are spread over.
 const KEYS: u32 = 1_000_000;
 const DIRECTORIES: u32 = 100;
 
 /// Longest wait for one answer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Each kind of other request is due this often.
-const PACE: Duration = Duration::from_millis(5);
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Clients that take turns with one kind of request. A single one falls further and further behind as soon as each of its requests
-/// takes longer than [`PACE`].
-const MANY: u32 = 16;
+/// takes longer than [`BACKGROUND_INTERVAL`].
+const BACKGROUND_CLIENTS: u32 = 16;
 
 /// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be. In a
 /// shorter time one slow flush of the disk would be the 99th percentile.
-const WINDOW: Duration = Duration::from_secs(10);
+const MEASUREMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The bytes of the largest value; a store takes a little more.
-const LARGEST_VALUE: usize = 1 << 20;
+const LARGE_VALUE_BYTES: usize = 1 << 20;
 
 /// The pause between two writes of that value, where they are not to take all that the members can do.
-const APART: Duration = Duration::from_millis(200);
+const LARGE_WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The requests of the other clients: method, target and body.
-const OTHERS: [(&str, &str, &str); 2] = [
+const BACKGROUND_REQUESTS: [(&str, &str, &str); 2] = [
     ("PUT", "/v2/keys/other", "value=1"),
     ("GET", "/v2/keys/other?quorum=true", ""),
 ];
 
 /// Prints the rates of the imports, then a row for each large request.
 pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
-    let keys = wished("BERTH_BENCH_KEYS").unwrap_or(KEYS);
+    let keys = from_env("BERTH_BENCH_KEYS").unwrap_or(KEYS);
     let scratch = Scratch::new();
     let file = scratch.join("keys");
     write_keys(&file, keys)?;
-    let alone = import(berth, Store::start(berth, &scratch).address(), &file, keys)?;
+    let single_rate = import(berth, Store::start(berth, &scratch).address(), &file, keys)?;
     let cluster = Cluster::start(berth, &scratch, 3, &[]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let leader = cluster.client(cluster.leader());
     let first_term = term(leader)?;
-    let together = import(berth, leader, &file, keys)?;
+    let cluster_rate = import(berth, leader, &file, keys)?;
     table(
         &[&format!("import of {keys} keys"), "thousand a second"],
-        &[("one member", alone), ("three members", together)]
+        &[("one member", single_rate), ("three members", cluster_rate)]
             .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
     );
     table(
@@ -79,15 +79,18 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
 
 /// Writes leave snapshots running, which would count against the next request.
 fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
-    let spent = || cluster.ids().into_iter().map(cpu_seconds).sum::<f64>();
-    let begun = Instant::now();
+    let spent = || cluster.pids().into_iter().map(cpu_seconds).sum::<f64>();
+    let started = Instant::now();
     loop {
         let before = spent();
         wait_until(Instant::now() + Duration::from_secs(1));
         if spent() - before < 0.1 {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "the members do not come to rest");
+        ensure!(
+            started.elapsed() < REQUEST_TIMEOUT,
+            "the members do not come to rest"
+        );
     }
 }
 
@@ -105,59 +108,62 @@ fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {
 
 /// Thousands of keys a second.
 fn import(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow::Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     command(berth, address, &["import", "--keys", &file.to_string_lossy()])?;
-    Ok(f64::from(keys) / milliseconds(begun.elapsed()))
+    Ok(f64::from(keys) / milliseconds(started.elapsed()))
 }
 
 /// Runs a command without the harness's limit of time; each of its requests has one.
-fn command(berth: &Berth, address: SocketAddr, words: &[&str]) -> anyhow::Result<()> {
+fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<()> {
     let url = format!("http://{address}");
-    let ended = berth
-        .command(&[&["--endpoints", &url], words].concat())
-        .output()?;
+    let output = berth.command(&[&["--endpoints", &url], args].concat()).output()?;
     ensure!(
-        ended.status.success(),
-        "{words:?}: {}",
-        String::from_utf8_lossy(&ended.stderr)
+        output.status.success(),
+        "{args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
     );
     Ok(())
 }
 
 fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
     let leader = cluster.client(cluster.leader());
-    let send = |method: &str, target: &str, body: &str| ask(leader, (method, target, body)).map(drop);
-    let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGEST_VALUE)));
+    let send =
+        |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
+    let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGE_VALUE_BYTES)));
     // They stay until the end: removing one would keep the disk busy too.
     let take_backup = || {
         let file = scratch.join(&format!("backup-{}", backups.replace(backups.get() + 1)));
         command(berth, leader, &["backup", &file.to_string_lossy()])
     };
     let put_large = || send("PUT", "/v2/keys/large", &value);
-    let at_once = Some(Duration::ZERO);
+    let no_pause = Some(Duration::ZERO);
     let requests: [(&str, Option<Duration>, Request<'_>); 7] = [
         ("none", None, &|| Ok(())),
-        ("GET of all keys", at_once, &|| {
+        ("GET of all keys", no_pause, &|| {
             send("GET", "/v2/keys/?recursive=true", "")
         }),
-        ("the same, sorted and with quorum", at_once, &|| {
+        ("the same, sorted and with quorum", no_pause, &|| {
             send("GET", "/v2/keys/?recursive=true&sorted=true&quorum=true", "")
         }),
-        ("backup", at_once, &take_backup),
-        ("PUT of 1 MiB, 200 ms apart", Some(APART), &put_large),
-        ("the same without a pause", at_once, &put_large),
+        ("backup", no_pause, &take_backup),
+        ("PUT of 1 MiB, 200 ms apart", Some(LARGE_WRITE_PAUSE), &put_large),
+        ("the same without a pause", no_pause, &put_large),
         ("DELETE of all keys", None, &|| {
             send("DELETE", "/v2/keys/fill?recursive=true", "")
         }),
     ];
-    let (mut rows, mut alone) = (Vec::new(), None);
+    let (mut rows, mut baseline_p99) = (Vec::new(), None);
     for (name, pause, request) in requests {
         wait_for_quiet(cluster)?;
-        let (takes, waits) = beside_others(leader, pause, request).context(name.to_owned())?;
-        let (p99, longest) = (waits[waits.len() * 99 / 100], waits[waits.len() - 1]);
-        let figures = [takes, p99, p99 - *alone.get_or_insert(p99), longest];
-        let figures = figures.map(|figure| format!("{figure:.1} ms"));
-        rows.push(std::iter::once(name.to_owned()).chain(figures).collect());
+        let (duration, latencies) =
+            measure_with_background(leader, pause, request).context(name.to_owned())?;
+        let (p99, max) = (
+            latencies[latencies.len() * 99 / 100],
+            latencies[latencies.len() - 1],
+        );
+        let results = [duration, p99, p99 - *baseline_p99.get_or_insert(p99), max];
+        let results = results.map(|millis| format!("{millis:.1} ms"));
+        rows.push(std::iter::once(name.to_owned()).chain(results).collect());
     }
     Ok(rows)
 }
@@ -165,39 +171,43 @@ fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow
 type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 
 /// The milliseconds of the slowest such request, and those that the other clients waited meanwhile, in rising order.
-fn beside_others(
+fn measure_with_background(
     leader: SocketAddr,
     pause: Option<Duration>,
     request: Request<'_>,
 ) -> anyhow::Result<(f64, Vec<f64>)> {
-    ask(leader, OTHERS[0])?;
-    let over = &AtomicBool::new(false);
+    send_request(leader, BACKGROUND_REQUESTS[0])?;
+    let is_done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let begun = Instant::now();
-        let others = (0..MANY).flat_map(|turn| {
-            let rhythm = (begun + PACE * turn, PACE * MANY);
-            OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, rhythm, over)))
+        let started = Instant::now();
+        let others = (0..BACKGROUND_CLIENTS).flat_map(|client| {
+            let schedule = (
+                started + BACKGROUND_INTERVAL * client,
+                BACKGROUND_INTERVAL * BACKGROUND_CLIENTS,
+            );
+            BACKGROUND_REQUESTS
+                .map(|other| scope.spawn(move || run_background_client(leader, other, schedule, is_done)))
         });
         let others: Vec<_> = others.collect();
-        let takes = fill_window(pause, request);
-        over.store(true, Ordering::Relaxed);
-        let mut waits = Vec::new();
+        let duration = fill_window(pause, request);
+        is_done.store(true, Ordering::Relaxed);
+        let mut latencies = Vec::new();
         for other in others {
-            waits.extend(other.join().ok().context("a client failed")??);
+            latencies.extend(other.join().ok().context("a client failed")??);
         }
-        ensure!(!waits.is_empty(), "the other clients sent nothing");
-        waits.sort_by(f64::total_cmp);
-        Ok((takes?, waits))
+        ensure!(!latencies.is_empty(), "the other clients sent nothing");
+        latencies.sort_by(f64::total_cmp);
+        Ok((duration?, latencies))
     })
 }
 
 /// Repeats the request after each pause; without one it is sent once.
 fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
-    let (end, mut slowest) = (Instant::now() + WINDOW, Duration::ZERO);
+    let (end, mut slowest) = (Instant::now() + MEASUREMENT_WINDOW, Duration::ZERO);
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         request()?;
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
         wait_until(pause.map_or(end, |pause| Instant::now() + pause));
         if Instant::now() >= end {
             return Ok(milliseconds(slowest));
@@ -206,46 +216,46 @@ fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<
 }
 
 /// Each wait counts from the moment when its request was due: a stall then delays as many requests as it would for real clients.
-fn keep_asking(
+fn run_background_client(
     leader: SocketAddr,
     request: (&str, &str, &str),
-    (mut due, pace): (Instant, Duration),
-    over: &AtomicBool,
+    (mut due, interval): (Instant, Duration),
+    is_done: &AtomicBool,
 ) -> anyhow::Result<Vec<f64>> {
-    let (mut waits, mut end) = (Vec::new(), None);
+    let (mut latencies, mut end) = (Vec::new(), None);
     while end.is_none_or(|end| due < end) {
         wait_until(due);
-        if let Err(error) = ask(leader, request) {
+        if let Err(error) = send_request(leader, request) {
             println!("another client's request failed: {error:#}");
         }
-        waits.push(milliseconds(due.elapsed()));
+        latencies.push(milliseconds(due.elapsed()));
         ensure!(
-            due.elapsed() < PATIENCE,
+            due.elapsed() < REQUEST_TIMEOUT,
             "the store does not keep up with the other clients"
         );
-        due += pace;
-        end = end.or_else(|| over.load(Ordering::Relaxed).then(Instant::now));
+        due += interval;
+        end = end.or_else(|| is_done.load(Ordering::Relaxed).then(Instant::now));
     }
-    Ok(waits)
+    Ok(latencies)
 }
 
-fn wait_until(moment: Instant) {
-    while let Some(left) = moment.checked_duration_since(Instant::now()) {
-        std::thread::park_timeout(left);
+fn wait_until(deadline: Instant) {
+    while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+        std::thread::park_timeout(remaining);
     }
 }
 
-fn ask(address: SocketAddr, (method, target, body): (&str, &str, &str)) -> anyhow::Result<Response> {
+fn send_request(address: SocketAddr, (method, target, body): (&str, &str, &str)) -> anyhow::Result<Response> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    let answer = request_within(address, method, target, &form, body.as_bytes(), PATIENCE)?;
-    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
-    Ok(answer)
+    let response = request_within(address, method, target, &form, body.as_bytes(), REQUEST_TIMEOUT)?;
+    ensure!(response.status < 300, "{method} {target}: {}", response.text());
+    Ok(response)
 }
 
 /// Raft's term, which each election raises.
 fn term(address: SocketAddr) -> anyhow::Result<u64> {
-    let answer = ask(address, OTHERS[0])?;
-    Ok(answer.header("x-raft-term").context("no term")?.parse()?)
+    let response = send_request(address, BACKGROUND_REQUESTS[0])?;
+    Ok(response.header("x-raft-term").context("no term")?.parse()?)
 }
 
 fn milliseconds(time: Duration) -> f64 {

@@ -14,8 +14,8 @@ const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 /// What a chart shows.
 pub(crate) struct Chart {
     pub(crate) title: String,
-    pub(crate) across: String,
-    pub(crate) up: String,
+    pub(crate) x_label: String,
+    pub(crate) y_label: String,
     /// Name and points of each line.
     pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
 }
@@ -36,7 +36,7 @@ impl Axis {
         let (low, high) = if logarithmic {
             (10_f64.powf(low.log10().floor()), 10_f64.powf(high.log10().ceil()))
         } else {
-            (0.0, nice(high))
+            (0.0, round_up(high))
         };
         Self {
             low,
@@ -45,7 +45,7 @@ impl Axis {
         }
     }
 
-    fn place(&self, value: f64) -> f64 {
+    fn position(&self, value: f64) -> f64 {
         if self.logarithmic {
             (value / self.low).log10() / (self.high / self.low).log10()
         } else {
@@ -53,7 +53,7 @@ impl Axis {
         }
     }
 
-    fn marks(&self) -> Vec<f64> {
+    fn ticks(&self) -> Vec<f64> {
         if !self.logarithmic {
             return (0..=5_u8)
                 .map(|step| self.low + (self.high - self.low) * f64::from(step) / 5.0)
@@ -68,7 +68,7 @@ impl Axis {
 }
 
 /// The next round number above.
-fn nice(value: f64) -> f64 {
+fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.max(1e-9).log10().floor());
     [1.0, 2.0, 2.5, 5.0, 10.0]
         .into_iter()
@@ -77,7 +77,7 @@ fn nice(value: f64) -> f64 {
         .unwrap_or(power * 10.0)
 }
 
-fn words(value: f64) -> String {
+fn tick_label(value: f64) -> String {
     match value {
         v if v >= 1e6 => format!("{} M", v / 1e6),
         v if v >= 1e4 => format!("{} k", v / 1e3),
@@ -89,12 +89,12 @@ fn words(value: f64) -> String {
 /// The chart as an SVG document.
 pub(crate) fn svg(chart: &Chart) -> String {
     let points = || chart.series.iter().flat_map(|(_, points)| points.iter().copied());
-    let (across, up) = (
+    let (x_axis, y_axis) = (
         Axis::of(points().map(|point| point.0)),
         Axis::of(points().map(|point| point.1)),
     );
-    let x = |value: f64| LEFT + across.place(value) * (WIDTH - LEFT - RIGHT);
-    let y = |value: f64| HEIGHT - BOTTOM - up.place(value) * (HEIGHT - TOP - BOTTOM);
+    let x = |value: f64| LEFT + x_axis.position(value) * (WIDTH - LEFT - RIGHT);
+    let y = |value: f64| HEIGHT - BOTTOM - y_axis.position(value) * (HEIGHT - TOP - BOTTOM);
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"12\">\n\
          <rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"#fff\"/>\n\
@@ -102,23 +102,23 @@ pub(crate) fn svg(chart: &Chart) -> String {
         chart.title
     );
     let (bottom, right) = (HEIGHT - BOTTOM, WIDTH - RIGHT);
-    for mark in up.marks() {
-        let at = y(mark);
+    for tick in y_axis.ticks() {
+        let at = y(tick);
         let _ = writeln!(
             text,
             "<path d=\"M{LEFT} {at:.1}H{right}\" stroke=\"#ddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
             LEFT - 6.0,
             at + 4.0,
-            words(mark)
+            tick_label(tick)
         );
     }
-    for mark in across.marks() {
-        let at = x(mark);
+    for tick in x_axis.ticks() {
+        let at = x(tick);
         let _ = writeln!(
             text,
             "<path d=\"M{at:.1} {TOP}V{bottom}\" stroke=\"#eee\"/><text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             bottom + 16.0,
-            words(mark)
+            tick_label(tick)
         );
     }
     let _ = writeln!(
@@ -127,9 +127,9 @@ pub(crate) fn svg(chart: &Chart) -> String {
          <text transform=\"translate(16 {}) rotate(-90)\" text-anchor=\"middle\">{}</text>",
         (LEFT + right) / 2.0,
         HEIGHT - 18.0,
-        chart.across,
+        chart.x_label,
         (TOP + bottom) / 2.0,
-        chart.up
+        chart.y_label
     );
     for ((at, (name, points)), colour) in chart.series.iter().enumerate().zip(COLOURS.iter().cycle()) {
         let line: Vec<String> = points

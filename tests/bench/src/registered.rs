@@ -8,16 +8,16 @@ use anyhow::{anyhow, ensure};
 use berth_harness::{Cluster, EtcdCluster, Scratch, request};
 use serde_json::{Value, json};
 
-use crate::figures::{cpu_seconds, table};
+use crate::stats::{cpu_seconds, table};
 
 /// Containers of one host.
-const EACH: usize = 100;
+const CONTAINERS_PER_HOST: usize = 100;
 /// Longer than the measurement takes.
 const TTL: u64 = 3600;
 /// How often an engine renews its lease, with the time to live that it takes by itself.
-const PERIOD: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How far the clocks of two hosts are apart.
-const CLOCKS_APART: Duration = Duration::from_micros(500);
+const CLOCK_SKEW: Duration = Duration::from_micros(500);
 /// Periods that are measured.
 const PERIODS: usize = 3;
 
@@ -29,14 +29,14 @@ fn lease(host: usize) -> String {
 fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
     let json = [("Content-Type", "application/json")];
     let body = json!({ "writes": writes }).to_string();
-    let answer = request(member, "POST", "/berth/transaction", &json, body.as_bytes())?;
-    ensure!(answer.status < 300, "a transaction: {}", answer.text());
+    let response = request(member, "POST", "/berth/transaction", &json, body.as_bytes())?;
+    ensure!(response.status < 300, "a transaction: {}", response.text());
     Ok(())
 }
 
 /// Writes the names by a member, a host after the other.
 pub(crate) fn register(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
-    for (host, names) in names.chunks(EACH).enumerate() {
+    for (host, names) in names.chunks(CONTAINERS_PER_HOST).enumerate() {
         let lease = lease(host);
         transact(
             member,
@@ -62,31 +62,31 @@ impl Members {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         let target = format!("/v2/keys{}", lease(host));
         let member = self.clients[host % self.clients.len()];
-        let answer = request(member, "PUT", &target, &form, body.as_bytes())?;
-        ensure!(answer.status < 300, "{target}: {}", answer.text());
+        let response = request(member, "PUT", &target, &form, body.as_bytes())?;
+        ensure!(response.status < 300, "{target}: {}", response.text());
         Ok(())
     }
 
     /// What they take of one processor during some work, in percent.
-    fn share(&self, work: impl FnOnce(Instant) -> anyhow::Result<()>) -> anyhow::Result<f64> {
+    fn cpu_percent(&self, work: impl FnOnce(Instant) -> anyhow::Result<()>) -> anyhow::Result<f64> {
         let used = || self.ids.iter().copied().map(cpu_seconds).sum::<f64>();
-        let (before, begun) = (used(), Instant::now());
-        work(begun)?;
-        Ok((used() - before) / begun.elapsed().as_secs_f64() * 100.0)
+        let (before, started) = (used(), Instant::now());
+        work(started)?;
+        Ok((used() - before) / started.elapsed().as_secs_f64() * 100.0)
     }
 
     /// Without clients, and what the renewals of so many hosts add to that.
-    fn shares(&self, hosts: usize) -> anyhow::Result<[f64; 2]> {
-        let idle = self.share(|begun| {
-            wait_until(begun + PERIOD);
+    fn idle_and_renewal_cpu(&self, hosts: usize) -> anyhow::Result<[f64; 2]> {
+        let idle = self.cpu_percent(|started| {
+            wait_until(started + RENEW_INTERVAL);
             Ok(())
         })?;
-        let each_second = hosts.div_ceil(usize::try_from(PERIOD.as_secs())?);
+        let per_second = hosts.div_ceil(usize::try_from(RENEW_INTERVAL.as_secs())?);
         let all: Vec<usize> = (0..hosts).collect();
-        let renewing = self.share(|begun| {
-            let mut second = begun;
+        let renewing = self.cpu_percent(|started| {
+            let mut second = started;
             for _ in 0..PERIODS {
-                for due in all.chunks(each_second) {
+                for due in all.chunks(per_second) {
                     wait_until(second);
                     self.renew(due)?;
                     second += Duration::from_secs(1);
@@ -103,7 +103,7 @@ impl Members {
         let body = format!("ttl={TTL}&refresh=true&prevValue=own");
         thread::scope(|scope| {
             let renew = |host: usize| {
-                thread::park_timeout(CLOCKS_APART * u32::try_from(host % hosts.len())?);
+                thread::park_timeout(CLOCK_SKEW * u32::try_from(host % hosts.len())?);
                 self.put(host, &body)
             };
             let renewals: Vec<_> = hosts
@@ -118,39 +118,39 @@ impl Members {
 }
 
 fn wait_until(time: Instant) {
-    while let Some(left) = time
+    while let Some(remaining) = time
         .checked_duration_since(Instant::now())
-        .filter(|left| !left.is_zero())
+        .filter(|remaining| !remaining.is_zero())
     {
-        thread::park_timeout(left);
+        thread::park_timeout(remaining);
     }
 }
 
 /// What members take of one processor without clients and while hosts renew their leases, each by one member; beside three
 /// members of etcd with the same writes.
 pub(crate) fn renewals(cluster: &Cluster, names: usize) -> anyhow::Result<()> {
-    let hosts = names.div_ceil(EACH);
+    let hosts = names.div_ceil(CONTAINERS_PER_HOST);
     let ours = Members {
         clients: cluster.clients(),
-        ids: cluster.ids(),
+        ids: cluster.pids(),
     };
-    let own_shares = ours.shares(hosts)?;
+    let own_shares = ours.idle_and_renewal_cpu(hosts)?;
     let scratch = Scratch::new();
     let etcd = EtcdCluster::start(&scratch, ours.clients.len());
     let theirs = Members {
         clients: (0..ours.clients.len()).map(|at| etcd.client(at)).collect(),
-        ids: etcd.ids(),
+        ids: etcd.pids(),
     };
     for host in 0..hosts {
         theirs.put(host, &format!("ttl={TTL}&value=own"))?;
     }
-    let their_shares = theirs.shares(hosts)?;
+    let their_shares = theirs.idle_and_renewal_cpu(hosts)?;
     let title = format!("{names} names of {hosts} hosts on three members, of one processor");
-    let row = |what: &str, at: usize| {
+    let row = |label: &str, at: usize| {
         let (own, their) = (own_shares[at], their_shares[at]);
         let share = |share: f64| format!("{share:.1} %");
         vec![
-            what.to_owned(),
+            label.to_owned(),
             share(own),
             share(their),
             format!("{:.2}", own / their),

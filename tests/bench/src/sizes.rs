@@ -7,25 +7,25 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use berth_harness::{
-    Berth, Engine, Scratch, Store, busybox_rootfs, own_network, request, request_unix_within,
+    Berth, Engine, Scratch, Store, busybox_rootfs, enter_new_netns, request, request_unix_within,
 };
 
 use crate::containers::JSON;
-use crate::figures::{median, table};
+use crate::stats::{median, table};
 use crate::store::fill;
 
 /// Longest wait for one answer.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(120);
+const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
 /// Containers, networks, keys and megabytes of a log that are there.
 const CONTAINERS: [usize; 3] = [100, 300, 1000];
 const NETWORKS: [usize; 3] = [10, 100, 500];
 const KEYS: [u32; 3] = [10_000, 50_000, 250_000];
-const MEGABYTES: [usize; 3] = [20, 100, 500];
+const LOG_MEGABYTES: [usize; 3] = [20, 100, 500];
 
 /// The last ones of each size are measured.
-const MEASURED: usize = 20;
-const MEASURED_STARTS: usize = 100;
+const SAMPLES: usize = 20;
+const START_SAMPLES: usize = 100;
 
 /// Addresses for a thousand containers, and for 500 networks. The networks of this process are its own.
 const SUBNET: &str = "10.238.0.0/16";
@@ -36,7 +36,7 @@ pub(crate) const PARTS: [&str; 5] = ["containers", "networks", "keys", "logs", "
 
 /// Prints a table for each of these parts as soon as it is known: the whole takes minutes.
 pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
-    own_network();
+    enter_new_netns();
     let berth = Berth::new(crate::berth_program()?);
     let show = |rows: Vec<Vec<String>>| table(&["what", "sizes", "small", "middle", "large"], &rows);
     for part in parts {
@@ -52,25 +52,25 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn row(what: &str, sizes: &str, figures: &[f64], unit: &str) -> Vec<String> {
-    let figures = figures.iter().map(|figure| format!("{figure:.1} {unit}"));
-    [what, sizes]
+fn row(label: &str, sizes: &str, results: &[f64], unit: &str) -> Vec<String> {
+    let results = results.iter().map(|value| format!("{value:.1} {unit}"));
+    [label, sizes]
         .map(str::to_owned)
         .into_iter()
-        .chain(figures)
+        .chain(results)
         .collect()
 }
 
-fn ask(socket: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<()> {
-    let answer = request_unix_within(socket, method, target, &JSON, body.as_bytes(), PATIENCE)?;
-    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
+fn api_request(socket: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<()> {
+    let response = request_unix_within(socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
+    ensure!(response.status < 300, "{method} {target}: {}", response.text());
     Ok(())
 }
 
 fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     work()?;
-    Ok(begun.elapsed().as_secs_f64() * 1e3)
+    Ok(started.elapsed().as_secs_f64() * 1e3)
 }
 
 fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
@@ -93,29 +93,29 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     );
     import(berth, &engine, &scratch);
     let socket = engine.socket();
-    let (mut starts, mut boots, mut there) = (Vec::new(), Vec::new(), 0);
+    let (mut starts, mut boots, mut existing) = (Vec::new(), Vec::new(), 0);
     for size in CONTAINERS {
         let mut times = Vec::new();
-        for number in there..size {
+        for number in existing..size {
             let body = r#"{"Image":"app","Cmd":["sleep","100000"],"StopSignal":"SIGKILL","ExposedPorts":{"80/tcp":{}},
                 "HostConfig":{"RestartPolicy":{"Name":"always"}}}"#;
-            ask(
+            api_request(
                 &socket,
                 "POST",
                 &format!("/containers/create?name=c{number}"),
                 body,
             )?;
             times.push(milliseconds(|| {
-                ask(&socket, "POST", &format!("/containers/c{number}/start"), "")
+                api_request(&socket, "POST", &format!("/containers/c{number}/start"), "")
             })?);
         }
-        there = size;
-        starts.push(median(times.split_off(times.len() - MEASURED_STARTS)));
+        existing = size;
+        starts.push(median(times.split_off(times.len() - START_SAMPLES)));
         engine.stop();
         boots.push(
             milliseconds(|| {
                 engine.restart();
-                all_run(&socket, size)
+                wait_until_running(&socket, size)
             })? / 1e3,
         );
     }
@@ -128,18 +128,21 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
 }
 
 /// Waits until so many containers run. A list of them each time would take one of two processors from the engine.
-fn all_run(socket: &Path, count: usize) -> anyhow::Result<()> {
-    let begun = Instant::now();
+fn wait_until_running(socket: &Path, count: usize) -> anyhow::Result<()> {
+    let started = Instant::now();
     loop {
-        let answer = request_unix_within(socket, "GET", "/info", &[], b"", PATIENCE)?;
-        let info: serde_json::Value = serde_json::from_slice(&answer.body)?;
+        let response = request_unix_within(socket, "GET", "/info", &[], b"", REQUEST_TIMEOUT)?;
+        let info: serde_json::Value = serde_json::from_slice(&response.body)?;
         let running = info["ContainersRunning"]
             .as_u64()
             .context("no number of containers")?;
         if running >= count as u64 {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "{running} of {count} containers run");
+        ensure!(
+            started.elapsed() < REQUEST_TIMEOUT,
+            "{running} of {count} containers run"
+        );
         std::thread::park_timeout(std::time::Duration::from_millis(50));
     }
 }
@@ -147,30 +150,30 @@ fn all_run(socket: &Path, count: usize) -> anyhow::Result<()> {
 fn networks(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--default-address-pool", POOL]);
-    let (mut figures, mut there) = (Vec::new(), 0);
+    let (mut results, mut existing) = (Vec::new(), 0);
     for size in NETWORKS {
         let mut times = Vec::new();
-        for number in there..size {
+        for number in existing..size {
             let body = format!(r#"{{"Name":"n{number}"}}"#);
             times.push(milliseconds(|| {
-                ask(&engine.socket(), "POST", "/networks/create", &body)
+                api_request(&engine.socket(), "POST", "/networks/create", &body)
             })?);
         }
-        there = size;
-        figures.push(median(times.split_off(times.len().saturating_sub(MEASURED))));
+        existing = size;
+        results.push(median(times.split_off(times.len().saturating_sub(SAMPLES))));
     }
     engine.teardown();
-    Ok(row("a new network", "10, 100, 500 networks", &figures, "ms"))
+    Ok(row("a new network", "10, 100, 500 networks", &results, "ms"))
 }
 
 /// What a listing of all keys costs another client, and an import.
 fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
-    let (mut longest, mut imports) = (Vec::new(), Vec::new());
+    let (mut max_latency, mut imports) = (Vec::new(), Vec::new());
     for size in KEYS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
         fill(store.address(), size)?;
-        longest.push(beside_a_listing(store.address())?);
+        max_latency.push(read_latency_during_listing(store.address())?);
         let file = scratch.join("keys").display().to_string();
         berth
             .run(&["--endpoints", &store.url(), "export", "--file", &file, "/fill"])
@@ -190,7 +193,7 @@ fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
         row(
             "the longest of other reads while all keys are listed",
             sizes,
-            &longest,
+            &max_latency,
             "ms",
         ),
         row("keys imported", sizes, &imports, "thousand a second"),
@@ -198,20 +201,20 @@ fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
 }
 
 /// Milliseconds of the longest small read while another client lists everything.
-fn beside_a_listing(address: SocketAddr) -> anyhow::Result<f64> {
+fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
     std::thread::scope(|scope| {
         let listing = scope.spawn(move || request(address, "GET", "/v2/keys/?recursive=true", &[], b""));
-        let mut longest: f64 = 0.0;
+        let mut max_latency: f64 = 0.0;
         while !listing.is_finished() {
-            let one = milliseconds(|| {
+            let latency = milliseconds(|| {
                 request(address, "GET", "/v2/keys/fill?dir=true", &[], b"")?;
                 Ok(())
             })?;
-            longest = longest.max(one);
+            max_latency = max_latency.max(latency);
         }
-        let answer = listing.join().ok().context("the listing failed")??;
-        ensure!(answer.status == 200, "the listing: {}", answer.status);
-        Ok(longest)
+        let response = listing.join().ok().context("the listing failed")??;
+        ensure!(response.status == 200, "the listing: {}", response.status);
+        Ok(max_latency)
     })
 }
 
@@ -220,15 +223,15 @@ fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &[]);
     import(berth, &engine, &scratch);
-    let mut figures = Vec::new();
-    for size in MEGABYTES {
+    let mut results = Vec::new();
+    for size in LOG_MEGABYTES {
         let name = format!("log{size}");
         let script = format!(
             "dd if=/dev/zero bs=1M count={size} 2>/dev/null | busybox tr '\\0' x | busybox fold -w 1000; sleep 2; echo last"
         );
-        let run = |words: &[&str]| {
+        let run = |args: &[&str]| {
             berth
-                .run(&[&["--host", &engine.host()], words].concat())
+                .run(&[&["--host", &engine.host()], args].concat())
                 .ok()
                 .to_owned()
         };
@@ -246,7 +249,7 @@ fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
         ]);
         run(&["wait", &name]);
         let mut times = Vec::new();
-        for _ in 0..MEASURED / 4 {
+        for _ in 0..SAMPLES / 4 {
             times.push(milliseconds(|| {
                 let last = run(&["logs", "--since", "1s", &name]);
                 // It follows what has no end of its line.
@@ -258,13 +261,13 @@ fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
                 Ok(())
             })?);
         }
-        figures.push(median(times));
+        results.push(median(times));
     }
     engine.teardown();
     Ok(row(
         "logs --since for the last line",
         "20, 100, 500 MB of log",
-        &figures,
+        &results,
         "ms",
     ))
 }

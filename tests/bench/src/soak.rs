@@ -13,20 +13,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use berth_harness::{Berth, Cluster, Scratch, until};
 
-use crate::figures::resident_mebibytes;
+use crate::stats::resident_mebibytes;
 use clients::Clients;
 use watches::Watches;
 
 /// Members.
 const MEMBERS: usize = 3;
 /// Time between the ends of two faults.
-const FAULTS: Duration = Duration::from_secs(30);
+const FAULT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member is dead, or stands still.
-const AWAY: Duration = Duration::from_secs(4);
+const FAULT_DURATION: Duration = Duration::from_secs(4);
 /// Time between two looks at the members.
-const LOOK: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The least time: each third has to have seen a fault of each kind.
-const LEAST_MINUTES: u64 = 3;
+const MIN_MINUTES: u64 = 3;
 /// An image for so many writes, so that logs have their full length soon.
 const SNAPSHOT_COUNT: &str = "5000";
 
@@ -41,24 +41,24 @@ const DISK_GROWTH_MIB: f64 = 48.0;
 
 /// What was seen of a member at a moment.
 #[derive(Clone, Copy, Debug, Default)]
-struct Needs {
+struct ResourceUsage {
     memory_mib: f64,
     descriptors: f64,
     disk_mib: f64,
 }
 
-impl Needs {
-    fn of(process: u32, data: &Path) -> Needs {
+impl ResourceUsage {
+    fn of(process: u32, data: &Path) -> ResourceUsage {
         let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).map_or(0, Iterator::count);
-        Needs {
+        ResourceUsage {
             memory_mib: resident_mebibytes(process),
-            descriptors: number(u64::try_from(descriptors).unwrap_or(u64::MAX)),
-            disk_mib: number(bytes_below(data)) / number(1 << 20),
+            descriptors: to_f64(u64::try_from(descriptors).unwrap_or(u64::MAX)),
+            disk_mib: to_f64(disk_usage(data)) / to_f64(1 << 20),
         }
     }
 
-    fn and(self, other: Needs, join: impl Fn(f64, f64) -> f64) -> Needs {
-        Needs {
+    fn combine(self, other: ResourceUsage, join: impl Fn(f64, f64) -> f64) -> ResourceUsage {
+        ResourceUsage {
             memory_mib: join(self.memory_mib, other.memory_mib),
             descriptors: join(self.descriptors, other.descriptors),
             disk_mib: join(self.disk_mib, other.disk_mib),
@@ -67,47 +67,47 @@ impl Needs {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
-fn number(count: u64) -> f64 {
+fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
 /// Bytes that a directory takes on the disk. Files come and go meanwhile.
-fn bytes_below(directory: &Path) -> u64 {
+fn disk_usage(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
-        Ok(known) if known.is_dir() => bytes_below(&entry.path()),
-        Ok(known) => std::os::unix::fs::MetadataExt::blocks(&known) * 512,
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
+        Ok(metadata) => std::os::unix::fs::MetadataExt::blocks(&metadata) * 512,
         Err(_) => 0,
     });
     bytes.sum()
 }
 
 /// All members at a moment.
-struct Look {
+struct UsageSample {
     at: Duration,
-    members: Vec<Needs>,
+    members: Vec<ResourceUsage>,
 }
 
-impl Look {
-    fn total(&self) -> Needs {
+impl UsageSample {
+    fn total(&self) -> ResourceUsage {
         let members = self.members.iter().copied();
-        members.fold(Needs::default(), |sum, needs| {
-            sum.and(needs, |one, other| one + other)
+        members.fold(ResourceUsage::default(), |sum, usage| {
+            sum.combine(usage, |one, other| one + other)
         })
     }
 }
 
 /// The peaks of the sums over all members from one moment to another.
-fn peak(looks: &[Look], from: Duration, to: Duration) -> anyhow::Result<Needs> {
-    let within = looks.iter().filter(|look| (from..to).contains(&look.at));
+fn peak(samples: &[UsageSample], from: Duration, to: Duration) -> anyhow::Result<ResourceUsage> {
+    let within = samples.iter().filter(|sample| (from..to).contains(&sample.at));
     let peak = within
-        .map(Look::total)
-        .reduce(|one, other| one.and(other, f64::max));
+        .map(UsageSample::total)
+        .reduce(|one, other| one.combine(other, f64::max));
     peak.context("nobody was looked at")
 }
 
 /// A fault of one member, and its end.
-fn strike(cluster: &mut Cluster, number: usize) -> String {
+fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
     // Each kind of fault meets the leader and the others in turns.
     let leader = cluster.leader();
     let victim = (leader + number / 3) % MEMBERS;
@@ -119,52 +119,52 @@ fn strike(cluster: &mut Cluster, number: usize) -> String {
     let kind = match number % 3 {
         0 => {
             cluster.kill(victim);
-            pass(AWAY);
+            wait_for(FAULT_DURATION);
             cluster.restart(victim);
             "killed"
         }
         1 => {
             cluster.pause(victim);
-            pass(AWAY);
+            wait_for(FAULT_DURATION);
             cluster.resume(victim);
             "stood still"
         }
         _ => {
             cluster.stop(victim);
-            pass(AWAY);
+            wait_for(FAULT_DURATION);
             cluster.restart(victim);
             "stopped"
         }
     };
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     format!("{role} {kind}")
 }
 
-fn pass(time: Duration) {
+fn wait_for(time: Duration) {
     let end = Instant::now() + time;
     until("a moment", time + Duration::from_secs(30), || {
         (Instant::now() >= end).then_some(())
     });
 }
 
-fn look(cluster: &Cluster, begun: Instant) -> Look {
-    let members = cluster.ids().into_iter().zip(cluster.members());
-    Look {
-        at: begun.elapsed(),
+fn take_sample(cluster: &Cluster, started: Instant) -> UsageSample {
+    let members = cluster.pids().into_iter().zip(cluster.members());
+    UsageSample {
+        at: started.elapsed(),
         members: members
-            .map(|(process, member)| Needs::of(process, &member.data))
+            .map(|(process, member)| ResourceUsage::of(process, &member.data))
             .collect(),
     }
 }
 
-fn tell(what: &str, look: &Look, clients: &Clients, watches: &Watches) {
-    let mut text = format!("{what}: {}, {}", clients.told(), watches.told());
-    for (at, needs) in look.members.iter().enumerate() {
-        let Needs {
+fn print_progress(label: &str, sample: &UsageSample, clients: &Clients, watches: &Watches) {
+    let mut text = format!("{label}: {}, {}", clients.summary(), watches.summary());
+    for (at, usage) in sample.members.iter().enumerate() {
+        let ResourceUsage {
             memory_mib,
             descriptors,
             disk_mib,
-        } = needs;
+        } = usage;
         // A String takes everything.
         let _ = write!(
             text,
@@ -184,42 +184,42 @@ fn outcome(watching: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
 pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     let minutes: u64 = minutes.parse().context("MINUTES is a number")?;
     ensure!(
-        minutes >= LEAST_MINUTES,
-        "a soak takes {LEAST_MINUTES} minutes at least"
+        minutes >= MIN_MINUTES,
+        "a soak takes {MIN_MINUTES} minutes at least"
     );
     let time = Duration::from_secs(minutes * 60);
     println!(
         "# soak: {MEMBERS} members for {minutes} minutes, {}, {}, a fault every {} s",
-        clients::WHAT,
-        watches::WHAT,
-        FAULTS.as_secs()
+        clients::DESCRIPTION,
+        watches::DESCRIPTION,
+        FAULT_INTERVAL.as_secs()
     );
     let berth = Berth::new(crate::berth_program()?);
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth, &scratch, MEMBERS, &["--snapshot-count", SNAPSHOT_COUNT]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let clients = Arc::new(Clients::new(cluster.clients()));
     let working = clients.start();
     let watches = Arc::new(Watches::new(cluster.clients()));
     let watching = watches.start();
-    let begun = Instant::now();
-    let (mut looks, mut told, mut faults) = (Vec::new(), 0, Vec::new());
-    let mut next = FAULTS;
-    while begun.elapsed() < time {
-        pass(LOOK);
+    let started = Instant::now();
+    let (mut samples, mut reported_minute, mut faults) = (Vec::new(), 0, Vec::new());
+    let mut next = FAULT_INTERVAL;
+    while started.elapsed() < time {
+        wait_for(SAMPLE_INTERVAL);
         if watching.is_finished() {
             outcome(watching)?;
             bail!("the watches ended before their time");
         }
-        looks.push(look(&cluster, begun));
-        let minute = begun.elapsed().as_secs() / 60;
-        if let Some(last) = looks.last().filter(|_| minute > told) {
-            told = minute;
-            tell(&format!("minute {minute}"), last, &clients, &watches);
+        samples.push(take_sample(&cluster, started));
+        let minute = started.elapsed().as_secs() / 60;
+        if let Some(last) = samples.last().filter(|_| minute > reported_minute) {
+            reported_minute = minute;
+            print_progress(&format!("minute {minute}"), last, &clients, &watches);
         }
-        if begun.elapsed() >= next {
-            faults.push(strike(&mut cluster, faults.len()));
-            next = begun.elapsed() + FAULTS;
+        if started.elapsed() >= next {
+            faults.push(inject_fault(&mut cluster, faults.len()));
+            next = started.elapsed() + FAULT_INTERVAL;
         }
     }
     clients.stop();
@@ -227,26 +227,26 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
         thread.join().map_err(|_| anyhow::anyhow!("a client broke"))?;
     }
     clients.check_all()?;
-    watches.finish(clients.last_beat()?)?;
+    watches.finish(clients.write_last_heartbeat()?)?;
     outcome(watching)?;
     println!("faults: {}", faults.join(", "));
-    if let Some(last) = looks.last() {
-        tell("the end", last, &clients, &watches);
+    if let Some(last) = samples.last() {
+        print_progress("the end", last, &clients, &watches);
     }
     ensure!(
         clients.lost() == 0,
         "{} acknowledged writes were lost",
         clients.lost()
     );
-    judge(&looks, time)
+    check_growth(&samples, time)
 }
 
 /// Fails when the last third needed more than the middle one.
-fn judge(looks: &[Look], time: Duration) -> anyhow::Result<()> {
-    let middle = peak(looks, time / 3, time * 2 / 3)?;
-    let last = peak(looks, time * 2 / 3, time * 2)?;
-    let grown = last.and(middle, |last, middle| last - middle);
-    for (what, middle, last, grown, bound) in [
+fn check_growth(samples: &[UsageSample], time: Duration) -> anyhow::Result<()> {
+    let middle = peak(samples, time / 3, time * 2 / 3)?;
+    let last = peak(samples, time * 2 / 3, time * 2)?;
+    let grown = last.combine(middle, |last, middle| last - middle);
+    for (label, middle, last, grown, limit) in [
         (
             "MiB of memory",
             middle.memory_mib,
@@ -269,10 +269,10 @@ fn judge(looks: &[Look], time: Duration) -> anyhow::Result<()> {
             DISK_GROWTH_MIB,
         ),
     ] {
-        println!("all members: at most {middle:.0} {what} in the middle third, {last:.0} in the last one");
+        println!("all members: at most {middle:.0} {label} in the middle third, {last:.0} in the last one");
         ensure!(
-            grown <= bound,
-            "{grown:.0} {what} more in the last third; {bound:.0} are allowed"
+            grown <= limit,
+            "{grown:.0} {label} more in the last third; {limit:.0} are allowed"
         );
     }
     Ok(())

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use anyhow::bail;
-use berth_harness::{Berth, Etcd, Scratch, Store, peer_version, request};
+use berth_harness::{Berth, Etcd, Scratch, Store, reference_version, request};
 
-use crate::fanout::{self, Delivered};
-use crate::figures::{resident_mebibytes, table};
-use crate::load::{HEAD, Measured, better, put_one, row, seconds};
+use crate::fanout::{self, FanoutResult};
+use crate::load::{LoadResult, TABLE_HEADER, best_of_two, put_one, row, seconds};
+use crate::stats::{resident_mebibytes, table};
 
 /// Connections of each measurement.
 const CONNECTIONS: [u32; 3] = [1, 64, 256];
@@ -30,14 +30,14 @@ pub(crate) fn fill(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
                 scope.spawn(move || -> anyhow::Result<()> {
                     for number in (writer..keys).step_by(16) {
                         let target = format!("/v2/keys/fill/{}/{number}", number % 100);
-                        let answer = request(
+                        let response = request(
                             address,
                             "PUT",
                             &target,
                             &form,
                             format!("value={number:064}").as_bytes(),
                         )?;
-                        anyhow::ensure!(answer.status == 201, "{target}: {}", answer.text());
+                        anyhow::ensure!(response.status == 201, "{target}: {}", response.text());
                     }
                     Ok(())
                 })
@@ -50,11 +50,11 @@ pub(crate) fn fill(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
 }
 
 /// One kind of request to both, on fresh data; and the memory of each before.
-fn beside(
+fn compare(
     berth: &Berth,
-    what: (&str, &str),
+    operation: (&str, &str),
     connections: u32,
-) -> anyhow::Result<(Measured, Measured, (f64, f64))> {
+) -> anyhow::Result<(LoadResult, LoadResult, (f64, f64))> {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let store = Store::start(berth, &scratch);
@@ -62,9 +62,9 @@ fn beside(
     for address in [etcd.address(), store.address()] {
         put_one(address)?;
     }
-    let [ours, theirs] = better(
+    let [ours, theirs] = best_of_two(
         [(store.address(), &[store.id()]), (etcd.address(), &[etcd.id()])],
-        what,
+        operation,
         connections,
         scratch.path(),
     )?;
@@ -74,7 +74,7 @@ fn beside(
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# store: Berth beside etcd {} --enable-v2=true, 64-byte values, {} s each, load by wrk -t1",
-        peer_version("etcd"),
+        reference_version("etcd"),
         seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
@@ -82,12 +82,12 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut idle = (0.0, 0.0);
     for (method, query, name) in REQUESTS {
         for connections in CONNECTIONS {
-            let (ours, theirs, fresh) = beside(&berth, (method, query), connections)?;
+            let (ours, theirs, fresh) = compare(&berth, (method, query), connections)?;
             idle = fresh;
             rows.push(row(&format!("{name}, {connections} connections"), &ours, &theirs));
         }
     }
-    table(&HEAD, &rows);
+    table(&TABLE_HEADER, &rows);
     fan_out(&berth)?;
     memory(&berth, idle)
 }
@@ -107,7 +107,7 @@ fn fan_out(berth: &Berth) -> anyhow::Result<()> {
         let scratch = Scratch::new();
         let etcd = Etcd::start(&scratch);
         let store = Store::start(berth, &scratch);
-        let mut best: [Option<Delivered>; 2] = [None, None];
+        let mut best: [Option<FanoutResult>; 2] = [None, None];
         for _ in 0..2 {
             for (best, (address, process)) in best
                 .iter_mut()
@@ -155,9 +155,9 @@ fn memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
     fill(etcd.address(), KEYS)?;
     fill(store.address(), KEYS)?;
     let full = (resident_mebibytes(store.id()), resident_mebibytes(etcd.id()));
-    let row = |what: &str, (ours, theirs): (f64, f64)| {
+    let row = |label: &str, (ours, theirs): (f64, f64)| {
         vec![
-            what.to_owned(),
+            label.to_owned(),
             format!("{ours:.1}"),
             format!("{theirs:.1}"),
             format!("{:.2}", ours / theirs),

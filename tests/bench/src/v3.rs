@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_etcd3::Message;
 use berth_etcd3::kv::{PutRequest, RangeRequest};
-use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, peer_version};
+use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, reference_version};
 
-use crate::figures::{
-    anonymous_mebibytes, cpu_seconds, mapped_code, median, resident_mebibytes, rounds, table, uncache,
-};
 use crate::load::seconds;
+use crate::stats::{
+    anonymous_mebibytes, cpu_seconds, drop_page_cache, mapped_code, median, resident_mebibytes, rounds, table,
+};
 
 const CONNECTIONS: &str = "64";
 const VALUE: [u8; 64] = [b'v'; 64];
@@ -23,7 +23,7 @@ const KEYS: usize = 100_000;
 const ROUNDS: usize = 5;
 /// How often a leader is killed, and how long one write may take then before the next member is asked.
 const KILLS: usize = 9;
-const PATIENCE: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const ROWS: [&str; 9] = [
     "Range, requests a second",
@@ -38,7 +38,7 @@ const ROWS: [&str; 9] = [
 ];
 
 /// A member alone, which ends when this is dropped.
-struct Alone {
+struct SingleMember {
     address: SocketAddr,
     process: u32,
     _member: Box<dyn std::any::Any>,
@@ -49,27 +49,31 @@ struct Alone {
 struct Contender {
     name: String,
     /// A member for each load of [`LOADS`], and the figures of its best round.
-    loaded: Vec<(Alone, Vec<f64>)>,
+    loaded: Vec<(SingleMember, Vec<f64>)>,
     /// The rows behind those of the loads.
     others: Vec<f64>,
 }
 
 /// One round of a load. The first of its figures is a rate.
-type Load = fn(&Alone) -> anyhow::Result<Vec<f64>>;
+type Load = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
 const LOADS: [Load; 3] = [ranges, puts, events];
 
 impl Contender {
     /// Takes the figures that do not depend on the machine's speed, and starts the members for the others.
-    fn new(name: String, start: impl Fn(Scratch) -> Alone, gap: f64) -> anyhow::Result<Contender> {
+    fn new(
+        name: String,
+        start: impl Fn(Scratch) -> SingleMember,
+        downtime: f64,
+    ) -> anyhow::Result<Contender> {
         let code = mapped_code(start(Scratch::new()).process)?;
-        code.iter().try_for_each(|path| uncache(path))?;
-        let others = [memory(&start(Scratch::new()))?, vec![gap]].concat();
+        code.iter().try_for_each(|path| drop_page_cache(path))?;
+        let others = [memory(&start(Scratch::new()))?, vec![downtime]].concat();
         let loaded = LOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
         Ok(Contender { name, loaded, others })
     }
 
-    fn figures(&self) -> Vec<f64> {
+    fn results(&self) -> Vec<f64> {
         let best = self.loaded.iter().flat_map(|(_, best)| best);
         best.chain(&self.others).copied().collect()
     }
@@ -83,17 +87,21 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     let start = |scratch| {
         let store = Store::start(&berth, &scratch);
-        Alone {
+        SingleMember {
             address: store.address(),
             process: store.id(),
             _member: Box::new(store),
             scratch,
         }
     };
-    let mut all = vec![Contender::new("Berth".to_owned(), start, our_gaps(&berth)?)?];
+    let mut all = vec![Contender::new(
+        "Berth".to_owned(),
+        start,
+        berth_downtime(&berth)?,
+    )?];
     let start = |scratch| {
         let etcd = Etcd::start(&scratch);
-        Alone {
+        SingleMember {
             address: etcd.address(),
             process: etcd.id(),
             _member: Box::new(etcd),
@@ -101,17 +109,17 @@ pub(crate) fn run() -> anyhow::Result<()> {
         }
     };
     all.push(Contender::new(
-        format!("etcd {}", peer_version("etcd")),
+        format!("etcd {}", reference_version("etcd")),
         start,
-        their_gaps()?,
+        etcd_downtime()?,
     )?);
     // In turns, since the speed of a shared machine changes from minute to minute.
     for (at, load) in LOADS.iter().enumerate() {
         for _ in 0..rounds(ROUNDS) {
             for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {
-                let figures = load(member)?;
-                if figures.first() > best.first() {
-                    *best = figures;
+                let results = load(member)?;
+                if results.first() > best.first() {
+                    *best = results;
                 }
             }
         }
@@ -121,25 +129,25 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 fn print(berth: &Contender, peers: &[Contender]) {
-    let (mut head, ours) = (vec!["what", &berth.name], berth.figures());
+    let (mut header, ours) = (vec!["what", &berth.name], berth.results());
     let named = ROWS.iter().zip(&ours);
     let mut rows: Vec<_> = named
-        .map(|(what, ours)| vec![(*what).to_owned(), shown(*ours)])
+        .map(|(label, ours)| vec![(*label).to_owned(), format_result(*ours)])
         .collect();
     for peer in peers {
-        head.extend([&peer.name, "ratio"]);
-        for ((row, ours), theirs) in rows.iter_mut().zip(&ours).zip(peer.figures()) {
-            row.extend([shown(theirs), format!("{:.2}", ours / theirs)]);
+        header.extend([&peer.name, "ratio"]);
+        for ((row, ours), theirs) in rows.iter_mut().zip(&ours).zip(peer.results()) {
+            row.extend([format_result(theirs), format!("{:.2}", ours / theirs)]);
         }
     }
-    table(&head, &rows);
+    table(&header, &rows);
 }
 
-fn shown(figure: f64) -> String {
-    format!("{figure:.*}", usize::from(figure < 100.0))
+fn format_result(value: f64) -> String {
+    format!("{value:.*}", usize::from(value < 100.0))
 }
 
-fn ranges(member: &Alone) -> anyhow::Result<Vec<f64>> {
+fn ranges(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     let written = V3::new(member.address).put("key", str::from_utf8(&VALUE)?);
     written.map_err(anyhow::Error::msg)?;
     let range = RangeRequest {
@@ -149,15 +157,15 @@ fn ranges(member: &Alone) -> anyhow::Result<Vec<f64>> {
     requests(member, "Range", &range)
 }
 
-fn puts(member: &Alone) -> anyhow::Result<Vec<f64>> {
+fn puts(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     requests(member, "Put", &put("key".to_owned()))
 }
 
-fn events(member: &Alone) -> anyhow::Result<Vec<f64>> {
+fn events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     Ok(vec![grpc::block_on(grpc::fan_out(member.address))?])
 }
 
-fn memory(&Alone { address, process, .. }: &Alone) -> anyhow::Result<Vec<f64>> {
+fn memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
     grpc::block_on(grpc::fill(address, KEYS))?;
     let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
     ensure!(grpc::block_on(grpc::list(address))? == KEYS, "keys are missing");
@@ -173,10 +181,14 @@ fn put(key: String) -> PutRequest {
 }
 
 /// Requests a second, and the server's processor time for each.
-fn requests(member: &Alone, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
+fn requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
     let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
     std::fs::write(&body, berth_grpc::framed(request))?;
-    let (done_before, cpu_before, begun) = (handled(address, method)?, cpu_seconds(process), Instant::now());
+    let (done_before, cpu_before, started) = (
+        successful_calls(address, method)?,
+        cpu_seconds(process),
+        Instant::now(),
+    );
     let load = Command::new("h2load")
         .args(["-t1", "-c", CONNECTIONS, "-D", &seconds().to_string()])
         .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
@@ -189,14 +201,14 @@ fn requests(member: &Alone, method: &str, request: &impl Message) -> anyhow::Res
         "h2load: {}",
         String::from_utf8_lossy(&load.stderr)
     );
-    let (time, cpu) = (begun.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
-    let done = handled(address, method)? - done_before;
+    let (time, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
+    let done = successful_calls(address, method)? - done_before;
     ensure!(done > 0.0, "no {method} has succeeded");
     Ok(vec![done / time, cpu * 1e6 / done])
 }
 
 /// The calls of a method that have succeeded. h2load does not look at gRPC's status.
-fn handled(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
+fn successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
     let page = berth_harness::request(address, "GET", "/metrics", &[], b"")?.text();
     let name = format!("grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"{method}\",");
     let line = page.lines().find(|line| line.starts_with(&name));
@@ -205,13 +217,13 @@ fn handled(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
         .unwrap_or(0.0))
 }
 
-fn our_gaps(berth: &Berth) -> anyhow::Result<f64> {
+fn berth_downtime(berth: &Berth) -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(berth, &scratch, 3, &[]);
-    cluster.wait_all();
+    cluster.wait_all_healthy();
     let gaps = (0..rounds(KILLS)).map(|_| {
         let (leader, clients) = (cluster.leader(), cluster.clients());
-        let gap = crate::cluster::gap(write, &clients, leader, || cluster.kill(leader))?;
+        let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
         cluster.wait_healthy(leader);
         Ok(gap.as_secs_f64() * 1e3)
@@ -219,15 +231,15 @@ fn our_gaps(berth: &Berth) -> anyhow::Result<f64> {
     Ok(median(gaps.collect::<anyhow::Result<_>>()?))
 }
 
-fn their_gaps() -> anyhow::Result<f64> {
+fn etcd_downtime() -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = EtcdCluster::start(&scratch, 3);
     let clients: Vec<SocketAddr> = (0..3).map(|at| cluster.client(at)).collect();
     let gaps = (0..rounds(KILLS)).map(|_| {
         let leader = cluster.leader();
-        let gap = crate::cluster::gap(write, &clients, leader, || cluster.kill(leader))?;
+        let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
-        crate::cluster::calm(write, &clients, leader)?;
+        crate::cluster::wait_until_stable(write, &clients, leader)?;
         Ok(gap.as_secs_f64() * 1e3)
     });
     Ok(median(gaps.collect::<anyhow::Result<_>>()?))
@@ -235,7 +247,7 @@ fn their_gaps() -> anyhow::Result<f64> {
 
 fn write(address: SocketAddr) -> bool {
     let client = V3 {
-        patience: PATIENCE,
+        timeout: WRITE_TIMEOUT,
         ..V3::new(address)
     };
     client.put("gap", "1").is_ok()

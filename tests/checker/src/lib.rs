@@ -6,4 +6,4 @@ pub mod prng;
 mod register;
 pub mod v3;
 
-pub use register::{Answer, Call, Cell, Compare, NEVER, Op, Verdict, check};
+pub use register::{Call, CallResult, Compare, NEVER, Op, RegisterValue, Verdict, check};

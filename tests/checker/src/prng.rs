@@ -7,22 +7,22 @@ pub struct Prng {
 }
 
 /// What chances are counted in: so many out of this.
-pub const WHOLE: u64 = 10_000;
+pub const PROBABILITY_SCALE: u64 = 10_000;
 
 impl Prng {
     /// The generator of one concern. Each concern has its own, so that more draws of one do not move the others.
-    pub fn new(seed: u64, concern: &str) -> Prng {
+    pub fn new(seed: u64, stream: &str) -> Prng {
         let mut expander = seed;
-        for byte in concern.bytes() {
-            expander = expand(&mut expander) ^ u64::from(byte);
+        for byte in stream.bytes() {
+            expander = splitmix64(&mut expander) ^ u64::from(byte);
         }
         Prng {
-            state: [0; 4].map(|_: u64| expand(&mut expander)),
+            state: [0; 4].map(|_: u64| splitmix64(&mut expander)),
         }
     }
 
     /// The next 64 bits.
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
         let (c, d) = (c ^ a, d ^ b);
@@ -32,7 +32,7 @@ impl Prng {
 
     /// A number below `bound`; 0 if the bound is 0. The slight bias of the remainder does not matter here.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound.max(1)
+        self.next_u64() % bound.max(1)
     }
 
     /// A number of `low..=high`.
@@ -40,14 +40,14 @@ impl Prng {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True in `chance` of [`WHOLE`] cases.
+    /// True in `chance` of [`PROBABILITY_SCALE`] cases.
     pub fn chance(&mut self, chance: u64) -> bool {
-        self.below(WHOLE) < chance
+        self.below(PROBABILITY_SCALE) < chance
     }
 
     /// Heads or tails.
     pub fn coin(&mut self) -> bool {
-        self.draw() >> 63 == 1
+        self.next_u64() >> 63 == 1
     }
 
     /// One of these.
@@ -59,7 +59,7 @@ impl Prng {
     /// A duration around `typical` with a long tail: now and then many times as much.
     pub fn long_tailed(&mut self, typical: u64) -> u64 {
         let mut scale = typical;
-        while self.chance(WHOLE / 5) && scale < typical.saturating_mul(64) {
+        while self.chance(PROBABILITY_SCALE / 5) && scale < typical.saturating_mul(64) {
             scale *= 2;
         }
         self.between(scale / 2, scale)
@@ -67,13 +67,13 @@ impl Prng {
 }
 
 /// One step of SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
-fn expand(state: &mut u64) -> u64 {
+fn splitmix64(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed(*state)
+    mix64(*state)
 }
 
 /// A number that looks like none of its neighbours': the end of a step of SplitMix64.
-pub fn mixed(word: u64) -> u64 {
+pub fn mix64(word: u64) -> u64 {
     let z = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
@@ -81,13 +81,13 @@ pub fn mixed(word: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Prng, WHOLE};
+    use super::{PROBABILITY_SCALE, Prng};
 
     #[test]
-    fn a_seed_repeats_and_concerns_differ() {
-        let draw = |seed, concern| {
-            let mut prng = Prng::new(seed, concern);
-            [0; 8].map(|_: u64| prng.draw())
+    fn same_seed_repeats_and_streams_differ() {
+        let draw = |seed, stream| {
+            let mut prng = Prng::new(seed, stream);
+            [0; 8].map(|_: u64| prng.next_u64())
         };
         assert_eq!(draw(7, "disk"), draw(7, "disk"));
         assert_ne!(draw(7, "disk"), draw(7, "network"));
@@ -95,10 +95,10 @@ mod tests {
     }
 
     #[test]
-    fn bounds_and_chances_hold() {
+    fn respects_ranges_and_probabilities() {
         let mut prng = Prng::new(1, "test");
         assert!((0..1_000).all(|_| (3..=5).contains(&prng.between(3, 5))));
-        assert!((0..1_000).all(|_| !prng.chance(0) && prng.chance(WHOLE)));
+        assert!((0..1_000).all(|_| !prng.chance(0) && prng.chance(PROBABILITY_SCALE)));
         let heads = (0..1_000).filter(|_| prng.coin()).count();
         assert!((400..600).contains(&heads), "{heads}");
         assert_eq!(prng.pick::<u64>(&[]), None);

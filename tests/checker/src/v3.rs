@@ -25,11 +25,11 @@ pub enum Call {
 
 /// What it is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum CallOutcome {
     /// Nothing, or nothing certain.
     Unknown,
     /// The call certainly had no effect.
-    Refused,
+    Rejected,
     /// At this revision the key was so. For a swap that means that its condition did not hold.
     Found(i64, Option<Cell>),
     /// The swap was made, and the revision was this afterwards.
@@ -38,7 +38,7 @@ pub enum Told {
 
 /// One call. Times are in any unit, the same throughout the record.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct RecordedCall {
     /// Its key.
     pub key: u64,
     /// What for.
@@ -46,9 +46,9 @@ pub struct Asked {
     /// When it was sent.
     pub sent: u64,
     /// When the answer came.
-    pub back: u64,
+    pub returned_at: u64,
     /// The answer.
-    pub told: Told,
+    pub outcome: CallOutcome,
 }
 
 /// An event.
@@ -68,7 +68,7 @@ pub struct Event {
 
 /// One answer on a watch of all keys.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RecordedWatchResponse {
     /// When it came.
     pub at: u64,
     /// Its client had everything before this revision: by earlier answers, on any member, or since it asked for no more.
@@ -83,11 +83,11 @@ pub struct Seen {
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// The calls.
-    pub asked: Vec<Asked>,
+    pub calls: Vec<RecordedCall>,
     /// The answers on all watches. Together they have every revision.
-    pub seen: Vec<Seen>,
+    pub watch_responses: Vec<RecordedWatchResponse>,
     /// For each lease, the time until which it has to live by the grant and the renewals that were acknowledged.
-    pub promised: BTreeMap<u64, u64>,
+    pub min_lease_expiry: BTreeMap<u64, u64>,
     /// The highest revision that a compaction was asked for.
     pub compacted: i64,
 }
@@ -106,7 +106,7 @@ pub enum Rule {
 }
 
 /// A rule that does not hold, and how.
-pub type Broken = (Rule, String);
+pub type RuleViolation = (Rule, String);
 
 /// The events of each revision, and when the first watcher saw them.
 type History = BTreeMap<i64, (u64, Vec<Event>)>;
@@ -114,8 +114,8 @@ type History = BTreeMap<i64, (u64, Vec<Event>)>;
 /// Each key after each of its changes.
 type Cells = BTreeMap<(u64, i64), Option<Cell>>;
 
-fn require(holds: bool, rule: Rule, how: impl FnOnce() -> String) -> Result<(), Broken> {
-    if holds { Ok(()) } else { Err((rule, how())) }
+fn require(holds: bool, rule: Rule, describe: impl FnOnce() -> String) -> Result<(), RuleViolation> {
+    if holds { Ok(()) } else { Err((rule, describe())) }
 }
 
 fn cell_at(cells: &Cells, key: u64, revision: i64) -> Option<Cell> {
@@ -124,8 +124,8 @@ fn cell_at(cells: &Cells, key: u64, revision: i64) -> Option<Cell> {
 
 impl Record {
     /// A client was told, of a request that it sent at `sent`, that a lease lives for `ttl`.
-    pub fn promise(&mut self, lease: u64, sent: u64, ttl: u64) {
-        let until = self.promised.entry(lease).or_default();
+    pub fn record_lease_renewal(&mut self, lease: u64, sent: u64, ttl: u64) {
+        let until = self.min_lease_expiry.entry(lease).or_default();
         *until = (*until).max(sent + ttl);
     }
 
@@ -133,7 +133,7 @@ impl Record {
     ///
     /// # Errors
     /// The first rule that does not hold.
-    pub fn check(&self) -> Result<usize, Broken> {
+    pub fn check(&self) -> Result<usize, RuleViolation> {
         let history = self.history();
         let events = || history.values().flat_map(|(_, events)| events);
         let cells: Cells = events()
@@ -144,65 +144,72 @@ impl Record {
                 )
             })
             .collect();
-        self.seen
+        self.watch_responses
             .iter()
-            .try_for_each(|seen| self.check_seen(seen, &history, &cells))?;
+            .try_for_each(|response| self.check_watch_response(response, &history, &cells))?;
         self.check_writes(&history, &cells)?;
-        self.asked
+        self.calls
             .iter()
-            .try_for_each(|asked| check_answer(asked, &history, &cells))?;
+            .try_for_each(|op| check_response(op, &history, &cells))?;
         self.check_order()?;
         Ok(history.len())
     }
 
     fn history(&self) -> History {
         let mut history = History::new();
-        for seen in &self.seen {
-            for events in seen.events.chunk_by(|a, b| a.revision == b.revision) {
+        for response in &self.watch_responses {
+            for events in response.events.chunk_by(|a, b| a.revision == b.revision) {
                 let (first, _) = history
                     .entry(events[0].revision)
-                    .or_insert((seen.at, events.to_vec()));
-                *first = seen.at.min(*first);
+                    .or_insert((response.at, events.to_vec()));
+                *first = response.at.min(*first);
             }
         }
         history
     }
 
     /// An answer has exactly the events from where its client was up to its header.
-    fn check_seen(&self, seen: &Seen, history: &History, cells: &Cells) -> Result<(), Broken> {
-        let bare = |event: &Event| Event {
+    fn check_watch_response(
+        &self,
+        response: &RecordedWatchResponse,
+        history: &History,
+        cells: &Cells,
+    ) -> Result<(), RuleViolation> {
+        let without_previous = |event: &Event| Event {
             previous: None,
             ..*event
         };
-        let revisions = seen.from.max(2)..=seen.through;
-        let owed = revisions.clone().filter_map(|revision| history.get(&revision));
-        let is_whole = owed.clone().count() == revisions.count()
-            && owed
+        let revisions = response.from.max(2)..=response.through;
+        let expected = revisions.clone().filter_map(|revision| history.get(&revision));
+        let is_complete = expected.clone().count() == revisions.count()
+            && expected
                 .flat_map(|(_, events)| events)
-                .map(bare)
-                .eq(seen.events.iter().map(bare));
-        require(is_whole, Rule::Watch, || {
-            format!("other events than there were: {seen:?}")
+                .map(without_previous)
+                .eq(response.events.iter().map(without_previous));
+        require(is_complete, Rule::Watch, || {
+            format!("other events than there were: {response:?}")
         })?;
-        seen.events.iter().try_for_each(|event| {
+        response.events.iter().try_for_each(|event| {
             let before = cell_at(cells, event.key, event.revision - 1);
-            let is_forgotten = event.previous.is_none() && event.revision <= self.compacted;
-            let is_right = (event.previous == before || is_forgotten)
+            let is_compacted = event.previous.is_none() && event.revision <= self.compacted;
+            let is_correct = (event.previous == before || is_compacted)
                 && event.is_create == (before.is_none() && event.value.is_some());
-            require(is_right, Rule::Watch, || format!("{event:?} follows {before:?}"))
+            require(is_correct, Rule::Watch, || {
+                format!("{event:?} follows {before:?}")
+            })
         })
     }
 
     /// Each revision is one swap whose condition held, or the end of a lease whose time was over.
-    fn check_writes(&self, history: &History, cells: &Cells) -> Result<(), Broken> {
+    fn check_writes(&self, history: &History, cells: &Cells) -> Result<(), RuleViolation> {
         let possible = self
-            .asked
+            .calls
             .iter()
-            .filter(|asked| matches!(asked.told, Told::Unknown | Told::Swapped(_)));
+            .filter(|op| matches!(op.outcome, CallOutcome::Unknown | CallOutcome::Swapped(_)));
         let possible: BTreeSet<_> = possible
-            .filter_map(|asked| match asked.call {
+            .filter_map(|op| match op.call {
                 Call::Get => None,
-                Call::Swap(expected, value) => Some((asked.key, expected, value)),
+                Call::Swap(expected, value) => Some((op.key, expected, value)),
             })
             .collect();
         let mut written = BTreeSet::new();
@@ -215,16 +222,16 @@ impl Record {
                 format!("a part of a transaction: {events:?}")
             })?;
             if key & LEASED != 0 && value.is_none() {
-                let promised = self.promised.get(&(key & !LEASED)).copied().unwrap_or(0);
+                let promised = self.min_lease_expiry.get(&(key & !LEASED)).copied().unwrap_or(0);
                 require(*first_seen >= promised, Rule::Lease, || {
                     format!("{events:?} was seen at {first_seen}, and was to live until {promised}")
                 })?;
                 continue;
             }
             let before = cell_at(cells, key, revision - 1).map_or(0, |(_, modified)| modified);
-            let is_asked =
+            let was_requested =
                 possible.contains(&(key, before, value)) && value.is_none_or(|value| written.insert(value));
-            require(is_asked, Rule::History, || {
+            require(was_requested, Rule::History, || {
                 format!("nobody asked for {events:?} after {before}")
             })?;
         }
@@ -232,70 +239,72 @@ impl Record {
     }
 
     /// A call that begins after another's answer is at no earlier revision, and a write at a later one.
-    fn check_order(&self) -> Result<(), Broken> {
-        let revision = |asked: &Asked| match asked.told {
-            Told::Found(revision, _) | Told::Swapped(revision) => Some(revision),
-            Told::Unknown | Told::Refused => None,
+    fn check_order(&self) -> Result<(), RuleViolation> {
+        let revision = |op: &RecordedCall| match op.outcome {
+            CallOutcome::Found(revision, _) | CallOutcome::Swapped(revision) => Some(revision),
+            CallOutcome::Unknown | CallOutcome::Rejected => None,
         };
-        let mut answered: Vec<(u64, i64)> = self
-            .asked
+        let mut completed: Vec<(u64, i64)> = self
+            .calls
             .iter()
-            .filter_map(|asked| Some((asked.back, revision(asked)?)))
+            .filter_map(|op| Some((op.returned_at, revision(op)?)))
             .collect();
-        answered.sort_unstable();
-        for at in 1..answered.len() {
-            answered[at].1 = answered[at].1.max(answered[at - 1].1);
+        completed.sort_unstable();
+        for at in 1..completed.len() {
+            completed[at].1 = completed[at].1.max(completed[at - 1].1);
         }
-        self.asked.iter().try_for_each(|asked| {
-            let before = answered
-                .partition_point(|(back, _)| *back < asked.sent)
+        self.calls.iter().try_for_each(|op| {
+            let before = completed
+                .partition_point(|(returned_at, _)| *returned_at < op.sent)
                 .checked_sub(1);
-            let least = before.map_or(0, |at| answered[at].1) + i64::from(has_written(asked));
+            let min_revision = before.map_or(0, |at| completed[at].1) + i64::from(has_written(op));
             require(
-                revision(asked).is_none_or(|own| own >= least),
+                revision(op).is_none_or(|own| own >= min_revision),
                 Rule::Linearizable,
-                || format!("{asked:?} began when revision {least} was due"),
+                || format!("{op:?} began when revision {min_revision} was due"),
             )
         })
     }
 }
 
 /// The delete of a key that is not there is no revision.
-fn has_written(asked: &Asked) -> bool {
-    matches!(asked.told, Told::Swapped(_)) && asked.call != Call::Swap(0, None)
+fn has_written(op: &RecordedCall) -> bool {
+    matches!(op.outcome, CallOutcome::Swapped(_)) && op.call != Call::Swap(0, None)
 }
 
-fn check_answer(asked: &Asked, history: &History, cells: &Cells) -> Result<(), Broken> {
-    let modified = |revision| cell_at(cells, asked.key, revision).map_or(0, |(_, modified)| modified);
-    let (fits, rule) = match (asked.call, asked.told) {
-        (_, Told::Unknown | Told::Refused) => return Ok(()),
-        (call, Told::Found(revision, cell)) => {
+fn check_response(op: &RecordedCall, history: &History, cells: &Cells) -> Result<(), RuleViolation> {
+    let modified = |revision| cell_at(cells, op.key, revision).map_or(0, |(_, modified)| modified);
+    let (fits, rule) = match (op.call, op.outcome) {
+        (_, CallOutcome::Unknown | CallOutcome::Rejected) => return Ok(()),
+        (call, CallOutcome::Found(revision, cell)) => {
             let has_failed = !matches!(call, Call::Swap(expected, _) if expected == modified(revision));
             (
-                has_failed && cell == cell_at(cells, asked.key, revision),
+                has_failed && cell == cell_at(cells, op.key, revision),
                 Rule::Linearizable,
             )
         }
-        (Call::Swap(expected, value), Told::Swapped(revision)) if has_written(asked) => {
+        (Call::Swap(expected, value), CallOutcome::Swapped(revision)) if has_written(op) => {
             let own = history
                 .get(&revision)
                 .map(|(_, events)| (events[0].key, events[0].value));
             (
-                own == Some((asked.key, value)) && modified(revision - 1) == expected,
+                own == Some((op.key, value)) && modified(revision - 1) == expected,
                 Rule::History,
             )
         }
-        (call, Told::Swapped(revision)) => (call != Call::Get && modified(revision) == 0, Rule::Linearizable),
+        (call, CallOutcome::Swapped(revision)) => {
+            (call != Call::Get && modified(revision) == 0, Rule::Linearizable)
+        }
     };
-    require(fits, rule, || format!("{asked:?} does not fit the history"))
+    require(fits, rule, || format!("{op:?} does not fit the history"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Asked, Call, Event, LEASED, Record, Rule, Seen, TWIN, Told};
+    use super::{Call, CallOutcome, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN};
 
     /// Key 1 is made and changed, and a lease ends at the time 90.
-    fn sound() -> Record {
+    fn valid_record() -> Record {
         let event = |revision, key, value, previous: Option<_>| Event {
             revision,
             key,
@@ -311,25 +320,25 @@ mod tests {
         ];
         let events = [twins(2, 10, None), twins(3, 11, Some((10, 2))), leased].concat();
         let calls = [
-            (1, Call::Swap(0, Some(10)), Told::Swapped(2)),
-            (1, Call::Swap(2, Some(11)), Told::Unknown),
-            (1, Call::Swap(2, Some(13)), Told::Found(3, Some((11, 3)))),
-            (LEASED | 7, Call::Swap(0, Some(12)), Told::Swapped(4)),
-            (1, Call::Get, Told::Found(4, Some((11, 3)))),
+            (1, Call::Swap(0, Some(10)), CallOutcome::Swapped(2)),
+            (1, Call::Swap(2, Some(11)), CallOutcome::Unknown),
+            (1, Call::Swap(2, Some(13)), CallOutcome::Found(3, Some((11, 3)))),
+            (LEASED | 7, Call::Swap(0, Some(12)), CallOutcome::Swapped(4)),
+            (1, Call::Get, CallOutcome::Found(4, Some((11, 3)))),
         ];
-        let asked = calls.into_iter().zip((0..).step_by(10));
+        let timed_calls = calls.into_iter().zip((0..).step_by(10));
         Record {
-            asked: asked
-                .map(|((key, call, told), sent)| Asked {
+            calls: timed_calls
+                .map(|((key, call, outcome), sent)| RecordedCall {
                     key,
                     call,
                     sent,
-                    back: sent + 5,
-                    told,
+                    returned_at: sent + 5,
+                    outcome,
                 })
                 .collect(),
-            seen: vec![
-                Seen {
+            watch_responses: vec![
+                RecordedWatchResponse {
                     at: 90,
                     from: 1,
                     through: 5,
@@ -337,45 +346,54 @@ mod tests {
                 };
                 2
             ],
-            promised: [(7, 90)].into(),
+            min_lease_expiry: [(7, 90)].into(),
             compacted: 0,
         }
     }
 
     #[test]
-    fn each_fault_breaks_its_rule() {
-        assert_eq!(sound().check(), Ok(4));
-        type Spoil = fn(&mut Record);
-        let faults: [(Spoil, Rule); 11] = [
-            (|record| record.seen[1].events.swap(0, 2), Rule::Watch),
-            (|record| record.seen[1].events.truncate(5), Rule::Watch),
-            (|record| record.seen[1].from = 3, Rule::Watch),
-            (|record| record.seen[1].through = 6, Rule::Watch),
-            (|record| record.seen[1].events[2].previous = None, Rule::Watch),
+    fn each_fault_violates_its_rule() {
+        assert_eq!(valid_record().check(), Ok(4));
+        type Mutation = fn(&mut Record);
+        let faults: [(Mutation, Rule); 11] = [
+            (|record| record.watch_responses[1].events.swap(0, 2), Rule::Watch),
+            (|record| record.watch_responses[1].events.truncate(5), Rule::Watch),
+            (|record| record.watch_responses[1].from = 3, Rule::Watch),
+            (|record| record.watch_responses[1].through = 6, Rule::Watch),
+            (
+                |record| record.watch_responses[1].events[2].previous = None,
+                Rule::Watch,
+            ),
             (
                 |record| {
                     record
-                        .seen
+                        .watch_responses
                         .iter_mut()
-                        .for_each(|seen| seen.events.retain(|event| event.key & TWIN == 0))
+                        .for_each(|response| response.events.retain(|event| event.key & TWIN == 0))
                 },
                 Rule::Watch,
             ),
-            (|record| record.asked[1].told = Told::Refused, Rule::History),
-            (|record| record.asked[2].told = Told::Swapped(3), Rule::History),
             (
-                |record| record.asked[4].told = Told::Found(2, Some((10, 2))),
+                |record| record.calls[1].outcome = CallOutcome::Rejected,
+                Rule::History,
+            ),
+            (
+                |record| record.calls[2].outcome = CallOutcome::Swapped(3),
+                Rule::History,
+            ),
+            (
+                |record| record.calls[4].outcome = CallOutcome::Found(2, Some((10, 2))),
                 Rule::Linearizable,
             ),
             (
-                |record| record.asked[4].told = Told::Found(4, None),
+                |record| record.calls[4].outcome = CallOutcome::Found(4, None),
                 Rule::Linearizable,
             ),
-            (|record| record.promise(7, 50, 41), Rule::Lease),
+            (|record| record.record_lease_renewal(7, 50, 41), Rule::Lease),
         ];
-        for (number, (spoil, rule)) in faults.into_iter().enumerate() {
-            let mut record = sound();
-            spoil(&mut record);
+        for (number, (mutate, rule)) in faults.into_iter().enumerate() {
+            let mut record = valid_record();
+            mutate(&mut record);
             assert_eq!(
                 record.check().map_err(|(rule, _)| rule),
                 Err(rule),

@@ -10,13 +10,13 @@ use std::process::Command;
 
 use berth_harness::run;
 
-use super::{PATIENCE, scratch_file};
+use super::{BUILD_TIMEOUT, scratch_file};
 
 /// Stands for a reason that somebody has to write.
 pub(super) const UNEXPLAINED: &str = "not explained";
 
 /// What has no line in a Dockerfile: there is none, or something beside it is wrong.
-const ELSEWHERE: [&str; 5] = [
+const ERRORS_WITHOUT_LINE: [&str; 5] = [
     "# syntax=",
     ".dockerignore",
     "build target",
@@ -39,7 +39,7 @@ pub(super) enum Builder {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Case {
     /// Remarks before it.
-    remarks: String,
+    comments: String,
     pub(super) title: String,
     flags: String,
     /// Heads and texts.
@@ -51,12 +51,12 @@ pub(super) struct Case {
 
 pub(super) fn parse(text: &str) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
-    let mut remarks = String::new();
+    let mut comments = String::new();
     let mut is_before = true;
     for line in text.split_inclusive('\n') {
         if let Some(title) = line.strip_prefix("=== ") {
             cases.push(Case {
-                remarks: std::mem::take(&mut remarks),
+                comments: std::mem::take(&mut comments),
                 title: title.trim_end().to_owned(),
                 ..Case::default()
             });
@@ -68,19 +68,19 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
             continue;
         }
         if is_before {
-            remarks.push_str(line);
+            comments.push_str(line);
             continue;
         }
         let case = cases.last_mut().expect("a case begins with its title");
-        if let Some(head) = line.strip_prefix("--- ") {
-            case.parts.push((head.trim_end().to_owned(), String::new()));
+        if let Some(header) = line.strip_prefix("--- ") {
+            case.parts.push((header.trim_end().to_owned(), String::new()));
         } else if let Some(who) = line.strip_prefix("+++ ") {
             let (who, why) = who.trim_end().split_once(": ").unwrap_or((who.trim_end(), ""));
-            let answer = Some((why.to_owned(), String::new()));
+            let result = Some((why.to_owned(), String::new()));
             match who {
                 "dockerd" => {}
-                "berth" => case.berth = answer,
-                "buildkit" => case.buildkit = answer,
+                "berth" => case.berth = result,
+                "buildkit" => case.buildkit = result,
                 other => panic!("{}: who is {other}?", case.title),
             }
             case.parts.push((format!("+++ {who}"), String::new()));
@@ -92,13 +92,13 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
         }
     }
     for case in &mut cases {
-        for (head, text) in std::mem::take(&mut case.parts) {
-            let other = match head.as_str() {
+        for (header, text) in std::mem::take(&mut case.parts) {
+            let other = match header.as_str() {
                 "+++ dockerd" => &mut case.dockerd,
                 "+++ berth" => &mut case.berth.as_mut().unwrap().1,
                 "+++ buildkit" => &mut case.buildkit.as_mut().unwrap().1,
                 _ => {
-                    case.parts.push((head, text));
+                    case.parts.push((header, text));
                     continue;
                 }
             };
@@ -111,12 +111,12 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
 pub(super) fn render(cases: &[Case]) -> String {
     let mut text = String::new();
     for case in cases {
-        if !case.remarks.is_empty() {
+        if !case.comments.is_empty() {
             write!(
                 text,
                 "{}{}",
                 if text.is_empty() { "" } else { "===\n" },
-                case.remarks
+                case.comments
             )
             .unwrap();
         }
@@ -124,41 +124,41 @@ pub(super) fn render(cases: &[Case]) -> String {
         if !case.flags.is_empty() {
             writeln!(text, "flags: {}", case.flags).unwrap();
         }
-        for (head, part) in &case.parts {
-            write!(text, "--- {head}\n{part}").unwrap();
+        for (header, part) in &case.parts {
+            write!(text, "--- {header}\n{part}").unwrap();
         }
         write!(text, "+++ dockerd\n{}", case.dockerd).unwrap();
-        for (who, answer) in [("berth", &case.berth), ("buildkit", &case.buildkit)] {
-            if let Some((why, answer)) = answer {
-                write!(text, "+++ {who}: {why}\n{answer}").unwrap();
+        for (who, result) in [("berth", &case.berth), ("buildkit", &case.buildkit)] {
+            if let Some((why, result)) = result {
+                write!(text, "+++ {who}: {why}\n{result}").unwrap();
             }
         }
     }
     text
 }
 
-pub(super) fn file(name: &str) -> PathBuf {
+pub(super) fn case_file_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/docker_api/cases/builds")
         .join(format!("{name}.txt"))
 }
 
 /// Writes the files of a case.
-pub(super) fn folder(case: &Case, place: &Path, server: &str) {
-    std::fs::create_dir_all(place).unwrap();
-    for (head, text) in &case.parts {
+pub(super) fn write_context(case: &Case, dir: &Path, server: &str) {
+    std::fs::create_dir_all(dir).unwrap();
+    for (header, text) in &case.parts {
         let text = text.replace("SERVER", server);
-        if head == "$" {
+        if header == "$" {
             let mut shell = Command::new("sh");
-            let done = run(shell.args(["-euc", &text]).current_dir(place), PATIENCE);
+            let done = run(shell.args(["-euc", &text]).current_dir(dir), BUILD_TIMEOUT);
             assert_eq!(done.code, 0, "{}: {}{}", case.title, done.stdout, done.stderr);
             continue;
         }
-        let mut words = head.split(' ');
-        let path = scratch_file(place, words.next().unwrap());
+        let mut tokens = header.split(' ');
+        let path = scratch_file(dir, tokens.next().unwrap());
         let mut text = text;
-        for word in words {
-            text = match word {
+        for option in tokens {
+            text = match option {
                 "crlf" => text.replace('\n', "\r\n"),
                 "bom" => format!("\u{feff}{text}"),
                 "open" => text.trim_end_matches(['\r', '\n']).to_owned(),
@@ -193,52 +193,57 @@ impl Case {
     }
 
     /// What somebody is to make of it.
-    pub(super) fn wanted(&self, builder: Builder) -> &str {
+    pub(super) fn expected(&self, builder: Builder) -> &str {
         let berth = self
             .berth
             .as_ref()
-            .map_or(self.dockerd.as_str(), |(_, answer)| answer);
+            .map_or(self.dockerd.as_str(), |(_, result)| result);
         match builder {
             Builder::Dockerd => &self.dockerd,
             Builder::Berth => berth,
-            Builder::Buildkit => self.buildkit.as_ref().map_or(berth, |(_, answer)| answer),
+            Builder::Buildkit => self.buildkit.as_ref().map_or(berth, |(_, result)| result),
         }
     }
 
     /// Whether Berth's message names the line, if it is a failure.
-    pub(super) fn says_where_it_fails(&self) -> bool {
-        let said = self.wanted(Builder::Berth);
+    pub(super) fn error_has_line_number(&self) -> bool {
+        let output = self.expected(Builder::Berth);
         let is_number = |text: &str| text.starts_with(|letter: char| letter.is_ascii_digit());
-        let mut after = said.split("Dockerfile:").chain(said.split("on line ")).skip(1);
-        !said.starts_with("= ")
-            || ELSEWHERE.iter().any(|elsewhere| said.contains(elsewhere))
+        let mut after = output
+            .split("Dockerfile:")
+            .chain(output.split("on line "))
+            .skip(1);
+        !output.starts_with("= ")
+            || ERRORS_WITHOUT_LINE
+                .iter()
+                .any(|elsewhere| output.contains(elsewhere))
             || after.any(is_number)
     }
 
     /// Notes what somebody has made of it.
-    pub(super) fn note(&mut self, builder: Builder, answer: String) {
-        let place = match builder {
+    pub(super) fn record(&mut self, builder: Builder, result: String) {
+        let slot = match builder {
             Builder::Dockerd => {
-                self.dockerd = answer;
+                self.dockerd = result;
                 return;
             }
             Builder::Berth => &mut self.berth,
             Builder::Buildkit => &mut self.buildkit,
         };
-        let why = place.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
-        *place = Some((why, answer));
+        let why = slot.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
+        *slot = Some((why, result));
     }
 
     /// What is no difference any more needs no explanation.
     pub(super) fn drop_equal(&mut self) {
         let dockerd = self.dockerd.clone();
-        self.berth = self.berth.take().filter(|(_, answer)| *answer != dockerd);
-        let berth = self.wanted(Builder::Berth).to_owned();
-        self.buildkit = self.buildkit.take().filter(|(_, answer)| *answer != berth);
+        self.berth = self.berth.take().filter(|(_, result)| *result != dockerd);
+        let berth = self.expected(Builder::Berth).to_owned();
+        self.buildkit = self.buildkit.take().filter(|(_, result)| *result != berth);
     }
 
     pub(super) fn is_unexplained(&self) -> bool {
-        let mut answers = [&self.berth, &self.buildkit].into_iter().flatten();
-        answers.any(|(why, _)| why == UNEXPLAINED)
+        let mut results = [&self.berth, &self.buildkit].into_iter().flatten();
+        results.any(|(why, _)| why == UNEXPLAINED)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest that it waits for a request.
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What is there: a path, what stands in front of the content, and the content.
 const FILES: [(&str, &str, &str); 4] = [
@@ -30,14 +30,14 @@ pub(crate) struct Server(SocketAddr);
 
 impl Server {
     /// Listens in the network of the calling thread, and has more files, by their paths.
-    pub(crate) fn start(more: Vec<(String, Vec<u8>)>) -> Self {
+    pub(crate) fn start(extra_files: Vec<(String, Vec<u8>)>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let more = Arc::new(more);
+        let extra_files = Arc::new(extra_files);
         std::thread::spawn(move || {
             for connection in listener.incoming().flatten() {
-                let more = Arc::clone(&more);
-                std::thread::spawn(move || drop(answer(&connection, &more)));
+                let extra_files = Arc::clone(&extra_files);
+                std::thread::spawn(move || drop(handle_request(&connection, &extra_files)));
             }
         });
         Self(address)
@@ -48,8 +48,8 @@ impl Server {
     }
 }
 
-fn answer(mut connection: &TcpStream, more: &[(String, Vec<u8>)]) -> std::io::Result<()> {
-    connection.set_read_timeout(Some(PATIENCE))?;
+fn handle_request(mut connection: &TcpStream, extra_files: &[(String, Vec<u8>)]) -> std::io::Result<()> {
+    connection.set_read_timeout(Some(READ_TIMEOUT))?;
     let mut lines = BufReader::new(connection).lines();
     let request = lines.next().transpose()?.unwrap_or_default();
     for line in lines {
@@ -66,15 +66,15 @@ fn answer(mut connection: &TcpStream, more: &[(String, Vec<u8>)]) -> std::io::Re
         );
     }
     let found = FILES.iter().find(|(own, _, _)| *own == path);
-    let other = more.iter().find(|(own, _)| *own == path);
-    let (status, head, content) = match (found, other) {
-        (Some((_, head, content)), _) => ("200 OK", *head, content.as_bytes()),
+    let other = extra_files.iter().find(|(own, _)| *own == path);
+    let (status, headers, content) = match (found, other) {
+        (Some((_, headers, content)), _) => ("200 OK", *headers, content.as_bytes()),
         (None, Some((_, content))) => ("200 OK", "", content.as_slice()),
         (None, None) => ("404 Not Found", "", &b"nothing\n"[..]),
     };
     write!(
         connection,
-        "HTTP/1.1 {status}\r\n{head}Content-Length: {}\r\nConnection: close\r\n\r\n",
+        "HTTP/1.1 {status}\r\n{headers}Content-Length: {}\r\nConnection: close\r\n\r\n",
         content.len()
     )?;
     connection.write_all(content)

@@ -6,17 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::leftovers::Leftovers;
-use crate::process::{Finished, Process, run};
+use crate::process::{CommandOutput, Process, run};
 use crate::scratch::Scratch;
 use crate::wait::until;
 
 /// Longest time from exec to the ready line, on a busy machine.
-const LONGEST_START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// With this variable every engine has a front, whatever the test's flags are.
-const EVERY_ENGINE_SPLIT: &str = "BERTH_TEST_FRONT";
-const SPLIT: &str = "--privilege-split";
+const FORCE_PRIVILEGE_SPLIT_ENV: &str = "BERTH_TEST_FRONT";
+const PRIVILEGE_SPLIT_FLAG: &str = "--privilege-split";
 /// Longest time of a client command.
-const LONGEST_COMMAND: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The binary under test. Suites pass `env!("CARGO_BIN_EXE_berth")`.
 #[derive(Debug, Clone)]
@@ -53,10 +53,10 @@ impl Berth {
 
     /// Runs a command line to its end.
     #[must_use]
-    pub fn run(&self, arguments: &[&str]) -> Finished {
+    pub fn run(&self, arguments: &[&str]) -> CommandOutput {
         run(
             self.command(arguments).stdin(std::process::Stdio::null()),
-            LONGEST_COMMAND,
+            COMMAND_TIMEOUT,
         )
     }
 }
@@ -70,13 +70,13 @@ fn ready_value(log: &str, name: &str) -> Option<String> {
     Some(rest.split_whitespace().next()?.trim_matches('"').to_owned())
 }
 
-fn wait_ready(process: &mut Process, from: usize, name: &str) -> String {
-    until("the server's ready line", LONGEST_START, || {
+fn wait_ready(process: &mut Process, log_offset: usize, name: &str) -> String {
+    until("the server's ready line", START_TIMEOUT, || {
         let log = process.output();
-        if let Some(status) = process.ended() {
+        if let Some(status) = process.exit_status() {
             panic!("the server ended with {status}:\n{log}");
         }
-        ready_value(log.get(from..)?, name)
+        ready_value(log.get(log_offset..)?, name)
     })
 }
 
@@ -86,7 +86,7 @@ pub struct Store {
     berth: Berth,
     data: PathBuf,
     log: PathBuf,
-    extra: Vec<String>,
+    extra_flags: Vec<String>,
     process: Process,
     address: SocketAddr,
 }
@@ -106,8 +106,8 @@ impl Store {
     /// # Panics
     /// When it does not become ready.
     #[must_use]
-    pub fn start_in(berth: &Berth, data: &Path, extra: &[&str]) -> Self {
-        Self::start_at(berth, data, "127.0.0.1:0", extra)
+    pub fn start_in(berth: &Berth, data: &Path, extra_flags: &[&str]) -> Self {
+        Self::start_at(berth, data, "127.0.0.1:0", extra_flags)
     }
 
     /// The same with a client address of the caller's choice.
@@ -115,26 +115,27 @@ impl Store {
     /// # Panics
     /// When it does not become ready.
     #[must_use]
-    pub fn start_at(berth: &Berth, data: &Path, listen: &str, extra: &[&str]) -> Self {
+    pub fn start_at(berth: &Berth, data: &Path, listen: &str, extra_flags: &[&str]) -> Self {
         let log = data.with_extension("log");
-        let extra: Vec<String> = extra.iter().map(|flag| (*flag).to_owned()).collect();
-        let from = std::fs::metadata(&log).map_or(0, |known| usize::try_from(known.len()).unwrap());
-        let mut process = Self::spawn(berth, data, &log, listen, &extra);
-        let address = first_address(&wait_ready(&mut process, from, "client"));
+        let extra_flags: Vec<String> = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
+        let log_offset =
+            std::fs::metadata(&log).map_or(0, |metadata| usize::try_from(metadata.len()).unwrap());
+        let mut process = Self::spawn(berth, data, &log, listen, &extra_flags);
+        let address = first_address(&wait_ready(&mut process, log_offset, "client"));
         Self {
             berth: berth.clone(),
             data: data.to_path_buf(),
             log,
-            extra,
+            extra_flags,
             process,
             address,
         }
     }
 
-    fn spawn(berth: &Berth, data: &Path, log: &Path, listen: &str, extra: &[String]) -> Process {
+    fn spawn(berth: &Berth, data: &Path, log: &Path, listen: &str, extra_flags: &[String]) -> Process {
         let mut command =
             berth.command(&["store", "--listen-client", listen, "--listen-peer", "127.0.0.1:0"]);
-        command.arg("--data-dir").arg(data).args(extra);
+        command.arg("--data-dir").arg(data).args(extra_flags);
         Process::start(&mut command, log)
     }
 
@@ -143,15 +144,15 @@ impl Store {
     /// # Panics
     /// When it does not become ready.
     pub fn restart(&mut self) {
-        let from = self.process.output().len();
+        let log_offset = self.process.output().len();
         self.process = Self::spawn(
             &self.berth,
             &self.data,
             &self.log,
             &self.address.to_string(),
-            &self.extra,
+            &self.extra_flags,
         );
-        wait_ready(&mut self.process, from, "client");
+        wait_ready(&mut self.process, log_offset, "client");
     }
 
     /// SIGKILL.
@@ -211,7 +212,7 @@ pub struct Engine {
     scratch_path: PathBuf,
     name: String,
     subnet: String,
-    extra: Vec<String>,
+    extra_flags: Vec<String>,
     process: Process,
 }
 
@@ -221,8 +222,8 @@ impl Engine {
     /// # Panics
     /// When it does not become ready.
     #[must_use]
-    pub fn start(berth: &Berth, scratch: &Scratch, extra: &[&str]) -> Self {
-        Self::start_on(berth, scratch, &scratch.subnet(), extra)
+    pub fn start(berth: &Berth, scratch: &Scratch, extra_flags: &[&str]) -> Self {
+        Self::start_on(berth, scratch, &scratch.subnet(), extra_flags)
     }
 
     /// The same with a subnet that the caller answers for.
@@ -230,27 +231,31 @@ impl Engine {
     /// # Panics
     /// When it does not become ready.
     #[must_use]
-    pub fn start_on(berth: &Berth, scratch: &Scratch, subnet: &str, extra: &[&str]) -> Self {
+    pub fn start_on(berth: &Berth, scratch: &Scratch, subnet: &str, extra_flags: &[&str]) -> Self {
         let (name, subnet) = (scratch.name(), subnet.to_owned());
-        let split = std::env::var_os(EVERY_ENGINE_SPLIT).map(|_| &SPLIT);
-        let split = split.filter(|flag| !extra.contains(flag));
-        let extra: Vec<String> = extra.iter().chain(split).map(|flag| (*flag).to_owned()).collect();
+        let split = std::env::var_os(FORCE_PRIVILEGE_SPLIT_ENV).map(|_| &PRIVILEGE_SPLIT_FLAG);
+        let split = split.filter(|flag| !extra_flags.contains(flag));
+        let extra_flags: Vec<String> = extra_flags
+            .iter()
+            .chain(split)
+            .map(|flag| (*flag).to_owned())
+            .collect();
         let path = scratch.path().to_path_buf();
-        let process = Self::spawn(berth, &path, &name, &subnet, &extra);
+        let process = Self::spawn(berth, &path, &name, &subnet, &extra_flags);
         // One that does not become ready in time has made parts of what is to be removed.
         let mut engine = Self {
             berth: berth.clone(),
             scratch_path: path,
             name,
             subnet,
-            extra,
+            extra_flags,
             process,
         };
         wait_ready(&mut engine.process, 0, "socket");
         engine
     }
 
-    fn spawn(berth: &Berth, path: &Path, name: &str, subnet: &str, extra: &[String]) -> Process {
+    fn spawn(berth: &Berth, path: &Path, name: &str, subnet: &str, extra_flags: &[String]) -> Process {
         let mut command = berth.command(&["engine"]);
         command
             .arg("--data-dir")
@@ -269,7 +274,7 @@ impl Engine {
                 "--subnet",
                 subnet,
             ])
-            .args(extra);
+            .args(extra_flags);
         Process::start(&mut command, &path.join("engine.log"))
     }
 
@@ -308,15 +313,15 @@ impl Engine {
     /// # Panics
     /// When it does not become ready.
     pub fn restart(&mut self) {
-        let from = self.process.output().len();
+        let log_offset = self.process.output().len();
         self.process = Self::spawn(
             &self.berth,
             &self.scratch_path,
             &self.name,
             &self.subnet,
-            &self.extra,
+            &self.extra_flags,
         );
-        wait_ready(&mut self.process, from, "socket");
+        wait_ready(&mut self.process, log_offset, "socket");
     }
 
     /// Its log.
@@ -339,20 +344,26 @@ impl Engine {
 
     /// Stops every container and removes everything of this engine from the host, whatever state it is in.
     pub fn teardown(&mut self) {
-        if self.process.ended().is_none() {
+        if self.process.exit_status().is_none() {
             self.process.kill();
         }
-        let extra: Vec<String> = self
-            .extra
+        let extra_flags: Vec<String> = self
+            .extra_flags
             .iter()
             .filter(|flag| *flag != "--stop-containers")
             .cloned()
             .chain(["--stop-containers".to_owned()])
             .collect();
-        let from = self.process.output().len();
-        self.process = Self::spawn(&self.berth, &self.scratch_path, &self.name, &self.subnet, &extra);
+        let log_offset = self.process.output().len();
+        self.process = Self::spawn(
+            &self.berth,
+            &self.scratch_path,
+            &self.name,
+            &self.subnet,
+            &extra_flags,
+        );
         let ready = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            wait_ready(&mut self.process, from, "socket")
+            wait_ready(&mut self.process, log_offset, "socket")
         }));
         if ready.is_ok() {
             self.process.stop();
@@ -362,7 +373,7 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if self.process.ended().is_none() || !self.leftovers().0.is_empty() {
+        if self.process.exit_status().is_none() || !self.leftovers().0.is_empty() {
             self.teardown();
         }
     }

@@ -15,13 +15,13 @@ use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
 /// Longest time from the start of a cluster, or of one of its members, until it serves, on a busy machine.
-const LONGEST_START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a leader.
-const LONGEST_ELECTION: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for the answer to a look at a member.
-const LOOK: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// With the path of an older berth in this variable, every other start of a member runs that one.
-const OLDER: &str = "BERTH_TEST_OLDER";
+const OLDER_BINARY_ENV: &str = "BERTH_TEST_OLDER";
 
 /// One member.
 #[derive(Debug)]
@@ -37,9 +37,9 @@ pub struct Member {
     /// Its process runs in this network namespace.
     namespace: Option<String>,
     /// What it is started with beside names, places and the flags of all.
-    initial: Vec<String>,
+    bootstrap_flags: Vec<String>,
     /// It was removed from the cluster.
-    left: bool,
+    removed: bool,
     log: PathBuf,
     process: Option<Process>,
 }
@@ -49,8 +49,8 @@ pub struct Member {
 pub struct Cluster {
     /// Starts of members take them in turn.
     programs: Vec<Berth>,
-    started: usize,
-    extra: Vec<String>,
+    start_count: usize,
+    extra_flags: Vec<String>,
     members: Vec<Member>,
 }
 
@@ -60,12 +60,12 @@ impl Cluster {
     /// # Panics
     /// When there is none in time.
     #[must_use]
-    pub fn start(berth: &Berth, scratch: &Scratch, size: usize, extra: &[&str]) -> Self {
-        let places = (0..size).map(|_| {
+    pub fn start(berth: &Berth, scratch: &Scratch, size: usize, extra_flags: &[&str]) -> Self {
+        let endpoints = (0..size).map(|_| {
             let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
             (None, address(free_port()), address(free_port()))
         });
-        Self::start_at(berth, scratch, places.collect(), extra)
+        Self::start_at(berth, scratch, endpoints.collect(), extra_flags)
     }
 
     /// The same with namespaces, addresses for clients and addresses for members of the caller's choice.
@@ -76,14 +76,14 @@ impl Cluster {
     pub fn start_at(
         berth: &Berth,
         scratch: &Scratch,
-        places: Vec<(Option<String>, SocketAddr, SocketAddr)>,
-        extra: &[&str],
+        endpoints: Vec<(Option<String>, SocketAddr, SocketAddr)>,
+        extra_flags: &[&str],
     ) -> Self {
-        let mut members: Vec<Member> = places
+        let mut members: Vec<Member> = endpoints
             .into_iter()
             .enumerate()
-            .map(|(at, (namespace, client, peer))| {
-                let name = format!("m{at}");
+            .map(|(index, (namespace, client, peer))| {
+                let name = format!("m{index}");
                 Member {
                     data: scratch.join(&name),
                     log: scratch.join(&format!("{name}.log")),
@@ -91,8 +91,8 @@ impl Cluster {
                     client,
                     peer,
                     namespace,
-                    initial: Vec::new(),
-                    left: false,
+                    bootstrap_flags: Vec::new(),
+                    removed: false,
                     process: None,
                 }
             })
@@ -102,34 +102,34 @@ impl Cluster {
             .map(|member| format!("{}=http://{}", member.name, member.peer));
         let list = list.collect::<Vec<_>>().join(",");
         for member in &mut members {
-            member.initial = vec!["--initial-cluster".to_owned(), list.clone()];
+            member.bootstrap_flags = vec!["--initial-cluster".to_owned(), list.clone()];
         }
-        let older = std::env::var_os(OLDER).map(Berth::new);
+        let older = std::env::var_os(OLDER_BINARY_ENV).map(Berth::new);
         let mut cluster = Self {
             programs: std::iter::once(berth.clone()).chain(older).collect(),
-            started: 0,
-            extra: extra.iter().map(|flag| (*flag).to_owned()).collect(),
+            start_count: 0,
+            extra_flags: extra_flags.iter().map(|flag| (*flag).to_owned()).collect(),
             members,
         };
-        for at in 0..cluster.members.len() {
-            cluster.spawn(at);
+        for index in 0..cluster.members.len() {
+            cluster.spawn(index);
         }
         cluster
     }
 
-    fn spawn(&mut self, at: usize) {
-        let member = &self.members[at];
-        let berth = &self.programs[self.started % self.programs.len()];
-        self.started += 1;
+    fn spawn(&mut self, index: usize) {
+        let member = &self.members[index];
+        let berth = &self.programs[self.start_count % self.programs.len()];
+        self.start_count += 1;
         let arguments = ["store", "--name", &member.name];
         let mut command = match &member.namespace {
             Some(namespace) => {
-                let own = berth.command(&arguments);
+                let inner = berth.command(&arguments);
                 let mut command = Command::new("nsenter");
                 command
                     .arg(format!("--net=/run/netns/{namespace}"))
-                    .arg(own.get_program())
-                    .args(own.get_args());
+                    .arg(inner.get_program())
+                    .args(inner.get_args());
                 command
             }
             None => berth.command(&arguments),
@@ -141,10 +141,10 @@ impl Cluster {
             .arg(member.client.to_string())
             .arg("--listen-peer")
             .arg(member.peer.to_string())
-            .args(&member.initial)
-            .args(&self.extra);
+            .args(&member.bootstrap_flags)
+            .args(&self.extra_flags);
         let process = Process::start(&mut command, &member.log);
-        self.members[at].process = Some(process);
+        self.members[index].process = Some(process);
     }
 
     /// All members.
@@ -155,8 +155,8 @@ impl Cluster {
 
     /// Where clients reach a member.
     #[must_use]
-    pub fn client(&self, at: usize) -> SocketAddr {
-        self.members[at].client
+    pub fn client(&self, index: usize) -> SocketAddr {
+        self.members[index].client
     }
 
     /// Where clients reach each of them.
@@ -167,9 +167,9 @@ impl Cluster {
 
     /// Those that were not removed.
     #[must_use]
-    pub fn present(&self) -> Vec<usize> {
+    pub fn current_members(&self) -> Vec<usize> {
         (0..self.members.len())
-            .filter(|at| !self.members[*at].left)
+            .filter(|index| !self.members[*index].removed)
             .collect()
     }
 
@@ -178,17 +178,17 @@ impl Cluster {
     /// # Panics
     /// When it does not answer.
     #[must_use]
-    pub fn ask_json(&self, at: usize, method: &str, target: &str, body: &str) -> Response {
+    pub fn request_json(&self, index: usize, method: &str, target: &str, body: &str) -> Response {
         let json = [("Content-Type", "application/json")];
-        let answer = request_within(
-            self.client(at),
+        let response = request_within(
+            self.client(index),
             method,
             target,
             &json,
             body.as_bytes(),
-            LONGEST_ELECTION,
+            LEADER_TIMEOUT,
         );
-        answer.unwrap_or_else(|error| panic!("{method} {target} {body}: {error}"))
+        response.unwrap_or_else(|error| panic!("{method} {target} {body}: {error}"))
     }
 
     /// The id of a member, as another one lists it.
@@ -196,13 +196,13 @@ impl Cluster {
     /// # Panics
     /// When it is not listed by its name in time.
     #[must_use]
-    pub fn id(&self, through: usize, at: usize) -> String {
-        until("a listed member", LONGEST_START, || {
-            let listed = self.ask(through, "GET", "/v2/members", "").ok()?.json();
+    pub fn id(&self, via: usize, index: usize) -> String {
+        until("a listed member", START_TIMEOUT, || {
+            let listed = self.request(via, "GET", "/v2/members", "").ok()?.json();
             let members = listed["members"].as_array()?;
-            let name = self.members[at].name.as_str();
-            let found = members.iter().find(|member| member["name"] == name)?;
-            Some(found["id"].as_str()?.to_owned())
+            let name = self.members[index].name.as_str();
+            let entry = members.iter().find(|member| member["name"] == name)?;
+            Some(entry["id"].as_str()?.to_owned())
         })
     }
 
@@ -218,9 +218,9 @@ impl Cluster {
     pub fn prepare_at(
         &mut self,
         scratch: &Scratch,
-        place: (Option<String>, SocketAddr, SocketAddr),
+        endpoint: (Option<String>, SocketAddr, SocketAddr),
     ) -> usize {
-        let (namespace, client, peer) = place;
+        let (namespace, client, peer) = endpoint;
         let name = format!("m{}", self.members.len());
         self.members.push(Member {
             data: scratch.join(&name),
@@ -229,8 +229,8 @@ impl Cluster {
             client,
             peer,
             namespace,
-            initial: Vec::new(),
-            left: false,
+            bootstrap_flags: Vec::new(),
+            removed: false,
             process: None,
         });
         self.members.len() - 1
@@ -240,20 +240,20 @@ impl Cluster {
     ///
     /// # Panics
     /// When it is not added.
-    pub fn join(&mut self, scratch: &Scratch, through: usize) -> usize {
-        let at = self.prepare(scratch);
-        let wish = format!("{{\"peerURLs\":[\"http://{}\"]}}", self.members[at].peer);
-        let added = self.ask_json(through, "POST", "/v2/members", &wish);
+    pub fn join(&mut self, scratch: &Scratch, via: usize) -> usize {
+        let index = self.prepare(scratch);
+        let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", self.members[index].peer);
+        let added = self.request_json(via, "POST", "/v2/members", &body);
         assert_eq!(added.status, 201, "{}", added.text());
-        let list = self.initial_cluster(through, at);
-        self.start_joining(at, &list, &[]);
-        at
+        let list = self.initial_cluster(via, index);
+        self.start_joining(index, &list, &[]);
+        index
     }
 
     /// The members as `--initial-cluster` has them, with the name of one that has not started.
     #[must_use]
-    pub fn initial_cluster(&self, through: usize, new: usize) -> String {
-        let listed = self.ask_json(through, "GET", "/v2/members", "").json();
+    pub fn initial_cluster(&self, via: usize, new: usize) -> String {
+        let listed = self.request_json(via, "GET", "/v2/members", "").json();
         let pairs = listed["members"].as_array().unwrap().iter().map(|member| {
             let url = member["peerURLs"][0].as_str().unwrap();
             let name = match member["name"].as_str().unwrap() {
@@ -266,99 +266,107 @@ impl Cluster {
     }
 
     /// Starts a prepared member so that it joins.
-    pub fn start_joining(&mut self, at: usize, initial: &str, more: &[&str]) {
+    pub fn start_joining(&mut self, index: usize, initial: &str, extra_flags: &[&str]) {
         let flags = [
             "--initial-cluster",
             initial,
             "--initial-cluster-state",
             "existing",
         ];
-        let flags = flags.iter().chain(more);
-        self.members[at].initial = flags.map(|flag| (*flag).to_owned()).collect();
-        self.spawn(at);
+        let flags = flags.iter().chain(extra_flags);
+        self.members[index].bootstrap_flags = flags.map(|flag| (*flag).to_owned()).collect();
+        self.spawn(index);
     }
 
     /// Waits until a member knows itself to have a vote, as its log tells.
     ///
     /// # Panics
     /// When it has none in time.
-    pub fn wait_voter(&self, at: usize) {
-        until("a vote", LONGEST_START, || {
-            let log = self.log(at);
+    pub fn wait_voter(&self, index: usize) {
+        until("a vote", START_TIMEOUT, || {
+            let log = self.log(index);
             let line = log.lines().rfind(|line| line.contains("membership changed"))?;
             line.contains("learners={}").then_some(())
         });
     }
 
     /// Another address for the other members, from the next start on.
-    pub fn move_to(&mut self, at: usize, peer: SocketAddr) {
-        self.members[at].peer = peer;
+    pub fn set_peer_address(&mut self, index: usize, peer: SocketAddr) {
+        self.members[index].peer = peer;
     }
 
     /// Waits until a member has ended by itself; gives its exit code and what it said.
     ///
     /// # Panics
     /// When it does not end in time.
-    pub fn wait_end(&mut self, at: usize) -> (i32, String) {
-        let mut process = self.members[at].process.take().expect("a running member");
-        let status = process.wait(LONGEST_START);
-        (status.code().unwrap_or(-1), self.log(at))
+    pub fn wait_exit(&mut self, index: usize) -> (i32, String) {
+        let mut process = self.members[index].process.take().expect("a running member");
+        let status = process.wait(START_TIMEOUT);
+        (status.code().unwrap_or(-1), self.log(index))
     }
 
     /// The same of a member that was removed, which counts no more.
     ///
     /// # Panics
     /// When it does not end in time.
-    pub fn wait_removed(&mut self, at: usize) -> (i32, String) {
-        self.members[at].left = true;
-        self.wait_end(at)
+    pub fn wait_removed(&mut self, index: usize) -> (i32, String) {
+        self.members[index].removed = true;
+        self.wait_exit(index)
     }
 
     /// A member that is away was removed, and counts no more.
-    pub fn forget(&mut self, at: usize) {
-        self.members[at].left = true;
+    pub fn mark_removed(&mut self, index: usize) {
+        self.members[index].removed = true;
     }
 
     /// The process ids of those that run.
     #[must_use]
-    pub fn ids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         let processes = self.members.iter().filter_map(|member| member.process.as_ref());
         processes.map(Process::id).collect()
     }
 
     /// A member's log.
     #[must_use]
-    pub fn log(&self, at: usize) -> String {
-        std::fs::read_to_string(&self.members[at].log).unwrap_or_default()
+    pub fn log(&self, index: usize) -> String {
+        std::fs::read_to_string(&self.members[index].log).unwrap_or_default()
     }
 
     /// One short request to a member.
-    pub fn ask(&self, at: usize, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
+    pub fn request(&self, index: usize, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         request_within(
-            self.client(at),
+            self.client(index),
             method,
             target,
             &form,
             body.as_bytes(),
-            LONGEST_ELECTION,
+            LEADER_TIMEOUT,
         )
     }
 
     /// What a member says about itself.
     #[must_use]
-    pub fn stats(&self, at: usize) -> Option<Value> {
-        let answer = request_within(self.client(at), "GET", "/v2/stats/self", &[], b"", LOOK).ok()?;
-        serde_json::from_slice(&answer.body).ok()
+    pub fn stats(&self, index: usize) -> Option<Value> {
+        let response = request_within(
+            self.client(index),
+            "GET",
+            "/v2/stats/self",
+            &[],
+            b"",
+            PROBE_TIMEOUT,
+        )
+        .ok()?;
+        serde_json::from_slice(&response.body).ok()
     }
 
     /// The leader that a majority of the members follows, itself among them.
     #[must_use]
-    pub fn leader_now(&self) -> Option<usize> {
+    pub fn current_leader(&self) -> Option<usize> {
         let stats: Vec<Option<Value>> = (0..self.members.len())
-            .map(|at| {
-                let running = !self.members[at].left && self.members[at].process.is_some();
-                if running { self.stats(at) } else { None }
+            .map(|index| {
+                let running = !self.members[index].removed && self.members[index].process.is_some();
+                if running { self.stats(index) } else { None }
             })
             .collect();
         let leader = stats.iter().position(|stats| {
@@ -372,7 +380,7 @@ impl Cluster {
                 .as_ref()
                 .is_some_and(|stats| stats["leaderInfo"]["leader"] == *id)
         };
-        (stats.iter().filter(follows).count() > self.present().len() / 2).then_some(leader)
+        (stats.iter().filter(follows).count() > self.current_members().len() / 2).then_some(leader)
     }
 
     /// Waits for a leader.
@@ -381,17 +389,18 @@ impl Cluster {
     /// When there is none in time.
     #[must_use]
     pub fn leader(&self) -> usize {
-        until("a leader", LONGEST_ELECTION, || self.leader_now())
+        until("a leader", LEADER_TIMEOUT, || self.current_leader())
     }
 
     /// Waits until a member serves a quorum read.
     ///
     /// # Panics
     /// When it does not in time.
-    pub fn wait_healthy(&self, at: usize) {
-        until("a healthy member", LONGEST_START, || {
-            let answer = request_within(self.client(at), "GET", "/health", &[], b"", LOOK).ok()?;
-            (answer.status == 200).then_some(())
+    pub fn wait_healthy(&self, index: usize) {
+        until("a healthy member", START_TIMEOUT, || {
+            let response =
+                request_within(self.client(index), "GET", "/health", &[], b"", PROBE_TIMEOUT).ok()?;
+            (response.status == 200).then_some(())
         });
     }
 
@@ -399,24 +408,30 @@ impl Cluster {
     ///
     /// # Panics
     /// When one does not in time.
-    pub fn wait_all(&self) {
-        self.present().into_iter().for_each(|at| self.wait_healthy(at));
+    pub fn wait_all_healthy(&self) {
+        self.current_members()
+            .into_iter()
+            .for_each(|index| self.wait_healthy(index));
     }
 
     /// SIGKILL.
     ///
     /// # Panics
     /// When the member is not running.
-    pub fn kill(&mut self, at: usize) {
-        self.members[at].process.take().expect("a running member").kill();
+    pub fn kill(&mut self, index: usize) {
+        self.members[index]
+            .process
+            .take()
+            .expect("a running member")
+            .kill();
     }
 
     /// SIGTERM; the exit must be clean.
     ///
     /// # Panics
     /// When the member is not running, or ends otherwise.
-    pub fn stop(&mut self, at: usize) {
-        let mut process = self.members[at].process.take().expect("a running member");
+    pub fn stop(&mut self, index: usize) {
+        let mut process = self.members[index].process.take().expect("a running member");
         let status = process.stop();
         assert!(
             status.success(),
@@ -429,23 +444,23 @@ impl Cluster {
     ///
     /// # Panics
     /// When it is running.
-    pub fn restart(&mut self, at: usize) {
-        assert!(self.members[at].process.is_none(), "the member is running");
-        self.spawn(at);
+    pub fn restart(&mut self, index: usize) {
+        assert!(self.members[index].process.is_none(), "the member is running");
+        self.spawn(index);
     }
 
     /// SIGSTOP.
-    pub fn pause(&self, at: usize) {
-        self.signal(at, Signal::SIGSTOP);
+    pub fn pause(&self, index: usize) {
+        self.signal(index, Signal::SIGSTOP);
     }
 
     /// SIGCONT.
-    pub fn resume(&self, at: usize) {
-        self.signal(at, Signal::SIGCONT);
+    pub fn resume(&self, index: usize) {
+        self.signal(index, Signal::SIGCONT);
     }
 
-    fn signal(&self, at: usize, signal: Signal) {
-        if let Some(process) = &self.members[at].process {
+    fn signal(&self, index: usize, signal: Signal) {
+        if let Some(process) = &self.members[index].process {
             process.signal(signal);
         }
     }

@@ -10,27 +10,27 @@ use crate::process::run;
 use crate::wait::until;
 
 /// Longest a command may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Has ext4 take nothing more and write nothing of what it holds back: `EXT4_IOC_SHUTDOWN` without a flush of its journal.
-const CUT: &str =
+const SHUTDOWN_SCRIPT: &str =
     r#"open my $disk, "<", $ARGV[0] or die; my $how = pack("I", 2); ioctl($disk, 0x8004587D, $how) or die"#;
 
 /// A mounted disk. Dropping it unmounts and removes it.
 #[derive(Debug)]
 pub struct Disk {
     image: PathBuf,
-    place: PathBuf,
+    mount_point: PathBuf,
     /// Power cuts so far: each life of the disk has a file of its own.
-    cuts: u32,
+    power_cuts: u32,
 }
 
-fn ok(program: &str, arguments: &[&str]) {
-    let finished = run(Command::new(program).args(arguments), PATIENCE);
+fn run_ok(program: &str, arguments: &[&str]) {
+    let finished = run(Command::new(program).args(arguments), COMMAND_TIMEOUT);
     assert_eq!(finished.code, 0, "{program} {arguments:?}: {}", finished.stderr);
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
@@ -40,54 +40,62 @@ impl Disk {
     /// # Panics
     /// When that fails; it takes root.
     #[must_use]
-    pub fn new(image: PathBuf, place: PathBuf, mebibytes: u64) -> Self {
+    pub fn new(image: PathBuf, mount_point: PathBuf, mebibytes: u64) -> Self {
         let file = std::fs::File::create(&image).unwrap();
         file.set_len(mebibytes << 20).unwrap();
-        ok("mkfs.ext4", &["-q", "-F", "-m", "0", text(&image)]);
-        std::fs::create_dir_all(&place).unwrap();
+        run_ok("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]);
+        std::fs::create_dir_all(&mount_point).unwrap();
         let disk = Self {
             image,
-            place,
-            cuts: 0,
+            mount_point,
+            power_cuts: 0,
         };
         disk.mount();
-        std::fs::remove_dir(disk.place.join("lost+found")).unwrap();
+        std::fs::remove_dir(disk.mount_point.join("lost+found")).unwrap();
         // The empty disk itself must not be lost by the first cut.
-        ok("sync", &["-f", text(&disk.place)]);
+        run_ok("sync", &["-f", path_str(&disk.mount_point)]);
         disk
     }
 
-    fn file(&self) -> PathBuf {
-        self.image.with_extension(self.cuts.to_string())
+    fn numbered_image(&self) -> PathBuf {
+        self.image.with_extension(self.power_cuts.to_string())
     }
 
     /// The file that the disk is in now.
-    fn current(&self) -> PathBuf {
-        if self.cuts == 0 {
+    fn current_image(&self) -> PathBuf {
+        if self.power_cuts == 0 {
             self.image.clone()
         } else {
-            self.file()
+            self.numbered_image()
         }
     }
 
     fn mount(&self) {
-        ok("mount", &["-o", "loop", text(&self.current()), text(&self.place)]);
+        run_ok(
+            "mount",
+            &[
+                "-o",
+                "loop",
+                path_str(&self.current_image()),
+                path_str(&self.mount_point),
+            ],
+        );
     }
 
-    /// Every write waits from now on, until [`Self::go_on`].
+    /// Every write waits from now on, until [`Self::unfreeze`].
     ///
     /// # Panics
     /// When the file system cannot be frozen.
-    pub fn stall(&self) {
-        ok("fsfreeze", &["-f", text(&self.place)]);
+    pub fn freeze(&self) {
+        run_ok("fsfreeze", &["-f", path_str(&self.mount_point)]);
     }
 
     /// The disk writes again.
     ///
     /// # Panics
     /// When it did not stand still.
-    pub fn go_on(&self) {
-        ok("fsfreeze", &["-u", text(&self.place)]);
+    pub fn unfreeze(&self) {
+        run_ok("fsfreeze", &["-u", path_str(&self.mount_point)]);
     }
 
     /// Takes all the room that there is. Gives the file that has it.
@@ -96,14 +104,16 @@ impl Disk {
     /// When the file cannot be made.
     #[must_use]
     pub fn fill(&self) -> PathBuf {
-        let path = self.place.join("fill");
+        let path = self.mount_point.join("fill");
         // In quick large pieces first, then to the last byte.
-        for piece in ["256M", "16M", "1M", "64K"] {
+        for chunk_size in ["256M", "16M", "1M", "64K"] {
             let mut size = std::fs::metadata(&path).map_or(0, |file| file.len());
             loop {
                 let mut command = Command::new("fallocate");
-                command.args(["-o", &size.to_string(), "-l", piece]).arg(&path);
-                if run(&mut command, PATIENCE).code != 0 {
+                command
+                    .args(["-o", &size.to_string(), "-l", chunk_size])
+                    .arg(&path);
+                if run(&mut command, COMMAND_TIMEOUT).code != 0 {
                     break;
                 }
                 size = std::fs::metadata(&path).unwrap().len();
@@ -117,26 +127,29 @@ impl Disk {
     }
 
     /// The power goes in this moment: what was not flushed is lost, and nothing more is written. Whoever uses the disk has to
-    /// be killed before [`Self::power_back`].
+    /// be killed before [`Self::restore_power`].
     ///
     /// # Panics
     /// When the file system does not do it.
     pub fn cut_power(&self) {
-        ok("perl", &["-e", CUT, text(&self.place)]);
+        run_ok("perl", &["-e", SHUTDOWN_SCRIPT, path_str(&self.mount_point)]);
     }
 
     /// The power is back after [`Self::cut_power`].
     ///
     /// # Panics
     /// When the disk is still in use.
-    pub fn power_back(&self) {
-        until("the disk to be nobody's", PATIENCE, || {
-            let unmounted = run(Command::new("umount").arg(&self.place), PATIENCE);
+    pub fn restore_power(&self) {
+        until("the disk to be nobody's", COMMAND_TIMEOUT, || {
+            let unmounted = run(Command::new("umount").arg(&self.mount_point), COMMAND_TIMEOUT);
             (unmounted.code == 0).then_some(())
         });
         // Namespaces that are going away may have it a little longer; mounted again now it would be the same dead one.
-        until("the last mount of the disk to go", PATIENCE, || {
-            let devices = run(Command::new("losetup").arg("-j").arg(self.current()), PATIENCE);
+        until("the last mount of the disk to go", COMMAND_TIMEOUT, || {
+            let devices = run(
+                Command::new("losetup").arg("-j").arg(self.current_image()),
+                COMMAND_TIMEOUT,
+            );
             devices.ok().is_empty().then_some(())
         });
         self.mount();
@@ -148,10 +161,17 @@ impl Disk {
     /// # Panics
     /// When the disk cannot be copied.
     pub fn power_off(&mut self) {
-        let from = self.current();
-        self.cuts += 1;
+        let from = self.current_image();
+        self.power_cuts += 1;
         // What the file system holds back in memory is not in the file.
-        ok("cp", &["--sparse=always", text(&from), text(&self.file())]);
+        run_ok(
+            "cp",
+            &[
+                "--sparse=always",
+                path_str(&from),
+                path_str(&self.numbered_image()),
+            ],
+        );
     }
 
     /// Mounts what was kept; the file system's own journal is replayed.
@@ -159,8 +179,8 @@ impl Disk {
     /// # Panics
     /// When the disk is still in use.
     pub fn power_on(&mut self) {
-        ok("umount", &[text(&self.place)]);
-        let before = self.cuts - 1;
+        run_ok("umount", &[path_str(&self.mount_point)]);
+        let before = self.power_cuts - 1;
         let old = if before == 0 {
             self.image.clone()
         } else {
@@ -174,8 +194,14 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         // A test that failed may have left it standing still.
-        run(Command::new("fsfreeze").args(["-u", text(&self.place)]), PATIENCE);
+        run(
+            Command::new("fsfreeze").args(["-u", path_str(&self.mount_point)]),
+            COMMAND_TIMEOUT,
+        );
         // A process that a failed test left may still hold it; it goes when that has ended.
-        run(Command::new("umount").args(["-l", text(&self.place)]), PATIENCE);
+        run(
+            Command::new("umount").args(["-l", path_str(&self.mount_point)]),
+            COMMAND_TIMEOUT,
+        );
     }
 }

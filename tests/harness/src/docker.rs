@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::process::{Finished, run};
+use crate::process::{CommandOutput, run};
 
 /// Longest a docker command may take in a test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One docker client program pointed at one daemon.
 #[derive(Debug, Clone)]
@@ -56,8 +56,8 @@ impl DockerCli {
     }
 
     /// Runs a command line to its end.
-    pub fn run(&self, arguments: &[&str]) -> Finished {
-        run(&mut self.command(arguments), PATIENCE)
+    pub fn run(&self, arguments: &[&str]) -> CommandOutput {
+        run(&mut self.command(arguments), COMMAND_TIMEOUT)
     }
 
     /// Runs it, expects success, and gives its standard output without the last newline.
@@ -83,9 +83,9 @@ impl DockerCli {
 #[must_use]
 pub fn clients(socket: &Path, config: &Path) -> Vec<DockerCli> {
     static PROGRAMS: OnceLock<Vec<(PathBuf, String)>> = OnceLock::new();
-    let found = PROGRAMS.get_or_init(programs);
+    let installed = PROGRAMS.get_or_init(find_docker_binaries);
     assert!(
-        !found.is_empty(),
+        !installed.is_empty(),
         "the tests need a docker client: Debian's docker.io has one"
     );
     let client = |(program, version): &(PathBuf, String)| DockerCli {
@@ -94,52 +94,52 @@ pub fn clients(socket: &Path, config: &Path) -> Vec<DockerCli> {
         config: config.to_path_buf(),
         version: version.clone(),
     };
-    found.iter().map(client).collect()
+    installed.iter().map(client).collect()
 }
 
 /// The clients' programs and versions.
-fn programs() -> Vec<(PathBuf, String)> {
-    let mut found: Vec<(PathBuf, String)> = Vec::new();
+fn find_docker_binaries() -> Vec<(PathBuf, String)> {
+    let mut installed: Vec<(PathBuf, String)> = Vec::new();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    for folder in std::iter::once(PathBuf::from("/usr/bin")).chain(std::env::split_paths(&path)) {
-        let program = folder.join("docker");
+    for dir in std::iter::once(PathBuf::from("/usr/bin")).chain(std::env::split_paths(&path)) {
+        let program = dir.join("docker");
         if !program.exists() {
             continue;
         }
-        let printed = printed_version(&program);
-        let version = printed.split_whitespace().nth(2).unwrap_or_default();
+        let version_text = version_output(&program);
+        let version = version_text.split_whitespace().nth(2).unwrap_or_default();
         // Debian adds its own suffix to the version.
         let version = version
             .trim_end_matches(',')
             .split('+')
             .next()
             .unwrap_or_default();
-        if !version.is_empty() && found.iter().all(|(_, other)| other != version) {
-            found.push((program, version.to_owned()));
+        if !version.is_empty() && installed.iter().all(|(_, other)| other != version) {
+            installed.push((program, version.to_owned()));
         }
     }
     // Most tests take the first. Docker 28 starts in 23 ms and Debian's 20.10 in 38, and a run starts 6,000 clients.
-    found.reverse();
-    found
+    installed.reverse();
+    installed
 }
 
 /// What `--version` prints; empty if it fails. The tests of one run share the result.
-fn printed_version(program: &Path) -> String {
+fn version_output(program: &Path) -> String {
     let name = program.to_string_lossy().replace('/', "_");
-    let cache = std::env::var_os("BERTH_TEST_CACHE").map(|folder| Path::new(&folder).join(name));
+    let cache = std::env::var_os("BERTH_TEST_CACHE").map(|dir| Path::new(&dir).join(name));
     let cached = cache.as_ref().and_then(|file| std::fs::read_link(file).ok());
     if let Some(cached) = cached {
         return cached.to_string_lossy().into_owned();
     }
-    let finished = run(Command::new(program).arg("--version"), PATIENCE);
-    let printed = if finished.code == 0 {
+    let finished = run(Command::new(program).arg("--version"), COMMAND_TIMEOUT);
+    let version_text = if finished.code == 0 {
         finished.stdout
     } else {
         String::new()
     };
     if let Some(file) = cache {
         // A link appears whole or not at all, and another test may have been faster.
-        drop(std::os::unix::fs::symlink(&printed, file));
+        drop(std::os::unix::fs::symlink(&version_text, file));
     }
-    printed
+    version_text
 }

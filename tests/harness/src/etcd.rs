@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::peers;
 use crate::process::Process;
+use crate::reference_programs;
 use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
 /// Longest time from its start until it serves, on a machine whose disk is busy.
-const LONGEST_START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The index of a fresh member at rest.
 const FIRST_INDEX: u64 = 3;
 
@@ -37,20 +37,20 @@ impl Etcd {
     /// When it does not come up.
     #[must_use]
     pub fn start_at(scratch: &Scratch, client: u16, peer: u16) -> Self {
-        let initial = format!("m0=http://127.0.0.1:{peer}");
-        let mut process = spawn(scratch.path(), "m0", (client, peer), &initial);
+        let initial_cluster = format!("m0=http://127.0.0.1:{peer}");
+        let mut process = spawn(scratch.path(), "m0", (client, peer), &initial_cluster);
         let address = SocketAddr::from(([127, 0, 0, 1], client));
-        until("etcd's health", LONGEST_START, || {
-            if let Some(status) = process.ended() {
+        until("etcd's health", START_TIMEOUT, || {
+            if let Some(status) = process.exit_status() {
                 panic!("etcd ended with {status}:\n{}", process.output());
             }
-            let answer = crate::request(address, "GET", "/health", &[], b"").ok()?;
-            answer.text().contains("true").then_some(())
+            let response = crate::request(address, "GET", "/health", &[], b"").ok()?;
+            response.text().contains("true").then_some(())
         });
         // Its own last write of the start, the cluster's version, comes a little after its health.
-        until("the first index of a user's write", LONGEST_START, || {
-            let answer = crate::request(address, "GET", "/v2/keys", &[], b"").ok()?;
-            let index: u64 = answer.header("x-etcd-index")?.parse().ok()?;
+        until("the first index of a user's write", START_TIMEOUT, || {
+            let response = crate::request(address, "GET", "/v2/keys", &[], b"").ok()?;
+            let index: u64 = response.header("x-etcd-index")?.parse().ok()?;
             (index >= FIRST_INDEX).then_some(())
         });
         Self { process, address }
@@ -69,10 +69,10 @@ impl Etcd {
     }
 }
 
-fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial: &str) -> Process {
+fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cluster: &str) -> Process {
     let client_url = format!("http://127.0.0.1:{client}");
     let peer_url = format!("http://127.0.0.1:{peer}");
-    let mut command = peers::peer("/usr/bin/etcd");
+    let mut command = reference_programs::reference_command("/usr/bin/etcd");
     command
         .args(["--enable-v2=true", "--logger=zap", "--log-level=error"])
         .arg(format!("--name={name}"))
@@ -84,7 +84,7 @@ fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial: &str) 
         .arg(format!("--advertise-client-urls={client_url}"))
         .arg(format!("--listen-peer-urls={peer_url}"))
         .arg(format!("--initial-advertise-peer-urls={peer_url}"))
-        .arg(format!("--initial-cluster={initial}"));
+        .arg(format!("--initial-cluster={initial_cluster}"));
     Process::start(&mut command, &scratch.join(format!("etcd-{name}.log")))
 }
 
@@ -92,8 +92,8 @@ fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial: &str) 
 #[derive(Debug)]
 pub struct EtcdCluster {
     scratch: PathBuf,
-    initial: String,
-    places: Vec<(u16, u16)>,
+    initial_cluster: String,
+    ports: Vec<(u16, u16)>,
     members: Vec<Option<Process>>,
 }
 
@@ -104,19 +104,26 @@ impl EtcdCluster {
     /// When there is none in time.
     #[must_use]
     pub fn start(scratch: &Scratch, size: usize) -> Self {
-        let places: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
-        let named = places.iter().enumerate();
-        let initial: Vec<String> = named
-            .map(|(at, (_, peer))| format!("m{at}=http://127.0.0.1:{peer}"))
+        let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
+        let named = ports.iter().enumerate();
+        let initial_cluster: Vec<String> = named
+            .map(|(index, (_, peer))| format!("m{index}=http://127.0.0.1:{peer}"))
             .collect();
-        let initial = initial.join(",");
-        let member = |at: usize| Some(spawn(scratch.path(), &format!("m{at}"), places[at], &initial));
+        let initial_cluster = initial_cluster.join(",");
+        let member = |index: usize| {
+            Some(spawn(
+                scratch.path(),
+                &format!("m{index}"),
+                ports[index],
+                &initial_cluster,
+            ))
+        };
         let members = (0..size).map(member).collect();
         let cluster = Self {
             scratch: scratch.path().to_path_buf(),
             members,
-            initial,
-            places,
+            initial_cluster,
+            ports,
         };
         let _ = cluster.leader();
         cluster
@@ -124,13 +131,13 @@ impl EtcdCluster {
 
     /// Where clients reach a member.
     #[must_use]
-    pub fn client(&self, at: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.places[at].0))
+    pub fn client(&self, index: usize) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.ports[index].0))
     }
 
     /// The process ids of those that run.
     #[must_use]
-    pub fn ids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         self.members.iter().flatten().map(Process::id).collect()
     }
 
@@ -142,17 +149,19 @@ impl EtcdCluster {
     pub fn leader(&self) -> usize {
         until("etcd's leader", Duration::from_secs(30), || {
             (0..self.members.len())
-                .filter(|at| self.members[*at].is_some())
-                .find(|at| {
-                    let answer = crate::request_within(
-                        self.client(*at),
+                .filter(|index| self.members[*index].is_some())
+                .find(|index| {
+                    let response = crate::request_within(
+                        self.client(*index),
                         "GET",
                         "/v2/stats/self",
                         &[],
                         b"",
                         Duration::from_secs(3),
                     );
-                    answer.is_ok_and(|answer| answer.status == 200 && answer.json()["state"] == "StateLeader")
+                    response.is_ok_and(|response| {
+                        response.status == 200 && response.json()["state"] == "StateLeader"
+                    })
                 })
         })
     }
@@ -161,13 +170,18 @@ impl EtcdCluster {
     ///
     /// # Panics
     /// When the member is not running.
-    pub fn kill(&mut self, at: usize) {
-        self.members[at].take().expect("a running member").kill();
+    pub fn kill(&mut self, index: usize) {
+        self.members[index].take().expect("a running member").kill();
     }
 
     /// Starts a member that was killed.
-    pub fn restart(&mut self, at: usize) {
-        let process = spawn(&self.scratch, &format!("m{at}"), self.places[at], &self.initial);
-        self.members[at] = Some(process);
+    pub fn restart(&mut self, index: usize) {
+        let process = spawn(
+            &self.scratch,
+            &format!("m{index}"),
+            self.ports[index],
+            &self.initial_cluster,
+        );
+        self.members[index] = Some(process);
     }
 }

@@ -7,12 +7,14 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
-use crate::{Berth, DockerCli, Finished, Lan, Leftovers, Process, Scratch, clients, import_app, run, until};
+use crate::{
+    Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app, run, until,
+};
 
 /// Longest start.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest a command may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of them.
 #[derive(Debug)]
@@ -50,7 +52,7 @@ impl Hosts {
         Self::start_all(berth, flags, false)
     }
 
-    /// Like [`Self::start`], with the data of each host on a tmpfs that [`Self::leave_free`] can shrink.
+    /// Like [`Self::start`], with the data of each host on a tmpfs that [`Self::set_free_space`] can shrink.
     ///
     /// # Panics
     /// When one does not start.
@@ -63,8 +65,8 @@ impl Hosts {
     ///
     /// # Panics
     /// When the host has no disk of its own.
-    pub fn leave_free(&self, at: u8, mebibytes: u64) {
-        let disk = self.path(at, "data");
+    pub fn set_free_space(&self, index: u8, mebibytes: u64) {
+        let disk = self.path(index, "data");
         let usage = statvfs(&disk).unwrap();
         // A page or two more than is used: the host keeps writing, and a tmpfs refuses a size below its content.
         let bytes = (usage.blocks() - usage.blocks_free() + 16) * usage.block_size() + (mebibytes << 20);
@@ -76,15 +78,15 @@ impl Hosts {
             MsFlags::MS_REMOUNT,
             Some(options.as_str()),
         ) {
-            Err(nix::errno::Errno::EINVAL) => self.leave_free(at, mebibytes),
+            Err(nix::errno::Errno::EINVAL) => self.set_free_space(index, mebibytes),
             result => result.unwrap(),
         }
     }
 
     /// The name of the cgroup that has the containers of a host.
     #[must_use]
-    pub fn cgroup(&self, at: u8) -> String {
-        self.host(at).scratch.name()
+    pub fn cgroup(&self, index: u8) -> String {
+        self.host(index).scratch.name()
     }
 
     /// The binary that the hosts run.
@@ -103,13 +105,13 @@ impl Hosts {
             lan,
             _scratch: scratch,
         };
-        for at in 0..count {
+        for index in 0..count {
             hosts.hosts.push(Host {
                 scratch: Scratch::new(),
                 process: None,
             });
             if has_disks {
-                let disk = hosts.path(at, "data");
+                let disk = hosts.path(index, "data");
                 std::fs::create_dir(&disk).unwrap();
                 mount(
                     Some("tmpfs"),
@@ -120,43 +122,51 @@ impl Hosts {
                 )
                 .unwrap();
             }
-            hosts.begin_with(at, &format!("host{at}"), flags[usize::from(at)]);
-            import_app(&hosts.path(at, ""), &hosts.path(at, "berth.sock"));
+            hosts.start_host_with(index, &format!("host{index}"), flags[usize::from(index)]);
+            import_app(&hosts.path(index, ""), &hosts.path(index, "berth.sock"));
         }
         hosts
     }
 
-    fn host(&self, at: u8) -> &Host {
-        &self.hosts[usize::from(at)]
+    fn host(&self, index: u8) -> &Host {
+        &self.hosts[usize::from(index)]
     }
 
     /// A file of a host.
     #[must_use]
-    pub fn path(&self, at: u8, name: &str) -> PathBuf {
-        self.host(at).scratch.join(name)
+    pub fn path(&self, index: u8, name: &str) -> PathBuf {
+        self.host(index).scratch.join(name)
     }
 
     /// Starts the process of a host, which is down, under this name of the machine.
     ///
     /// # Panics
     /// When it does not become ready.
-    pub fn begin(&mut self, at: u8, name: &str) {
-        self.begin_with(at, name, &[]);
+    pub fn start_host(&mut self, index: u8, name: &str) {
+        self.start_host_with(index, name, &[]);
     }
 
     /// The same with further flags.
     ///
     /// # Panics
     /// When it does not become ready.
-    pub fn begin_with(&mut self, at: u8, name: &str, flags: &[&str]) {
-        let scratch = &self.host(at).scratch;
-        let own = scratch.name();
+    pub fn start_host_with(&mut self, index: u8, name: &str, flags: &[&str]) {
+        let scratch = &self.host(index).scratch;
+        let resource_name = scratch.name();
         let mut command = Command::new("unshare");
         let script = format!("hostname {name} && exec \"$@\"");
         command
             .args(["--uts", "sh", "-c", &script, "sh"])
             .arg(self.berth.program())
-            .args(["dev", "--bridge", &own, "--table", &own, "--cgroup-parent", &own])
+            .args([
+                "dev",
+                "--bridge",
+                &resource_name,
+                "--table",
+                &resource_name,
+                "--cgroup-parent",
+                &resource_name,
+            ])
             .arg("--data-dir")
             .arg(scratch.join("data"))
             .arg("--run-dir")
@@ -165,12 +175,14 @@ impl Hosts {
             .arg(scratch.join("berth.sock"))
             .args(flags);
         let log = scratch.join("log");
-        let from = std::fs::read(&log).map_or(0, |log| log.len());
-        let process = self.lan.on(at, || Process::start(&mut command, &log));
-        self.hosts[usize::from(at)].process = Some(process);
-        until(&format!("the engine of {name}"), START, || {
-            let text = self.log(at);
-            let ready = text.get(from..).is_some_and(|text| text.contains("engine ready"));
+        let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
+        let process = self.lan.on_host(index, || Process::start(&mut command, &log));
+        self.hosts[usize::from(index)].process = Some(process);
+        until(&format!("the engine of {name}"), START_TIMEOUT, || {
+            let text = self.log(index);
+            let ready = text
+                .get(log_offset..)
+                .is_some_and(|text| text.contains("engine ready"));
             ready.then_some(())
         });
     }
@@ -184,13 +196,13 @@ impl Hosts {
     ///
     /// # Panics
     /// When it is down.
-    pub fn power_off(&mut self, at: u8) {
-        let docker = self.docker(at).remove(0);
+    pub fn power_off(&mut self, index: u8) {
+        let docker = self.docker(index).remove(0);
         let ids = docker.ok(&["ps", "-q"]);
         let inspect = |id| docker.inspect(id, "/State/Pid").parse::<i32>().unwrap();
         let pids: Vec<i32> = ids.lines().map(inspect).filter(|pid| *pid > 0).collect();
-        self.lan.isolate(at);
-        self.process(at).kill();
+        self.lan.isolate(index);
+        self.process(index).kill();
         for pid in pids {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
                 .unwrap();
@@ -199,35 +211,35 @@ impl Hosts {
 
     /// What the process of a host has said.
     #[must_use]
-    pub fn log(&self, at: u8) -> String {
-        std::fs::read_to_string(self.path(at, "log")).unwrap_or_default()
+    pub fn log(&self, index: u8) -> String {
+        std::fs::read_to_string(self.path(index, "log")).unwrap_or_default()
     }
 
     /// The process of a host.
     ///
     /// # Panics
     /// When it is down.
-    pub fn process(&mut self, at: u8) -> &mut Process {
-        self.hosts[usize::from(at)].process.as_mut().unwrap()
+    pub fn process(&mut self, index: u8) -> &mut Process {
+        self.hosts[usize::from(index)].process.as_mut().unwrap()
     }
 
     /// Runs `berth` on a host, against its own socket.
-    pub fn berth(&self, at: u8, words: &[&str]) -> Finished {
-        let socket = format!("unix://{}", self.path(at, "berth.sock").display());
-        let mut command = self.berth.command(&[&["--host", &socket], words].concat());
-        self.lan.on(at, || run(&mut command, PATIENCE))
+    pub fn berth(&self, index: u8, args: &[&str]) -> CommandOutput {
+        let socket = format!("unix://{}", self.path(index, "berth.sock").display());
+        let mut command = self.berth.command(&[&["--host", &socket], args].concat());
+        self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT))
     }
 
     /// Docker's clients at the own socket of a host.
     #[must_use]
-    pub fn docker(&self, at: u8) -> Vec<DockerCli> {
-        clients(&self.path(at, "berth.sock"), self.host(at).scratch.path())
+    pub fn docker(&self, index: u8) -> Vec<DockerCli> {
+        clients(&self.path(index, "berth.sock"), self.host(index).scratch.path())
     }
 
     /// Docker's clients at the cluster's socket of a host.
     #[must_use]
-    pub fn cluster(&self, at: u8) -> Vec<DockerCli> {
-        clients(&self.path(at, "cluster.sock"), self.host(at).scratch.path())
+    pub fn cluster(&self, index: u8) -> Vec<DockerCli> {
+        clients(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
     }
 
     /// Makes one cluster of them all. The first three get the first members of the store.
@@ -235,32 +247,32 @@ impl Hosts {
     /// # Panics
     /// When a host does not join.
     pub fn join_all(&self) {
-        let line = self.berth(0, &["up"]).ok().to_owned();
-        let words: Vec<&str> = line.split_whitespace().skip(1).collect();
-        for at in 1..u8::try_from(self.hosts.len()).unwrap() {
-            if at == 3 {
-                crate::until("three members", PATIENCE, || {
+        let join_command = self.berth(0, &["up"]).ok().to_owned();
+        let args: Vec<&str> = join_command.split_whitespace().skip(1).collect();
+        for index in 1..u8::try_from(self.hosts.len()).unwrap() {
+            if index == 3 {
+                crate::until("three members", COMMAND_TIMEOUT, || {
                     let members = self.berth(0, &["member", "list"]).stdout;
                     (members.matches("name=host").count() == 3).then_some(())
                 });
             }
-            self.berth(at, &words).ok();
+            self.berth(index, &args).ok();
         }
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        let mut left = Vec::new();
-        for (at, host) in self.hosts.iter_mut().enumerate() {
+        let mut to_clean = Vec::new();
+        for (index, host) in self.hosts.iter_mut().enumerate() {
             if let Some(mut process) = host.process.take() {
                 process.kill();
             }
-            left.push((u8::try_from(at).unwrap(), host.scratch.name()));
+            to_clean.push((u8::try_from(index).unwrap(), host.scratch.name()));
         }
         // An engine on the same data takes everything down, also after a kill.
-        for (at, own) in left.iter().cloned() {
-            let scratch = &self.host(at).scratch;
+        for (index, resource_name) in to_clean.iter().cloned() {
+            let scratch = &self.host(index).scratch;
             let _ = mount(
                 None::<&str>,
                 &scratch.join("data"),
@@ -276,11 +288,11 @@ impl Drop for Hosts {
                     "--listen-dns",
                     "",
                     "--bridge",
-                    &own,
+                    &resource_name,
                     "--table",
-                    &own,
+                    &resource_name,
                     "--cgroup-parent",
-                    &own,
+                    &resource_name,
                 ])
                 .arg("--data-dir")
                 .arg(scratch.join("data/engine"))
@@ -288,12 +300,12 @@ impl Drop for Hosts {
                 .arg(scratch.join("run"))
                 .arg("--socket")
                 .arg(scratch.join("berth.sock"));
-            self.lan.on(at, || run(&mut command, PATIENCE));
+            self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
             // Only some hosts have a disk of their own.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
         }
         if !std::thread::panicking() {
-            let names: Vec<&str> = left.iter().map(|(_, name)| name.as_str()).collect();
+            let names: Vec<&str> = to_clean.iter().map(|(_, name)| name.as_str()).collect();
             Leftovers::of(&names).expect_none();
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An answer.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ impl Stream {
     /// When there is none.
     #[must_use]
     pub fn open(address: SocketAddr, target: &str) -> Self {
-        Self::try_open(address, target, PATIENCE)
+        Self::try_open(address, target, RESPONSE_TIMEOUT)
             .unwrap_or_else(|error| panic!("no answer to {target}: {error}"))
     }
 
@@ -71,11 +71,11 @@ impl Stream {
     ///
     /// # Errors
     /// When the connection fails or no head comes in time.
-    pub fn try_open(address: SocketAddr, target: &str, limit: Duration) -> std::io::Result<Self> {
+    pub fn try_open(address: SocketAddr, target: &str, timeout: Duration) -> std::io::Result<Self> {
         Self::send(
             address,
             &format!("GET {target} HTTP/1.1\r\nHost: test\r\n\r\n"),
-            limit,
+            timeout,
         )
     }
 
@@ -85,7 +85,7 @@ impl Stream {
         target: &str,
         headers: &[(&str, &str)],
         body: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> std::io::Result<Self> {
         let headers: String = headers
             .iter()
@@ -95,15 +95,15 @@ impl Stream {
             "POST {target} HTTP/1.1\r\nHost: test\r\nContent-Length: {}\r\n",
             body.len()
         );
-        Self::send(address, &format!("{head}{headers}\r\n{body}"), limit)
+        Self::send(address, &format!("{head}{headers}\r\n{body}"), timeout)
     }
 
-    fn send(address: SocketAddr, request: &str, limit: Duration) -> std::io::Result<Self> {
-        let mut socket = TcpStream::connect_timeout(&address, limit)?;
-        socket.set_read_timeout(Some(limit))?;
+    fn send(address: SocketAddr, request: &str, timeout: Duration) -> std::io::Result<Self> {
+        let mut socket = TcpStream::connect_timeout(&address, timeout)?;
+        socket.set_read_timeout(Some(timeout))?;
         socket.write_all(request.as_bytes())?;
         let mut reader = BufReader::new(socket);
-        let head = read_head(&mut reader)?;
+        let head = read_headers(&mut reader)?;
         let chunked = head.header("transfer-encoding") == Some("chunked");
         Ok(Self {
             reader,
@@ -136,7 +136,7 @@ pub fn request(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> std::io::Result<Response> {
-    request_within(address, method, target, headers, body, PATIENCE)
+    request_within(address, method, target, headers, body, RESPONSE_TIMEOUT)
 }
 
 /// The same with a limit on the time for the connection and on each wait for more of the answer.
@@ -149,10 +149,10 @@ pub fn request_within(
     target: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-    limit: Duration,
+    timeout: Duration,
 ) -> std::io::Result<Response> {
-    let socket = TcpStream::connect_timeout(&address, limit)?;
-    socket.set_read_timeout(Some(limit))?;
+    let socket = TcpStream::connect_timeout(&address, timeout)?;
+    socket.set_read_timeout(Some(timeout))?;
     exchange(socket, method, target, headers, body)
 }
 
@@ -167,7 +167,7 @@ pub fn request_unix(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> std::io::Result<Response> {
-    request_unix_within(path, method, target, headers, body, PATIENCE)
+    request_unix_within(path, method, target, headers, body, RESPONSE_TIMEOUT)
 }
 
 /// The same with a limit on each wait for more of the answer.
@@ -180,10 +180,10 @@ pub fn request_unix_within(
     target: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-    limit: Duration,
+    timeout: Duration,
 ) -> std::io::Result<Response> {
     let socket = UnixStream::connect(path)?;
-    socket.set_read_timeout(Some(limit))?;
+    socket.set_read_timeout(Some(timeout))?;
     exchange(socket, method, target, headers, body)
 }
 
@@ -196,8 +196,8 @@ impl Connection {
     /// When it is refused.
     #[must_use]
     pub fn open(address: SocketAddr) -> Self {
-        let socket = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let socket = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT).unwrap();
+        socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
         Self(socket)
     }
 
@@ -241,7 +241,7 @@ fn exchange(
 
 fn read_response(socket: impl Read, method: &str) -> std::io::Result<Response> {
     let mut reader = BufReader::new(socket);
-    let mut response = read_head(&mut reader)?;
+    let mut response = read_headers(&mut reader)?;
     let empty = method == "HEAD" || response.status == 204 || response.status == 304;
     if empty {
         return Ok(response);
@@ -271,7 +271,7 @@ fn read_response(socket: impl Read, method: &str) -> std::io::Result<Response> {
     Ok(response)
 }
 
-fn read_head(reader: &mut impl BufRead) -> std::io::Result<Response> {
+fn read_headers(reader: &mut impl BufRead) -> std::io::Result<Response> {
     let mut line = String::new();
     reader.read_line(&mut line)?;
     let status = line

@@ -9,7 +9,7 @@ use crate::process::run;
 use crate::scratch::Scratch;
 
 /// Longest a command may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Ports of a member on its host.
 const CLIENT_PORT: u16 = 2379;
@@ -22,24 +22,27 @@ pub struct Lan {
     hosts: u8,
 }
 
-fn ok(program: &str, arguments: &str) {
-    let finished = run(Command::new(program).args(arguments.split_whitespace()), PATIENCE);
+fn run_ok(program: &str, arguments: &str) {
+    let finished = run(
+        Command::new(program).args(arguments.split_whitespace()),
+        COMMAND_TIMEOUT,
+    );
     assert_eq!(finished.code, 0, "{program} {arguments}: {}", finished.stderr);
 }
 
 /// Runs several commands of `ip` in one process.
-fn batch(flags: &[&str], commands: impl IntoIterator<Item = String>) {
+fn run_ip_batch(flags: &[&str], commands: impl IntoIterator<Item = String>) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, commands.into_iter().collect::<Vec<_>>().join("\n") + "\n").unwrap();
     run(
         Command::new("ip").args(flags).arg("-batch").arg(file.path()),
-        PATIENCE,
+        COMMAND_TIMEOUT,
     )
     .ok();
 }
 
 /// Runs `work` on a thread in a network namespace.
-fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
+fn run_in_netns<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
     let path = format!("/run/netns/{namespace}");
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -64,9 +67,9 @@ impl Lan {
             name: scratch.name(),
             hosts,
         };
-        let bridge = lan.bridge();
+        let bridge = lan.bridge_namespace();
         let namespaces = (0..hosts).map(|host| lan.host(host)).chain([bridge.clone()]);
-        batch(&[], namespaces.map(|name| format!("netns add {name}")));
+        run_ip_batch(&[], namespaces.map(|name| format!("netns add {name}")));
         let setup = [
             "link add br0 up type bridge",
             "addr add 192.0.2.254/24 dev br0",
@@ -78,13 +81,13 @@ impl Lan {
                 lan.host(host)
             )
         });
-        batch(
+        run_ip_batch(
             &["-n", &bridge],
             setup.map(str::to_owned).into_iter().chain(links),
         );
         for host in 0..hosts {
             let address = format!("addr add {}/24 dev eth0", lan.address(host));
-            batch(
+            run_ip_batch(
                 &["-n", &lan.host(host)],
                 [address, "link set eth0 up".into(), "link set lo up".into()],
             );
@@ -92,7 +95,7 @@ impl Lan {
         lan
     }
 
-    fn bridge(&self) -> String {
+    fn bridge_namespace(&self) -> String {
         format!("{}b", self.name)
     }
 
@@ -110,51 +113,51 @@ impl Lan {
 
     /// Where a member of a cluster is on a host: the network namespace, and the addresses for clients and members.
     #[must_use]
-    pub fn place(&self, host: u8) -> (Option<String>, SocketAddr, SocketAddr) {
+    pub fn member_endpoint(&self, host: u8) -> (Option<String>, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::new(self.address(host), port);
         (Some(self.host(host)), address(CLIENT_PORT), address(PEER_PORT))
     }
 
     /// A place on every host.
     #[must_use]
-    pub fn places(&self) -> Vec<(Option<String>, SocketAddr, SocketAddr)> {
-        (0..self.hosts).map(|host| self.place(host)).collect()
+    pub fn member_endpoints(&self) -> Vec<(Option<String>, SocketAddr, SocketAddr)> {
+        (0..self.hosts).map(|host| self.member_endpoint(host)).collect()
     }
 
     /// Runs `work` on a thread that stands at the bridge, where every host is reached, whatever is cut between them.
     ///
     /// # Panics
     /// When `work` does.
-    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        inside(&self.bridge(), work)
+    pub fn on_bridge<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        run_in_netns(&self.bridge_namespace(), work)
     }
 
     /// Runs `work` on a thread that stands on a host, and with it what it starts.
     ///
     /// # Panics
     /// When `work` does.
-    pub fn on<T: Send>(&self, host: u8, work: impl FnOnce() -> T + Send) -> T {
-        inside(&self.host(host), work)
+    pub fn on_host<T: Send>(&self, host: u8, work: impl FnOnce() -> T + Send) -> T {
+        run_in_netns(&self.host(host), work)
     }
 
     /// What `from` sends to `to` gets lost: it goes to a network card that nobody has.
     ///
     /// # Panics
     /// When that cannot be arranged.
-    pub fn cut(&self, from: u8, to: u8) {
+    pub fn cut_link(&self, from: u8, to: u8) {
         let (namespace, address) = (self.host(from), self.address(to));
-        let nobody = "lladdr 02:00:00:00:00:99 nud permanent";
-        ok(
+        let blackhole = "lladdr 02:00:00:00:00:99 nud permanent";
+        run_ok(
             "ip",
-            &format!("-n {namespace} neigh replace {address} {nobody} dev eth0"),
+            &format!("-n {namespace} neigh replace {address} {blackhole} dev eth0"),
         );
     }
 
     /// Cuts both ways between a host and all others.
     pub fn isolate(&self, host: u8) {
         for other in (0..self.hosts).filter(|other| *other != host) {
-            self.cut(host, other);
-            self.cut(other, host);
+            self.cut_link(host, other);
+            self.cut_link(other, host);
         }
     }
 
@@ -162,10 +165,10 @@ impl Lan {
     ///
     /// # Panics
     /// When that cannot be arranged.
-    pub fn lose(&self, host: u8, percent: u8) {
+    pub fn add_packet_loss(&self, host: u8, percent: u8) {
         let namespace = self.host(host);
         let chance = f64::from(percent) / 100.0;
-        ok(
+        run_ok(
             "ip",
             &format!(
                 "netns exec {namespace} iptables -A OUTPUT -m statistic --mode random --probability {chance} -j DROP"
@@ -177,10 +180,10 @@ impl Lan {
     ///
     /// # Panics
     /// When that cannot be arranged.
-    pub fn slow(&self, host: u8, kilobits: u32) {
+    pub fn throttle_egress(&self, host: u8, kilobits: u32) {
         let namespace = self.host(host);
         let shape = format!("tbf rate {kilobits}kbit burst 8kb latency 500ms");
-        ok(
+        run_ok(
             "tc",
             &format!("-n {namespace} qdisc replace dev eth0 root {shape}"),
         );
@@ -190,26 +193,26 @@ impl Lan {
     ///
     /// # Panics
     /// When that cannot be arranged.
-    pub fn slow_towards(&self, host: u8, kilobits: u32) {
-        let bridge = self.bridge();
+    pub fn throttle_ingress(&self, host: u8, kilobits: u32) {
+        let bridge = self.bridge_namespace();
         let shape = format!("tbf rate {kilobits}kbit burst 64kb latency 500ms");
-        ok(
+        run_ok(
             "tc",
             &format!("-n {bridge} qdisc replace dev v{host} root {shape}"),
         );
     }
 
     /// A host's link loses nothing and is fast again.
-    pub fn mend(&self, host: u8) {
+    pub fn restore_link(&self, host: u8) {
         let namespace = self.host(host);
         // One of the two may never have been made worse.
         for line in [
             format!("tc -n {namespace} qdisc del dev eth0 root"),
             format!("ip netns exec {namespace} iptables -F OUTPUT"),
         ] {
-            let mut words = line.split_whitespace();
-            let program = words.next().unwrap_or_default();
-            run(Command::new(program).args(words), PATIENCE);
+            let mut args = line.split_whitespace();
+            let program = args.next().unwrap_or_default();
+            run(Command::new(program).args(args), COMMAND_TIMEOUT);
         }
     }
 
@@ -218,7 +221,10 @@ impl Lan {
         for from in 0..self.hosts {
             // It fails when traffic brings entries back as fast as they go. Those are right.
             let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host(from));
-            run(Command::new("ip").args(arguments.split_whitespace()), PATIENCE);
+            run(
+                Command::new("ip").args(arguments.split_whitespace()),
+                COMMAND_TIMEOUT,
+            );
         }
     }
 }
@@ -226,7 +232,7 @@ impl Lan {
 impl Drop for Lan {
     fn drop(&mut self) {
         let hosts = (0..self.hosts).map(|host| self.host(host));
-        for namespace in hosts.chain([self.bridge()]) {
+        for namespace in hosts.chain([self.bridge_namespace()]) {
             // What `ip netns del` does.
             let path = format!("/run/netns/{namespace}");
             let _ = nix::mount::umount2(path.as_str(), nix::mount::MntFlags::MNT_DETACH);

@@ -13,7 +13,7 @@ impl Leftovers {
     #[must_use]
     pub fn of(names: &[&str]) -> Self {
         let mut found = BTreeSet::new();
-        let mut note = |kind: &str, line: &str| {
+        let mut record = |kind: &str, line: &str| {
             if names.iter().any(|name| line.contains(name)) {
                 found.insert(format!("{kind}: {line}"));
             }
@@ -22,21 +22,21 @@ impl Leftovers {
             .unwrap_or_default()
             .lines()
         {
-            note("mount", line);
+            record("mount", line);
         }
         for entry in std::fs::read_dir("/sys/class/net")
             .into_iter()
             .flatten()
             .flatten()
         {
-            note("interface", &entry.file_name().to_string_lossy());
+            record("interface", &entry.file_name().to_string_lossy());
         }
-        cgroups(Path::new("/sys/fs/cgroup"), 3, &mut note);
+        walk_cgroups(Path::new("/sys/fs/cgroup"), 3, &mut record);
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let command = String::from_utf8_lossy(&command).replace('\0', " ");
             if entry.file_name().to_string_lossy() != std::process::id().to_string() {
-                note("process", &command);
+                record("process", &command);
             }
         }
         let tables = std::process::Command::new("/usr/sbin/nft")
@@ -44,7 +44,7 @@ impl Leftovers {
             .output()
             .expect("a look for leftovers needs Debian's nftables");
         for line in String::from_utf8_lossy(&tables.stdout).lines() {
-            note("nft", line);
+            record("nft", line);
         }
         Self(found)
     }
@@ -60,13 +60,13 @@ impl Leftovers {
     }
 }
 
-fn cgroups(folder: &Path, depth: u32, note: &mut impl FnMut(&str, &str)) {
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+fn walk_cgroups(dir: &Path, depth: u32, record: &mut impl FnMut(&str, &str)) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            note("cgroup", &entry.path().to_string_lossy());
+            record("cgroup", &entry.path().to_string_lossy());
             // A directory has two links, and one more for each subdirectory. Most cgroups have none, and dozens of files.
-            if depth > 0 && entry.metadata().is_ok_and(|found| found.nlink() != 2) {
-                cgroups(&entry.path(), depth - 1, note);
+            if depth > 0 && entry.metadata().is_ok_and(|metadata| metadata.nlink() != 2) {
+                walk_cgroups(&entry.path(), depth - 1, record);
             }
         }
     }

@@ -14,13 +14,13 @@ mod hosts;
 mod http;
 mod lan;
 mod leftovers;
-mod peers;
 mod process;
+mod pty;
+mod reference_programs;
 mod registry;
 mod rootfs;
-mod saved;
+mod saved_images;
 mod scratch;
-mod typed;
 mod v3;
 mod wait;
 
@@ -29,32 +29,34 @@ pub use cluster::{Cluster, Member};
 pub use disk::Disk;
 pub use dns::{Dns, Zone, srv_zone};
 pub use docker::{DockerCli, clients};
-pub use dockerd::{Dockerd, own_network, unmount_below};
+pub use dockerd::{Dockerd, enter_new_netns, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
 pub use hosts::Hosts;
 pub use http::{Connection, Response, Stream, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
 pub use leftovers::Leftovers;
-pub use peers::{peer, peer_client, peer_version, take_peers_from};
-pub use process::{Finished, Process, run};
-pub use registry::{Gate, Registry, Rules};
+pub use process::{CommandOutput, Process, run};
+pub use pty::PtyClient;
+pub use reference_programs::{
+    reference_client_path, reference_command, reference_version, set_reference_root,
+};
+pub use registry::{ProxyRules, Registry, RegistryProxy};
 pub use rootfs::{busybox_rootfs, import_app, tools_rootfs};
-pub use saved::{SavedImage, SavedImages};
+pub use saved_images::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
-pub use typed::Typed;
-pub use v3::{V3, V3Stream, base64, number_of, text_of};
+pub use v3::{V3, V3Stream, base64, decode_int64, decode_text};
 pub use wait::{eventually, until};
 
 /// Whether the long tests go to their full numbers: with `BERTH_TEST_FULL=1` in the environment.
 #[must_use]
-pub fn full() -> bool {
+pub fn is_full_run() -> bool {
     std::env::var_os("BERTH_TEST_FULL").is_some_and(|value| value == "1")
 }
 
 /// How many rounds a long test has: `whole` with `BERTH_TEST_FULL=1`, `short` otherwise.
 #[must_use]
-pub fn rounds<T>(short: T, whole: T) -> T {
-    if full() { whole } else { short }
+pub fn rounds<T>(short: T, long: T) -> T {
+    if is_full_run() { long } else { short }
 }
 
 /// Reports that the test, or a part of it, does not run. `cargo xtask test` then counts it as skipped.
@@ -71,8 +73,8 @@ pub fn skip(reason: &str) {
 #[must_use]
 #[allow(clippy::print_stdout, reason = "it is shown when the test fails")]
 pub fn seed(fixed: u64) -> u64 {
-    let given = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
-    let seed = given.unwrap_or_else(|_| rounds(fixed, fastrand::u64(..)));
+    let from_env = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
+    let seed = from_env.unwrap_or_else(|_| rounds(fixed, fastrand::u64(..)));
     println!("to repeat this run: BERTH_FAULT_SEED={seed}");
     seed
 }

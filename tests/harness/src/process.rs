@@ -11,10 +11,10 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{PidfdFlags, pidfd_open};
 
 /// How long a process may take to end after SIGTERM before the test fails it.
-const LONGEST_STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is shown of a process when its test fails.
-const LAST_LINES: usize = 40;
+const OUTPUT_TAIL_LINES: usize = 40;
 
 /// A running process whose output goes to a file. Dropping it kills it.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Process {
     }
 
     /// The exit status if it has ended.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
@@ -68,9 +68,9 @@ impl Process {
     ///
     /// # Panics
     /// When it does not end within `limit`; with its output.
-    pub fn wait(&mut self, limit: Duration) -> ExitStatus {
+    pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
         assert!(
-            self.ended().is_some() || ends_within(&self.child, limit),
+            self.exit_status().is_some() || exits_within(&self.child, timeout),
             "process did not end; its output:\n{}",
             self.output()
         );
@@ -80,13 +80,13 @@ impl Process {
     /// SIGTERM, then wait.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
-        self.wait(LONGEST_STOP)
+        self.wait(STOP_TIMEOUT)
     }
 
     /// SIGKILL, then wait.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
-        self.wait(LONGEST_STOP);
+        self.wait(STOP_TIMEOUT);
     }
 }
 
@@ -94,10 +94,10 @@ impl Drop for Process {
     #[allow(clippy::print_stdout, reason = "the runner shows it of tests that fail")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let ended = self.child.try_wait();
+            let status = self.child.try_wait();
             let output = self.output();
-            let lines: Vec<&str> = output.lines().rev().take(LAST_LINES).collect();
-            println!("process {}, {ended:?}, and what it said last:", self.child.id());
+            let lines: Vec<&str> = output.lines().rev().take(OUTPUT_TAIL_LINES).collect();
+            println!("process {}, {status:?}, and what it said last:", self.child.id());
             lines.iter().rev().for_each(|line| println!("  {line}"));
         }
         let _ = self.child.kill();
@@ -107,7 +107,7 @@ impl Drop for Process {
 
 /// A command's end: code (or 128 + signal) and what it printed.
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct CommandOutput {
     /// The exit code, 128 + n when signal n ended it.
     pub code: i32,
     /// Standard output.
@@ -116,7 +116,7 @@ pub struct Finished {
     pub stderr: String,
 }
 
-impl Finished {
+impl CommandOutput {
     /// The standard output without the newline at its end, after a look that the command succeeded.
     ///
     /// # Panics
@@ -134,11 +134,11 @@ impl Finished {
     ///
     /// # Panics
     /// When it succeeded, or said something else.
-    pub fn refused(&self, words: &str) {
+    pub fn assert_fails(&self, expected: &str) {
         assert_ne!(self.code, 0, "the command succeeded:\n{}", self.stdout);
         assert!(
-            self.stderr.contains(words),
-            "{words:?} is missing in:\n{}",
+            self.stderr.contains(expected),
+            "{expected:?} is missing in:\n{}",
             self.stderr
         );
     }
@@ -148,27 +148,27 @@ impl Finished {
 ///
 /// # Panics
 /// When it cannot be started or takes longer.
-pub fn run(command: &mut Command, limit: Duration) -> Finished {
-    let folder = tempfile::tempdir().unwrap();
-    let (out, err) = (folder.path().join("out"), folder.path().join("err"));
+pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
+    let dir = tempfile::tempdir().unwrap();
+    let (out, err) = (dir.path().join("out"), dir.path().join("err"));
     let mut child = command
         .stdout(File::create(&out).unwrap())
         .stderr(File::create(&err).unwrap())
         .spawn()
         .unwrap_or_else(|error| panic!("could not start {command:?}: {error}"));
     let read = |path: &Path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
-    if !ends_within(&child, limit) {
+    if !exits_within(&child, timeout) {
         let _ = child.kill();
         let _ = child.wait();
         panic!(
-            "{command:?} took longer than {limit:?}:\n{}{}",
+            "{command:?} took longer than {timeout:?}:\n{}{}",
             read(&out),
             read(&err)
         );
     }
     let status = child.wait().unwrap();
     let signal = std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal);
-    Finished {
+    CommandOutput {
         code: status.code().or(signal).unwrap_or(-1),
         stdout: read(&out),
         stderr: read(&err),
@@ -176,8 +176,9 @@ pub fn run(command: &mut Command, limit: Duration) -> Finished {
 }
 
 /// Waits for the end of a child whose status was not collected yet.
-fn ends_within(child: &Child, limit: Duration) -> bool {
+fn exits_within(child: &Child, timeout: Duration) -> bool {
     let process = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty()).unwrap();
-    let limit = limit.try_into().unwrap();
-    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit))).unwrap() > 0
+    let timeout = timeout.try_into().unwrap();
+    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout))).unwrap()
+        > 0
 }

@@ -14,7 +14,7 @@ use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
 
 /// Longest a registry takes to answer after its start.
-const LONGEST_START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The token that the gate gives and takes.
 const TOKEN: &str = "a-token-of-the-gate";
@@ -42,12 +42,12 @@ impl Registry {
     /// # Panics
     /// When it does not answer in time.
     #[must_use]
-    pub fn start_with(scratch: &Scratch, http: &str, more: &str) -> Self {
+    pub fn start_with(scratch: &Scratch, http: &str, extra_sections: &str) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let config = scratch.join(&format!("registry-{}.yml", address.port()));
         let blobs = scratch.join("registry");
         let text = format!(
-            "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{more}\n",
+            "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{extra_sections}\n",
             blobs.display()
         );
         std::fs::write(&config, text).unwrap();
@@ -62,7 +62,7 @@ impl Registry {
     }
 
     fn wait(&self) {
-        until("a registry to listen", LONGEST_START, || {
+        until("a registry to listen", START_TIMEOUT, || {
             TcpStream::connect(self.address).ok()
         });
     }
@@ -88,24 +88,24 @@ fn serve(config: &Path) -> Process {
 
 /// What a gate does.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
+pub struct ProxyRules {
     /// Wants a token, which this user gets, or everybody without one.
     pub token: Option<Option<(String, String)>>,
     /// Sends those who ask for blobs, or bring some, to another address of this host.
     pub redirects: bool,
     /// Breaks off answers with blobs after so many bytes, as often as the second number says.
-    pub breaks: Option<(usize, usize)>,
+    pub truncate_blobs: Option<(usize, usize)>,
     /// Answers searches with this document.
-    pub finds: Option<String>,
+    pub search_response: Option<String>,
     /// Answers questions for blobs with this status, as it does who only lets push.
-    pub hides: Option<u16>,
+    pub blob_head_status: Option<u16>,
     /// Answers everything with this status and these words.
-    pub refuses: Option<(u16, String)>,
+    pub reject_all: Option<(u16, String)>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
-    rules: Rules,
+struct ProxyState {
+    rules: ProxyRules,
     requests: Vec<String>,
     /// What must never happen.
     leaks: Vec<String>,
@@ -113,33 +113,33 @@ struct Seen {
 
 /// A gate in front of a registry.
 #[derive(Debug)]
-pub struct Gate {
+pub struct RegistryProxy {
     address: SocketAddr,
-    seen: Arc<Mutex<Seen>>,
+    state: Arc<Mutex<ProxyState>>,
 }
 
-impl Gate {
+impl RegistryProxy {
     /// Opens one in front of `registry`.
     ///
     /// # Panics
     /// When there is no free port.
     #[must_use]
-    pub fn open(registry: SocketAddr, rules: Rules) -> Self {
+    pub fn open(registry: SocketAddr, rules: ProxyRules) -> Self {
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
-        let seen = Arc::new(Mutex::new(Seen {
+        let state = Arc::new(Mutex::new(ProxyState {
             rules,
-            ..Seen::default()
+            ..ProxyState::default()
         }));
-        let known = Arc::clone(&seen);
+        let shared_state = Arc::clone(&state);
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let known = Arc::clone(&known);
+                let shared_state = Arc::clone(&shared_state);
                 // A client that goes away ends its thread.
-                thread::spawn(move || drop(pass(socket, address, registry, &known)));
+                thread::spawn(move || drop(handle_connection(socket, address, registry, &shared_state)));
             }
         });
-        Self { address, seen }
+        Self { address, state }
     }
 
     /// Where it listens.
@@ -149,8 +149,8 @@ impl Gate {
     }
 
     /// Other rules from now on.
-    pub fn change(&self, rules: Rules) {
-        self.seen.lock().unwrap().rules = rules;
+    pub fn set_rules(&self, rules: ProxyRules) {
+        self.state.lock().unwrap().rules = rules;
     }
 
     /// The requests since the last time: method, path, and what part of it.
@@ -159,25 +159,25 @@ impl Gate {
     /// When a token or a password went where it must not.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
-        let mut seen = self.seen.lock().unwrap();
-        assert!(seen.leaks.is_empty(), "{:?}", seen.leaks);
-        std::mem::take(&mut seen.requests)
+        let mut state = self.state.lock().unwrap();
+        assert!(state.leaks.is_empty(), "{:?}", state.leaks);
+        std::mem::take(&mut state.requests)
     }
 }
 
 /// A request's head.
-struct Head {
+struct RequestHead {
     method: String,
     path: String,
     headers: Vec<(String, String)>,
 }
 
-impl Head {
+impl RequestHead {
     fn read(reader: &mut impl BufRead) -> Option<Self> {
         let mut line = String::new();
         reader.read_line(&mut line).ok()?;
-        let mut words = line.split(' ');
-        let (method, path) = (words.next()?.to_owned(), words.next()?.to_owned());
+        let mut parts = line.split(' ');
+        let (method, path) = (parts.next()?.to_owned(), parts.next()?.to_owned());
         let mut headers = Vec::new();
         loop {
             let mut line = String::new();
@@ -200,7 +200,7 @@ impl Head {
     }
 }
 
-fn answer(socket: &mut TcpStream, status: &str, headers: &str, body: &str) -> std::io::Result<()> {
+fn write_response(socket: &mut TcpStream, status: &str, headers: &str, body: &str) -> std::io::Result<()> {
     write!(
         socket,
         "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n{body}",
@@ -209,90 +209,100 @@ fn answer(socket: &mut TcpStream, status: &str, headers: &str, body: &str) -> st
 }
 
 /// What the gate answers without its registry.
-fn answer_itself(socket: &mut TcpStream, head: &Head, rules: &Rules) -> Option<std::io::Result<()>> {
-    if let Some((status, words)) = &rules.refuses {
-        let body = format!(r#"{{"errors":[{{"code":"TOOMANYREQUESTS","message":"{words}"}}]}}"#);
-        return Some(answer(socket, &format!("{status} No"), "", &body));
+fn respond_locally(
+    socket: &mut TcpStream,
+    request: &RequestHead,
+    rules: &ProxyRules,
+) -> Option<std::io::Result<()>> {
+    if let Some((status, message)) = &rules.reject_all {
+        let body = format!(r#"{{"errors":[{{"code":"TOOMANYREQUESTS","message":"{message}"}}]}}"#);
+        return Some(write_response(socket, &format!("{status} No"), "", &body));
     }
-    let is_question = head.method == "HEAD" && head.path.contains("/blobs/");
-    if let Some(status) = rules.hides.filter(|_| is_question) {
-        return Some(answer(socket, &format!("{status} No"), "", ""));
+    let is_blob_head = request.method == "HEAD" && request.path.contains("/blobs/");
+    if let Some(status) = rules.blob_head_status.filter(|_| is_blob_head) {
+        return Some(write_response(socket, &format!("{status} No"), "", ""));
     }
-    let is_search = head.path.starts_with("/v1/search?");
-    if let Some(found) = rules.finds.as_ref().filter(|_| is_search) {
-        let kind = "Content-Type: application/json\r\n";
-        return Some(answer(socket, "200 OK", kind, found));
+    let is_search = request.path.starts_with("/v1/search?");
+    if let Some(results) = rules.search_response.as_ref().filter(|_| is_search) {
+        let content_type = "Content-Type: application/json\r\n";
+        return Some(write_response(socket, "200 OK", content_type, results));
     }
-    if head.path.starts_with("/token") {
-        return Some(give_token(socket, head, rules));
+    if request.path.starts_with("/token") {
+        return Some(issue_token(socket, request, rules));
     }
-    let is_proxied = head.method == "CONNECT";
-    is_proxied.then(|| answer(socket, "405 Method Not Allowed", "", ""))
+    let is_connect = request.method == "CONNECT";
+    is_connect.then(|| write_response(socket, "405 Method Not Allowed", "", ""))
 }
 
 /// Deals with the one request of a connection.
-fn pass(
+fn handle_connection(
     mut socket: TcpStream,
-    own: SocketAddr,
+    proxy_address: SocketAddr,
     registry: SocketAddr,
-    seen: &Mutex<Seen>,
+    state: &Mutex<ProxyState>,
 ) -> std::io::Result<()> {
     let mut reader = BufReader::new(socket.try_clone()?);
-    let Some(head) = Head::read(&mut reader) else {
+    let Some(request) = RequestHead::read(&mut reader) else {
         return Ok(());
     };
     let rules = {
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let part = head
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let range_suffix = request
             .header("range")
             .map(|range| format!(" {range}"))
             .unwrap_or_default();
-        seen.requests.push(format!("{} {}{part}", head.method, head.path));
-        seen.rules.clone()
+        state
+            .requests
+            .push(format!("{} {}{range_suffix}", request.method, request.path));
+        state.rules.clone()
     };
-    if let Some(answered) = answer_itself(&mut socket, &head, &rules) {
-        return answered;
+    if let Some(result) = respond_locally(&mut socket, &request, &rules) {
+        return result;
     }
     // Whoever takes it for a proxy sends whole URLs.
-    let own_path = match head.path.strip_prefix("http://") {
+    let request_path = match request.path.strip_prefix("http://") {
         Some(url) => url.find('/').map_or("/", |slash| &url[slash..]),
-        None => &head.path,
+        None => &request.path,
     };
-    let (path, is_elsewhere) = match own_path.strip_prefix("/elsewhere") {
+    let (path, is_redirected) = match request_path.strip_prefix("/elsewhere") {
         Some(path) => (path.to_owned(), true),
-        None => (own_path.to_owned(), false),
+        None => (request_path.to_owned(), false),
     };
-    if is_elsewhere && head.header("authorization").is_some() {
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.leaks.push(format!("{} came with a token", head.path));
+    if is_redirected && request.header("authorization").is_some() {
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.leaks.push(format!("{} came with a token", request.path));
     }
-    let knows = head.header("authorization") == Some(&format!("Bearer {TOKEN}"));
-    if rules.token.is_some() && !knows && !is_elsewhere {
-        let wanted = format!("WWW-Authenticate: Bearer realm=\"http://{own}/token\",service=\"gate\"\r\n");
-        return answer(
+    let has_token = request.header("authorization") == Some(&format!("Bearer {TOKEN}"));
+    if rules.token.is_some() && !has_token && !is_redirected {
+        let challenge =
+            format!("WWW-Authenticate: Bearer realm=\"http://{proxy_address}/token\",service=\"gate\"\r\n");
+        return write_response(
             &mut socket,
             "401 Unauthorized",
-            &wanted,
+            &challenge,
             r#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}"#,
         );
     }
-    let is_blob = head.method == "GET" && path.contains("/blobs/");
-    if is_blob && rules.redirects && !is_elsewhere {
-        let to = format!("Location: http://127.0.0.2:{}/elsewhere{path}\r\n", own.port());
-        return answer(&mut socket, "307 Temporary Redirect", &to, "");
+    let is_blob = request.method == "GET" && path.contains("/blobs/");
+    if is_blob && rules.redirects && !is_redirected {
+        let location = format!(
+            "Location: http://127.0.0.2:{}/elsewhere{path}\r\n",
+            proxy_address.port()
+        );
+        return write_response(&mut socket, "307 Temporary Redirect", &location, "");
     }
-    if head.method == "POST" && rules.redirects {
-        return send_on(socket, reader, &head, &path, registry, own);
+    if request.method == "POST" && rules.redirects {
+        return redirect_upload(socket, reader, &request, &path, registry, proxy_address);
     }
-    let limit = rules.breaks.filter(|(_, times)| is_blob && *times > 0);
+    let limit = rules.truncate_blobs.filter(|(_, times)| is_blob && *times > 0);
     if let Some((bytes, times)) = limit {
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.rules.breaks = Some((bytes, times - 1));
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.rules.truncate_blobs = Some((bytes, times - 1));
     }
     forward(
         socket,
         reader,
-        &head,
+        &request,
         &path,
         registry,
         limit.map(|(bytes, _)| bytes),
@@ -300,45 +310,45 @@ fn pass(
 }
 
 /// Hands on the beginning of an upload; its rest is to go to the other address.
-fn send_on(
+fn redirect_upload(
     mut socket: TcpStream,
     reader: BufReader<TcpStream>,
-    head: &Head,
+    request: &RequestHead,
     path: &str,
     registry: SocketAddr,
-    own: SocketAddr,
+    proxy_address: SocketAddr,
 ) -> std::io::Result<()> {
-    let mut upstream = hand_on(reader, head, path, registry)?;
-    let mut answered = String::new();
-    upstream.read_to_string(&mut answered)?;
-    let elsewhere = format!("Location: http://127.0.0.2:{}/elsewhere/", own.port());
-    let answered = answered.replace(&format!("Location: http://{own}/"), &elsewhere);
-    socket.write_all(answered.as_bytes())?;
+    let mut upstream = send_upstream(reader, request, path, registry)?;
+    let mut response = String::new();
+    upstream.read_to_string(&mut response)?;
+    let location = format!("Location: http://127.0.0.2:{}/elsewhere/", proxy_address.port());
+    let response = response.replace(&format!("Location: http://{proxy_address}/"), &location);
+    socket.write_all(response.as_bytes())?;
     socket.shutdown(Shutdown::Both)
 }
 
-fn give_token(socket: &mut TcpStream, head: &Head, rules: &Rules) -> std::io::Result<()> {
-    let wanted = rules.token.clone().flatten();
-    let is_known = wanted.is_none_or(|(user, password)| {
-        let joined = Command::new("sh")
+fn issue_token(socket: &mut TcpStream, request: &RequestHead, rules: &ProxyRules) -> std::io::Result<()> {
+    let credentials = rules.token.clone().flatten();
+    let is_authorized = credentials.is_none_or(|(user, password)| {
+        let encoded = Command::new("sh")
             .args([
                 "-c",
                 "printf %s \"$0\" | base64 -w0",
                 &format!("{user}:{password}"),
             ])
             .output();
-        let joined = joined.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        head.header("authorization") == Some(&format!("Basic {}", joined.unwrap_or_default()))
+        let encoded = encoded.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        request.header("authorization") == Some(&format!("Basic {}", encoded.unwrap_or_default()))
     });
-    if !is_known {
-        return answer(
+    if !is_authorized {
+        return write_response(
             socket,
             "401 Unauthorized",
             "",
             r#"{"details":"incorrect username or password"}"#,
         );
     }
-    answer(
+    write_response(
         socket,
         "200 OK",
         "Content-Type: application/json\r\n",
@@ -350,12 +360,12 @@ fn give_token(socket: &mut TcpStream, head: &Head, rules: &Rules) -> std::io::Re
 fn forward(
     socket: TcpStream,
     reader: BufReader<TcpStream>,
-    head: &Head,
+    request: &RequestHead,
     path: &str,
     registry: SocketAddr,
     limit: Option<usize>,
 ) -> std::io::Result<()> {
-    let mut upstream = hand_on(reader, head, path, registry)?;
+    let mut upstream = send_upstream(reader, request, path, registry)?;
     let mut client = &socket;
     match limit {
         None => drop(std::io::copy(&mut upstream, &mut client)?),
@@ -369,9 +379,9 @@ fn forward(
 }
 
 /// Sends a request to the registry, whose answer is to be read from the connection.
-fn hand_on(
+fn send_upstream(
     mut reader: BufReader<TcpStream>,
-    head: &Head,
+    request: &RequestHead,
     path: &str,
     registry: SocketAddr,
 ) -> std::io::Result<TcpStream> {
@@ -379,20 +389,20 @@ fn hand_on(
     write!(
         upstream,
         "{} {path} HTTP/1.1\r\nConnection: close\r\n",
-        head.method
+        request.method
     )?;
-    for (name, value) in &head.headers {
+    for (name, value) in &request.headers {
         // Its own tokens mean nothing behind it.
-        let is_own = name == "authorization" && value.starts_with("Bearer ");
-        if name != "connection" && !is_own {
+        let is_proxy_token = name == "authorization" && value.starts_with("Bearer ");
+        if name != "connection" && !is_proxy_token {
             write!(upstream, "{name}: {value}\r\n")?;
         }
     }
     write!(upstream, "\r\n")?;
-    let mut to = upstream.try_clone()?;
+    let mut upstream_writer = upstream.try_clone()?;
     thread::spawn(move || {
         // The body, until the client or the registry has enough.
-        drop(std::io::copy(&mut reader, &mut to));
+        drop(std::io::copy(&mut reader, &mut upstream_writer));
     });
     Ok(upstream)
 }

@@ -9,7 +9,7 @@ use tar::{Builder, EntryType, Header};
 use crate::process::run;
 
 /// Longest time in which busybox says what it can do.
-const PATIENCE: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The applets that the tests call.
 const APPLETS: &[&str] = &[
@@ -23,12 +23,12 @@ const APPLETS: &[&str] = &[
 /// # Panics
 /// When busybox is missing or the file cannot be written.
 #[must_use]
-pub fn busybox_rootfs(folder: &Path) -> PathBuf {
-    let path = folder.join("rootfs.tar");
+pub fn busybox_rootfs(dir: &Path) -> PathBuf {
+    let path = dir.join("rootfs.tar");
     let busybox = std::fs::read("/bin/busybox").expect("the tests need Debian's busybox-static");
     let mut tar = Builder::new(std::fs::File::create(&path).unwrap());
     for name in ["bin/", "etc/", "tmp/", "www/", "root/"] {
-        entry(
+        append_entry(
             &mut tar,
             name,
             EntryType::Directory,
@@ -36,27 +36,27 @@ pub fn busybox_rootfs(folder: &Path) -> PathBuf {
             b"",
         );
     }
-    entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
+    append_entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
     for applet in APPLETS {
         let mut header = header(EntryType::Symlink, 0o777, 0);
         tar.append_link(&mut header, format!("bin/{applet}"), "busybox")
             .unwrap();
     }
-    entry(
+    append_entry(
         &mut tar,
         "etc/passwd",
         EntryType::Regular,
         0o644,
         b"root:x:0:0:root:/root:/bin/sh\napp:x:1000:1000::/tmp:/bin/sh\n",
     );
-    entry(
+    append_entry(
         &mut tar,
         "etc/group",
         EntryType::Regular,
         0o644,
         b"root:x:0:\napp:x:1000:\nextra:x:2000:app\n",
     );
-    entry(
+    append_entry(
         &mut tar,
         "www/index.html",
         EntryType::Regular,
@@ -71,8 +71,8 @@ pub fn busybox_rootfs(folder: &Path) -> PathBuf {
 ///
 /// # Panics
 /// When that fails.
-pub fn import_app(folder: &Path, socket: &Path) {
-    let archive = std::fs::read(busybox_rootfs(folder)).unwrap();
+pub fn import_app(dir: &Path, socket: &Path) {
+    let archive = std::fs::read(busybox_rootfs(dir)).unwrap();
     let response =
         crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
     assert!(
@@ -88,8 +88,8 @@ pub fn import_app(folder: &Path, socket: &Path) {
 /// # Panics
 /// When busybox is missing or the file cannot be written.
 #[must_use]
-pub fn tools_rootfs(folder: &Path, tools: &str, names: &[&str]) -> PathBuf {
-    const FOLDERS: [&str; 18] = [
+pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
+    const DIRECTORIES: [&str; 18] = [
         "bin/",
         "etc/",
         "home/",
@@ -112,22 +112,22 @@ pub fn tools_rootfs(folder: &Path, tools: &str, names: &[&str]) -> PathBuf {
     const ACCOUNTS: &[u8] = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n\
                               www-data:x:33:33:www-data:/var/www:/bin/false\nnode:x:1000:1000::/home/node:/bin/sh\n";
     const GROUPS: &[u8] = b"root:x:0:\nnogroup:x:65534:\nwww-data:x:33:\nstaff:x:50:\nnode:x:1000:\n";
-    let path = folder.join("tools.tar");
+    let path = dir.join("tools.tar");
     let busybox = std::fs::read("/bin/busybox").expect("the tests need Debian's busybox-static");
-    let applets = run(Command::new("/bin/busybox").arg("--list"), PATIENCE);
+    let applets = run(Command::new("/bin/busybox").arg("--list"), COMMAND_TIMEOUT);
     let mut tar = Builder::new(std::fs::File::create(&path).unwrap());
-    for name in FOLDERS {
+    for name in DIRECTORIES {
         let mode = if name.ends_with("tmp/") { 0o1777 } else { 0o755 };
-        entry(&mut tar, name, EntryType::Directory, mode, b"");
+        append_entry(&mut tar, name, EntryType::Directory, mode, b"");
     }
     let mut home = header(EntryType::Directory, 0o755, 0);
     home.set_uid(1000);
     home.set_gid(1000);
     tar.append_data(&mut home, "home/node/", &b""[..]).unwrap();
-    entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
-    entry(&mut tar, "etc/passwd", EntryType::Regular, 0o644, ACCOUNTS);
-    entry(&mut tar, "etc/group", EntryType::Regular, 0o644, GROUPS);
-    entry(
+    append_entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
+    append_entry(&mut tar, "etc/passwd", EntryType::Regular, 0o644, ACCOUNTS);
+    append_entry(&mut tar, "etc/group", EntryType::Regular, 0o644, GROUPS);
+    append_entry(
         &mut tar,
         "usr/local/bin/tools",
         EntryType::Regular,
@@ -166,7 +166,7 @@ fn header(kind: EntryType, mode: u32, size: u64) -> Header {
     header
 }
 
-fn entry(tar: &mut Builder<std::fs::File>, name: &str, kind: EntryType, mode: u32, data: &[u8]) {
+fn append_entry(tar: &mut Builder<std::fs::File>, name: &str, kind: EntryType, mode: u32, data: &[u8]) {
     let mut header = header(kind, mode, data.len() as u64);
     tar.append_data(&mut header, name, data).unwrap();
 }

@@ -17,7 +17,7 @@ static COUNT: AtomicU32 = AtomicU32::new(0);
 /// Ports below those that the system gives to outgoing connections: a server that is still to start, or is away for a
 /// moment, must find its own free.
 const FIRST_PORT: u16 = 11_000;
-const PORTS: u16 = 16_000;
+const PORT_COUNT: u16 = 16_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
@@ -38,7 +38,7 @@ impl Scratch {
     /// When the directory cannot be made.
     #[must_use]
     pub fn new() -> Self {
-        Self::below(&std::env::temp_dir())
+        Self::new_in(&std::env::temp_dir())
     }
 
     /// Makes a new place in a directory.
@@ -46,7 +46,7 @@ impl Scratch {
     /// # Panics
     /// When the directory cannot be made.
     #[must_use]
-    pub fn below(directory: &Path) -> Self {
+    pub fn new_in(directory: &Path) -> Self {
         let new = tempfile::Builder::new()
             .prefix("berth-test-")
             .tempdir_in(directory);
@@ -116,9 +116,9 @@ impl Default for Scratch {
 /// When no port can be had.
 #[must_use]
 pub fn free_port() -> u16 {
-    let start = u16::try_from(std::process::id() * 64 % u32::from(PORTS)).unwrap();
-    (0..PORTS)
-        .map(|_| FIRST_PORT + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed)) % PORTS)
+    let start = u16::try_from(std::process::id() * 64 % u32::from(PORT_COUNT)).unwrap();
+    (0..PORT_COUNT)
+        .map(|_| FIRST_PORT + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT)
         .find(|port| reserve(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
         .expect("a free port")
 }
@@ -126,13 +126,13 @@ pub fn free_port() -> u16 {
 /// Takes a port for this process until it ends: other test programs look for free ones at the same time.
 fn reserve(port: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("berth-test-port-{port}")).unwrap();
-    let Ok(place) = UnixDatagram::bind_addr(&name) else {
+    let Ok(lock_socket) = UnixDatagram::bind_addr(&name) else {
         return false;
     };
     RESERVED
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .push(place);
+        .push(lock_socket);
     true
 }
 
@@ -141,12 +141,12 @@ mod tests {
     use super::Scratch;
 
     #[test]
-    fn no_name_begins_with_another() {
-        let places: Vec<Scratch> = (0..120).map(|_| Scratch::new()).collect();
-        for place in &places {
-            let name = place.name();
-            let alike = places.iter().filter(|other| other.name().starts_with(&name));
-            assert_eq!(alike.count(), 1, "{name}");
+    fn no_scratch_name_is_a_prefix_of_another() {
+        let scratches: Vec<Scratch> = (0..120).map(|_| Scratch::new()).collect();
+        for scratch in &scratches {
+            let name = scratch.name();
+            let with_prefix = scratches.iter().filter(|other| other.name().starts_with(&name));
+            assert_eq!(with_prefix.count(), 1, "{name}");
         }
     }
 }

@@ -17,7 +17,7 @@ pub struct V3 {
     /// Its token; empty for none.
     pub token: String,
     /// How long it waits for an answer, or for the next one of a stream.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Bytes as a field has them.
@@ -28,14 +28,14 @@ pub fn base64(bytes: impl AsRef<[u8]>) -> String {
 
 /// The text in a field of bytes; empty if it is missing.
 #[must_use]
-pub fn text_of(field: &Value) -> String {
+pub fn decode_text(field: &Value) -> String {
     let bytes = BASE64_STANDARD.decode(field.as_str().unwrap_or_default());
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
 /// The number in a field of 64 bits; 0 if it is missing.
 #[must_use]
-pub fn number_of(field: &Value) -> i64 {
+pub fn decode_int64(field: &Value) -> i64 {
     field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
@@ -46,7 +46,7 @@ impl V3 {
         V3 {
             address,
             token: String::new(),
-            patience: Duration::from_secs(30),
+            timeout: Duration::from_secs(30),
         }
     }
 
@@ -56,16 +56,16 @@ impl V3 {
     /// The store's message, or why no answer came.
     pub fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
         let (target, body) = (format!("/v3/{path}"), request.to_string());
-        let answer = request_within(
+        let response = request_within(
             self.address,
             "POST",
             &target,
             &self.headers(),
             body.as_bytes(),
-            self.patience,
+            self.timeout,
         );
-        let answer = answer.map_err(|error| format!("no answer: {error}"))?;
-        let document: Value = serde_json::from_slice(&answer.body).map_err(|_| answer.text())?;
+        let response = response.map_err(|error| format!("no answer: {error}"))?;
+        let document: Value = serde_json::from_slice(&response.body).map_err(|_| response.text())?;
         match document.get("error") {
             Some(error) => Err(error["message"]
                 .as_str()
@@ -90,8 +90,8 @@ impl V3 {
     /// # Errors
     /// As [`V3::call`].
     pub fn put(&self, key: &str, value: &str) -> Result<i64, String> {
-        let answer = self.call("kv/put", &json!({"key": base64(key), "value": base64(value)}))?;
-        Ok(number_of(&answer["header"]["revision"]))
+        let response = self.call("kv/put", &json!({"key": base64(key), "value": base64(value)}))?;
+        Ok(decode_int64(&response["header"]["revision"]))
     }
 
     /// The value of a key, if it is there.
@@ -99,8 +99,8 @@ impl V3 {
     /// # Errors
     /// As [`V3::call`].
     pub fn get(&self, key: &str) -> Result<Option<String>, String> {
-        let answer = self.call("kv/range", &json!({"key": base64(key)}))?;
-        Ok(answer["kvs"].get(0).map(|kv| text_of(&kv["value"])))
+        let response = self.call("kv/range", &json!({"key": base64(key)}))?;
+        Ok(response["kvs"].get(0).map(|kv| decode_text(&kv["value"])))
     }
 
     /// Sends some requests of a stream, and gives its answers as they come.
@@ -114,10 +114,10 @@ impl V3 {
             &format!("/v3/{path}"),
             &self.headers(),
             &body,
-            self.patience,
+            self.timeout,
         )?;
-        let read = String::new();
-        Ok(V3Stream { stream, read })
+        let buffer = String::new();
+        Ok(V3Stream { stream, buffer })
     }
 
     fn headers(&self) -> Vec<(&str, &str)> {
@@ -130,18 +130,18 @@ impl V3 {
 #[derive(Debug)]
 pub struct V3Stream {
     stream: Stream,
-    read: String,
+    buffer: String,
 }
 
 impl Iterator for V3Stream {
     type Item = Value;
 
     fn next(&mut self) -> Option<Value> {
-        while !self.read.contains('\n') {
+        while !self.buffer.contains('\n') {
             self.stream.head.header("transfer-encoding")?;
-            self.read += &self.stream.chunk()?;
+            self.buffer += &self.stream.chunk()?;
         }
-        let line: String = self.read.drain(..=self.read.find('\n')?).collect();
+        let line: String = self.buffer.drain(..=self.buffer.find('\n')?).collect();
         let mut document: Value = serde_json::from_str(&line).ok()?;
         Some(document.get_mut("result").map(Value::take).unwrap_or(document))
     }

@@ -5,65 +5,66 @@ use berth_harness::until;
 use serde_json::Value;
 
 use super::World;
-use super::users::OWN;
-use crate::processes::{end, sleepers};
-use crate::{PATIENCE, shell};
+use super::users::LOCAL_SOCKET;
+use crate::processes::{kill_process, sleep_processes};
+use crate::{TIMEOUT, shell};
 
 impl World {
-    pub(super) fn fault(&mut self) {
-        let at = self.random.u8(..self.count);
-        if self.powered_off.contains(&at) {
-            return self.recover(at);
+    pub(super) fn inject_fault(&mut self) {
+        let host_index = self.random.u8(..self.count);
+        if self.powered_off.contains(&host_index) {
+            return self.recover(host_index);
         }
         match self.random.u8(..100) {
-            0..20 => self.power_off(at),
+            0..20 => self.power_off(host_index),
             20..35 => {
-                self.log(&format!("host{at} restarts"));
-                self.hosts.leave_free(at, 4_096);
+                self.log(&format!("host{host_index} restarts"));
+                self.hosts.set_free_space(host_index, 4_096);
                 if self.random.bool() {
-                    self.hosts.process(at).kill();
+                    self.hosts.process(host_index).kill();
                 } else {
-                    self.hosts.process(at).stop();
+                    self.hosts.process(host_index).stop();
                 }
-                self.hosts.begin(at, &format!("host{at}"));
+                self.hosts.start_host(host_index, &format!("host{host_index}"));
             }
             35..45 => {
-                self.log(&format!("the disk of host{at} is full"));
-                self.hosts.leave_free(at, 0);
+                self.log(&format!("the disk of host{host_index} is full"));
+                self.hosts.set_free_space(host_index, 0);
             }
-            45..52 if self.knows_a_member(at) => {
-                let old = self.addresses[usize::from(at)];
+            45..52 if self.knows_a_member(host_index) => {
+                let old = self.addresses[usize::from(host_index)];
                 let new = (old + 100) % 200;
-                self.addresses[usize::from(at)] = new;
-                self.network(
-                    at,
+                self.addresses[usize::from(host_index)] = new;
+                self.run_network_command(
+                    host_index,
                     &format!("ip addr del 192.0.2.{old}/24 dev eth0; ip addr add 192.0.2.{new}/24 dev eth0"),
                 );
             }
             52..62 => {
                 let port = self.random.choice([2377, 2380]).unwrap();
-                self.network(
-                    at,
+                self.run_network_command(
+                    host_index,
                     &format!("iptables -A INPUT -i eth0 -p tcp -m multiport --ports {port} -j DROP"),
                 );
             }
             62..72 => {
                 let from = self.addresses[self.random.usize(..self.addresses.len())];
-                self.network(
-                    at,
+                self.run_network_command(
+                    host_index,
                     &format!("iptables -A INPUT -i eth0 -s 192.0.2.{from} -j DROP"),
                 );
             }
-            _ => (0..self.count).for_each(|at| self.recover(at)),
+            _ => (0..self.count).for_each(|host_index| self.recover(host_index)),
         }
     }
 
     /// Whether a host has the present address of another member, if there is one. Members that all get new addresses at once do
     /// not find each other (`docs/CLUSTER.md`).
-    fn knows_a_member(&self, at: u8) -> bool {
-        let rows = self.rows(at).unwrap_or_default();
-        let is_member =
-            |row: &&Value| row["host"]["is_member"] == true && row["host"]["name"] != format!("host{at}");
+    fn knows_a_member(&self, host_index: u8) -> bool {
+        let rows = self.host_rows(host_index).unwrap_or_default();
+        let is_member = |row: &&Value| {
+            row["host"]["is_member"] == true && row["host"]["name"] != format!("host{host_index}")
+        };
         let members: Vec<&Value> = rows.iter().filter(is_member).collect();
         let is_current = |row: &&Value| {
             self.addresses
@@ -73,70 +74,85 @@ impl World {
         members.is_empty() || members.iter().any(is_current)
     }
 
-    fn network(&self, at: u8, line: &str) {
-        self.log(&format!("host{at}: {line}"));
-        shell(&self.hosts, at, line);
+    fn run_network_command(&self, host_index: u8, script: &str) {
+        self.log(&format!("host{host_index}: {script}"));
+        shell(&self.hosts, host_index, script);
     }
 
-    fn power_off(&mut self, at: u8) {
-        self.log(&format!("host{at} loses power"));
+    fn power_off(&mut self, host_index: u8) {
+        self.log(&format!("host{host_index} loses power"));
         shell(
             &self.hosts,
-            at,
+            host_index,
             "iptables -A INPUT -i eth0 -j DROP; iptables -A OUTPUT -o eth0 -j DROP",
         );
-        self.hosts.process(at).kill();
-        for process in sleepers(&self.cgroups)
+        self.hosts.process(host_index).kill();
+        for process in sleep_processes(&self.cgroups)
             .iter()
-            .filter(|process| process.host == at)
+            .filter(|process| process.host == host_index)
         {
-            process.keeper().into_iter().chain([process.pid]).for_each(end);
+            process
+                .keeper()
+                .into_iter()
+                .chain([process.pid])
+                .for_each(kill_process);
         }
-        self.powered_off.insert(at);
+        self.powered_off.insert(host_index);
     }
 
-    fn recover(&mut self, at: u8) {
-        self.log(&format!("host{at} recovers"));
-        shell(&self.hosts, at, "iptables -F INPUT; iptables -F OUTPUT");
-        self.hosts.leave_free(at, 4_096);
-        if self.powered_off.remove(&at) {
-            self.hosts.begin(at, &format!("host{at}"));
+    fn recover(&mut self, host_index: u8) {
+        self.log(&format!("host{host_index} recovers"));
+        shell(&self.hosts, host_index, "iptables -F INPUT; iptables -F OUTPUT");
+        self.hosts.set_free_space(host_index, 4_096);
+        if self.powered_off.remove(&host_index) {
+            self.hosts.start_host(host_index, &format!("host{host_index}"));
         }
     }
 
     /// The rows of `berth hosts` on a host.
-    pub(super) fn rows(&self, at: u8) -> Option<Vec<Value>> {
-        serde_json::from_str(&self.query(at, OWN, &["--output", "json", "hosts"]).stdout).ok()
+    pub(super) fn host_rows(&self, host_index: u8) -> Option<Vec<Value>> {
+        serde_json::from_str(
+            &self
+                .query(host_index, LOCAL_SOCKET, &["--output", "json", "hosts"])
+                .stdout,
+        )
+        .ok()
     }
 
     /// Ends all faults, and brings the hosts that have left back in, as the error messages tell an operator to.
     pub(super) fn repair(&mut self) {
-        (0..self.count).for_each(|at| self.recover(at));
-        let through = self.usable()[0];
-        until("a majority", 2 * PATIENCE, || {
-            (self.query(through, OWN, &["set", "repaired", "yes"]).code == 0).then_some(())
+        (0..self.count).for_each(|host_index| self.recover(host_index));
+        let via = self.usable_hosts()[0];
+        until("a majority", 2 * TIMEOUT, || {
+            (self.query(via, LOCAL_SOCKET, &["set", "repaired", "yes"]).code == 0).then_some(())
         });
-        for at in self.outside.clone() {
-            until(&format!("host{at} to be in the cluster"), 3 * PATIENCE, || {
-                let (own, others) = (self.rows(at)?, self.rows(through)?);
-                let listed = others
-                    .iter()
-                    .find(|row| row["host"]["name"] == format!("host{at}"));
-                match (own.is_empty(), listed) {
-                    (true, None) => self.join(at, through, false),
-                    (true, Some(_)) => {
-                        drop(self.command(through, OWN, &["hosts", "rm", &format!("host{at}")]))
+        for host_index in self.departed.clone() {
+            until(
+                &format!("host{host_index} to be in the cluster"),
+                3 * TIMEOUT,
+                || {
+                    let (local_view, cluster_view) = (self.host_rows(host_index)?, self.host_rows(via)?);
+                    let listed = cluster_view
+                        .iter()
+                        .find(|row| row["host"]["name"] == format!("host{host_index}"));
+                    match (local_view.is_empty(), listed) {
+                        (true, None) => self.join(host_index, via, false),
+                        (true, Some(_)) => drop(self.command(
+                            via,
+                            LOCAL_SOCKET,
+                            &["hosts", "rm", &format!("host{host_index}")],
+                        )),
+                        (false, None) => drop(self.command(host_index, LOCAL_SOCKET, &["leave", "--force"])),
+                        (false, Some(_)) => self.join(host_index, via, true),
                     }
-                    (false, None) => drop(self.command(at, OWN, &["leave", "--force"])),
-                    (false, Some(_)) => self.join(at, through, true),
-                }
-                (!self.outside.contains(&at)).then_some(())
-            });
+                    (!self.departed.contains(&host_index)).then_some(())
+                },
+            );
         }
-        for at in 0..self.count {
-            let name = format!("host{at}");
-            until(&format!("the end of the drain of {name}"), PATIENCE, || {
-                (self.query(through, OWN, &["drain", "--undo", &name]).code == 0).then_some(())
+        for host_index in 0..self.count {
+            let name = format!("host{host_index}");
+            until(&format!("the end of the drain of {name}"), TIMEOUT, || {
+                (self.query(via, LOCAL_SOCKET, &["drain", "--undo", &name]).code == 0).then_some(())
             });
         }
         self.log("all faults have ended");

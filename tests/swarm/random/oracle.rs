@@ -9,35 +9,35 @@ use std::time::Duration;
 use berth_harness::until;
 use serde_json::Value;
 
-use super::users::{CLUSTER, OWN};
-use super::{Container, Expected, World};
-use crate::keys;
-use crate::processes::{Sleeper, sleepers};
+use super::users::{CLUSTER_SOCKET, LOCAL_SOCKET};
+use super::{Container, ExpectedState, World};
+use crate::processes::{SleepProcess, sleep_processes};
+use crate::store_request;
 
 /// After the last fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What does not hold.
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Checked {
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> CheckResult {
     holds.then_some(()).ok_or_else(otherwise)
 }
 
 /// No `berth.single` container runs twice at any time.
-pub(super) fn watch_singles(cgroups: &[String], is_done: &AtomicBool) {
+pub(super) fn watch_singletons(cgroups: &[String], is_done: &AtomicBool) {
     until("the end of the run", Duration::from_secs(3_600), || {
-        let singles: Vec<Sleeper> = sleepers(cgroups)
+        let singletons: Vec<SleepProcess> = sleep_processes(cgroups)
             .into_iter()
-            .filter(|process| process.mark % 2 == 1)
+            .filter(|process| process.marker % 2 == 1)
             .collect();
-        for (one, other) in singles
+        for (one, other) in singletons
             .iter()
-            .flat_map(|one| singles.iter().map(move |other| (one, other)))
+            .flat_map(|one| singletons.iter().map(move |other| (one, other)))
         {
-            if one.mark == other.mark && one.host < other.host {
+            if one.marker == other.marker && one.host < other.host {
                 // A scan takes time, so one may have ended before the other began.
-                let again = sleepers(cgroups);
+                let again = sleep_processes(cgroups);
                 assert!(
                     !(again.contains(one) && again.contains(other)),
                     "a single container runs twice: {one:?}, {other:?}"
@@ -67,7 +67,7 @@ impl World {
         });
         for key in &self.keys {
             assert_eq!(
-                self.query(0, OWN, &["get", "--quorum", key]).ok(),
+                self.query(0, LOCAL_SOCKET, &["get", "--quorum", key]).ok(),
                 "acknowledged",
                 "{key}"
             );
@@ -82,7 +82,7 @@ impl World {
             let log = self
                 .command(
                     self.count - 1,
-                    CLUSTER,
+                    CLUSTER_SOCKET,
                     &["run", "--rm", "-v", &mount, "app", "cat", "/data/log"],
                 )
                 .stdout;
@@ -93,39 +93,39 @@ impl World {
         }
     }
 
-    fn check_state(&self) -> Checked {
-        let processes = sleepers(&self.cgroups);
+    fn check_state(&self) -> CheckResult {
+        let processes = sleep_processes(&self.cgroups);
         for container in &self.containers {
-            let own: Vec<&Sleeper> = processes
+            let matching: Vec<&SleepProcess> = processes
                 .iter()
-                .filter(|process| process.mark == container.mark)
+                .filter(|process| process.marker == container.marker)
                 .collect();
-            self.check_container(container, &own).map_err(|error| {
-                let why = self.query(0, OWN, &["why", &container.id]);
+            self.check_container(container, &matching).map_err(|error| {
+                let why = self.query(0, LOCAL_SOCKET, &["why", &container.id]);
                 format!("{container:?} {error}; why: {}{}", why.stdout, why.stderr)
             })?;
         }
-        (0..self.count).try_for_each(|at| self.check_status(at, &processes))
+        (0..self.count).try_for_each(|host_index| self.check_status(host_index, &processes))
     }
 
-    fn check_container(&self, container: &Container, processes: &[&Sleeper]) -> Checked {
+    fn check_container(&self, container: &Container, processes: &[&SleepProcess]) -> CheckResult {
         let allowed = match container.expected {
-            Expected::Running => 1..=1,
-            Expected::Stopped | Expected::Removed => 0..=0,
-            Expected::Unknown => 0..=1,
+            ExpectedState::Running => 1..=1,
+            ExpectedState::Stopped | ExpectedState::Removed => 0..=0,
+            ExpectedState::Unknown => 0..=1,
         };
         require(allowed.contains(&processes.len()), || {
             format!("runs as {processes:?}")
         })?;
         if let (Some(version), [process]) = (&container.version, processes) {
-            let found = process.read("/version").unwrap_or_default();
-            require(found == *version, || format!("runs on the image {found:?}"))?;
+            let actual = process.read("/version").unwrap_or_default();
+            require(actual == *version, || format!("runs on the image {actual:?}"))?;
         }
-        if container.expected == Expected::Unknown {
+        if container.expected == ExpectedState::Unknown {
             return Ok(());
         }
-        let inspected = self.query(0, CLUSTER, &["inspect", &container.id]);
-        if container.expected == Expected::Removed {
+        let inspected = self.query(0, CLUSTER_SOCKET, &["inspect", &container.id]);
+        if container.expected == ExpectedState::Removed {
             return require(inspected.code != 0, || "is back".to_owned());
         }
         let document: Value = serde_json::from_str(&inspected.stdout).unwrap_or_default();
@@ -137,34 +137,45 @@ impl World {
             container
                 .name
                 .as_ref()
-                .is_none_or(|wanted| *name == format!("/{wanted}")),
+                .is_none_or(|expected| *name == format!("/{expected}")),
             || format!("has the name {name}"),
         )?;
         require(
-            container.cpu_shares.is_none_or(|wanted| *shares == wanted),
+            container.cpu_shares.is_none_or(|expected| *shares == expected),
             || format!("has {shares} shares"),
         )
     }
 
     /// `berth hosts` and the lookups on a host.
-    fn check_status(&self, at: u8, processes: &[Sleeper]) -> Checked {
+    fn check_status(&self, host_index: u8, processes: &[SleepProcess]) -> CheckResult {
         let count_on = |host: u8| processes.iter().filter(|process| process.host == host).count();
-        let shown = |row: &Value| {
+        let format_row = |row: &Value| {
             format!(
                 "{} {} {} {}",
                 row["host"]["name"], row["host"]["address"], row["silent"], row["running"]
             )
         };
-        let rows: Vec<String> = self.rows(at).unwrap_or_default().iter().map(shown).collect();
+        let rows: Vec<String> = self
+            .host_rows(host_index)
+            .unwrap_or_default()
+            .iter()
+            .map(format_row)
+            .collect();
         let address = |host: u8| format!("192.0.2.{}", self.addresses[usize::from(host)]);
         let real: Vec<String> = (0..self.count)
             .map(|host| format!(r#""host{host}" "{}" null {}"#, address(host), count_on(host)))
             .collect();
         require(rows == real, || {
-            format!("host{at} lists {rows:?} instead of {real:?}")
+            format!("host{host_index} lists {rows:?} instead of {real:?}")
         })?;
-        let services =
-            keys(&self.hosts, at, "GET", "/v2/keys/services?recursive=true", "").unwrap_or_default();
+        let services = store_request(
+            &self.hosts,
+            host_index,
+            "GET",
+            "/v2/keys/services?recursive=true",
+            "",
+        )
+        .unwrap_or_default();
         let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
         let ports = children(&services["node"])
             .into_iter()
@@ -172,15 +183,15 @@ impl World {
         let registered: BTreeSet<String> = ports
             .filter_map(|port| port["value"].as_str().map(str::to_owned))
             .collect();
-        let is_true = (0..self.count).all(|host| {
+        let counts_match = (0..self.count).all(|host| {
             registered
                 .iter()
                 .filter(|value| value.starts_with(&format!("{}:", address(host))))
                 .count()
                 == count_on(host)
         });
-        require(is_true && registered.len() == processes.len(), || {
-            format!("host{at} finds {registered:?} for {processes:?}")
+        require(counts_match && registered.len() == processes.len(), || {
+            format!("host{host_index} finds {registered:?} for {processes:?}")
         })
     }
 }

@@ -1,57 +1,72 @@
 //! What users do, and what they may expect from the outcome.
 
-use berth_harness::{Finished, request_unix};
+use berth_harness::{CommandOutput, request_unix};
 
-use super::{Container, Expected, World};
-use crate::processes::sleepers;
+use super::{Container, ExpectedState, World};
+use crate::processes::sleep_processes;
 
-pub(super) const CLUSTER: &str = "cluster.sock";
-pub(super) const OWN: &str = "berth.sock";
+pub(super) const CLUSTER_SOCKET: &str = "cluster.sock";
+pub(super) const LOCAL_SOCKET: &str = "berth.sock";
 
 impl World {
     /// The hosts that run and belong to the cluster for sure.
-    pub(super) fn usable(&self) -> Vec<u8> {
+    pub(super) fn usable_hosts(&self) -> Vec<u8> {
         (0..self.count)
-            .filter(|at| !self.powered_off.contains(at) && !self.outside.contains(at))
+            .filter(|host_index| {
+                !self.powered_off.contains(host_index) && !self.departed.contains(host_index)
+            })
             .collect()
     }
 
-    pub(super) fn act(&mut self) {
-        let Some(at) = self.random.choice(self.usable()) else {
+    pub(super) fn random_user_action(&mut self) {
+        let Some(host_index) = self.random.choice(self.usable_hosts()) else {
             return;
         };
         self.serial += 1;
-        let known =
-            (0..self.containers.len()).filter(|index| self.containers[*index].expected != Expected::Removed);
-        let container = self.random.choice(known.collect::<Vec<_>>());
+        let existing = (0..self.containers.len())
+            .filter(|index| self.containers[*index].expected != ExpectedState::Removed);
+        let container = self.random.choice(existing.collect::<Vec<_>>());
         match (self.random.u8(..100), container) {
-            (0..12, _) => self.put(at),
-            (12..18, _) => self.build(at),
-            (18..28, _) => self.drain(at),
-            (28..36, _) => self.leave_or_join(at),
-            (36..58, _) | (_, None) => self.run(at),
-            (58..66, Some(index)) => self.end(at, index, &["stop"], Expected::Stopped),
-            (66..74, Some(index)) => self.end(at, index, &["rm", "-f"], Expected::Removed),
-            (74..80, Some(index)) => self.update(at, index),
+            (0..12, _) => self.put(host_index),
+            (12..18, _) => self.build(host_index),
+            (18..28, _) => self.drain(host_index),
+            (28..36, _) => self.leave_or_join(host_index),
+            (36..58, _) | (_, None) => self.run(host_index),
+            (58..66, Some(index)) => {
+                self.stop_or_remove(host_index, index, &["stop"], ExpectedState::Stopped)
+            }
+            (66..74, Some(index)) => {
+                self.stop_or_remove(host_index, index, &["rm", "-f"], ExpectedState::Removed)
+            }
+            (74..80, Some(index)) => self.update(host_index, index),
             (80..86, Some(index)) => {
                 let name = format!("c{}", self.serial);
-                self.containers[index].name =
-                    (self.on(at, index, &["rename"], &[&name]).code == 0).then_some(name);
+                self.containers[index].name = (self
+                    .container_command(host_index, index, &["rename"], &[&name])
+                    .code
+                    == 0)
+                    .then_some(name);
             }
-            (_, Some(index)) => self.write(at, index),
+            (_, Some(index)) => self.write_to_volume(host_index, index),
         }
     }
 
-    fn on(&self, at: u8, index: usize, before: &[&str], after: &[&str]) -> Finished {
+    fn container_command(
+        &self,
+        host_index: u8,
+        index: usize,
+        before: &[&str],
+        after: &[&str],
+    ) -> CommandOutput {
         self.command(
-            at,
-            CLUSTER,
+            host_index,
+            CLUSTER_SOCKET,
             &[before, &[&self.containers[index].id], after].concat(),
         )
     }
 
     /// `berth` has no `update`.
-    fn update(&mut self, at: u8, index: usize) {
+    fn update(&mut self, host_index: u8, index: usize) {
         let (shares, target) = (
             100 + self.serial,
             format!("/containers/{}/update", self.containers[index].id),
@@ -61,7 +76,7 @@ impl World {
             [("Content-Type", "application/json")],
         );
         let response = request_unix(
-            &self.hosts.path(at, CLUSTER),
+            &self.hosts.path(host_index, CLUSTER_SOCKET),
             "POST",
             &target,
             &json,
@@ -69,21 +84,25 @@ impl World {
         );
         let status = response.map(|response| response.status);
         self.log(&format!(
-            "host{at}: update {} = {status:?}",
+            "host{host_index}: update {} = {status:?}",
             self.containers[index].id
         ));
         self.containers[index].cpu_shares = status.is_ok_and(|status| status == 200).then_some(shares);
     }
 
-    fn put(&mut self, at: u8) {
+    fn put(&mut self, host_index: u8) {
         let key = format!("random/{}", self.serial);
-        if self.command(at, OWN, &["set", &key, "acknowledged"]).code == 0 {
+        if self
+            .command(host_index, LOCAL_SOCKET, &["set", &key, "acknowledged"])
+            .code
+            == 0
+        {
             self.keys.push(key);
         }
     }
 
-    fn build(&self, at: u8) {
-        let context = self.hosts.path(at, "context");
+    fn build(&self, host_index: u8) {
+        let context = self.hosts.path(host_index, "context");
         std::fs::create_dir_all(&context).unwrap();
         std::fs::write(
             context.join("Dockerfile"),
@@ -91,58 +110,69 @@ impl World {
         )
         .unwrap();
         self.command(
-            at,
-            CLUSTER,
+            host_index,
+            CLUSTER_SOCKET,
             &["build", "-q", "-t", "app", &context.to_string_lossy()],
         );
     }
 
     /// The drain continues during the next commands.
-    fn drain(&mut self, at: u8) {
+    fn drain(&mut self, host_index: u8) {
         let availability = if self.random.bool() { "drain" } else { "active" };
         let target = format!("/berth/hosts/host{}", self.random.u8(..self.count));
         let body = format!(r#"{{"availability":"{availability}"}}"#);
-        let response = request_unix(&self.hosts.path(at, OWN), "POST", &target, &[], body.as_bytes());
+        let response = request_unix(
+            &self.hosts.path(host_index, LOCAL_SOCKET),
+            "POST",
+            &target,
+            &[],
+            body.as_bytes(),
+        );
         self.log(&format!(
-            "host{at}: {target} {availability} = {:?}",
+            "host{host_index}: {target} {availability} = {:?}",
             response.map(|response| response.status)
         ));
     }
 
-    fn leave_or_join(&mut self, at: u8) {
+    fn leave_or_join(&mut self, host_index: u8) {
         if let Some(other) = self
-            .outside
+            .departed
             .iter()
             .copied()
             .find(|other| !self.powered_off.contains(other))
         {
-            self.join(other, at, false);
-        } else if self.outside.len() + 1 < usize::from(self.count) {
-            let left = self.command(at, OWN, &["leave"]);
-            if !left.stderr.contains("the host stays in its cluster") {
-                self.outside.insert(at);
+            self.join(other, host_index, false);
+        } else if self.departed.len() + 1 < usize::from(self.count) {
+            let output = self.command(host_index, LOCAL_SOCKET, &["leave"]);
+            if !output.stderr.contains("the host stays in its cluster") {
+                self.departed.insert(host_index);
             }
         }
     }
 
     /// With `accepts_member` the cluster still lists the host, so it is in it if it says so too.
-    pub(super) fn join(&mut self, at: u8, through: u8, accepts_member: bool) {
-        let line = self.query(through, OWN, &["up"]);
-        let Some(token) = line.stdout.split_whitespace().last().filter(|_| line.code == 0) else {
+    pub(super) fn join(&mut self, host_index: u8, via: u8, is_listed: bool) {
+        let up_output = self.query(via, LOCAL_SOCKET, &["up"]);
+        let Some(token) = up_output
+            .stdout
+            .split_whitespace()
+            .last()
+            .filter(|_| up_output.code == 0)
+        else {
             return;
         };
         // It waits for a `leave` that is still at work after its client has given up.
-        let joined = self.command(at, OWN, &["join", "--drop-keys", token]);
-        if joined.code == 0 || accepts_member && joined.stderr.contains("already") {
-            self.outside.remove(&at);
+        let joined = self.command(host_index, LOCAL_SOCKET, &["join", "--drop-keys", token]);
+        if joined.code == 0 || is_listed && joined.stderr.contains("already") {
+            self.departed.remove(&host_index);
         }
     }
 
-    fn run(&mut self, at: u8) {
+    fn run(&mut self, host_index: u8) {
         let (name, is_single) = (format!("c{}", self.serial), self.random.u8(..3) == 0);
-        let mark = 2 * self.serial + u32::from(is_single);
+        let marker = 2 * self.serial + u32::from(is_single);
         // A volume of a host that has left is unknown to the cluster, and its name is free.
-        let is_reused = self.random.bool() && self.outside.is_empty() && !self.volumes.is_empty();
+        let is_reused = self.random.bool() && self.departed.is_empty() && !self.volumes.is_empty();
         let volume = (self.random.u8(..3) == 0).then(|| {
             if is_reused {
                 return self.random.usize(..self.volumes.len());
@@ -154,27 +184,31 @@ impl World {
             .map(|volume| format!("-v v{volume}:/data"))
             .unwrap_or_default();
         let line = format!(
-            "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped --stop-signal KILL -p 80 app sleep 10000 {mark}"
+            "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped --stop-signal KILL -p 80 app sleep 10000 {marker}"
         );
-        let created = self.command(at, CLUSTER, &line.split_whitespace().collect::<Vec<_>>());
+        let created = self.command(
+            host_index,
+            CLUSTER_SOCKET,
+            &line.split_whitespace().collect::<Vec<_>>(),
+        );
         if created.code != 0 {
             return;
         }
         let id = created.stdout.trim().to_owned();
-        let expected = if self.command(at, CLUSTER, &["start", &id]).code == 0 {
-            Expected::Running
+        let expected = if self.command(host_index, CLUSTER_SOCKET, &["start", &id]).code == 0 {
+            ExpectedState::Running
         } else {
-            Expected::Unknown
+            ExpectedState::Unknown
         };
-        let process = sleepers(&self.cgroups)
+        let process = sleep_processes(&self.cgroups)
             .into_iter()
-            .find(|process| process.mark == mark);
+            .find(|process| process.marker == marker);
         let version = process
             .filter(|process| process.read("/etc/passwd").is_some())
             .map(|process| process.read("/version").unwrap_or_default());
         self.containers.push(Container {
             id,
-            mark,
+            marker,
             expected,
             name: Some(name),
             cpu_shares: None,
@@ -183,18 +217,18 @@ impl World {
         });
     }
 
-    fn end(&mut self, at: u8, index: usize, arguments: &[&str], confirmed: Expected) {
-        let ended = self.on(at, index, arguments, &[]);
+    fn stop_or_remove(&mut self, host_index: u8, index: usize, arguments: &[&str], confirmed: ExpectedState) {
+        let output = self.container_command(host_index, index, arguments, &[]);
         // `rm -f` succeeds for a container that it cannot find, such as one of a host that has left.
-        let is_confirmed = ended.code == 0 && ended.stderr.is_empty() && !ended.stdout.is_empty();
+        let is_confirmed = output.code == 0 && output.stderr.is_empty() && !output.stdout.is_empty();
         self.containers[index].expected = if is_confirmed {
             confirmed
         } else {
-            Expected::Unknown
+            ExpectedState::Unknown
         };
     }
 
-    fn write(&mut self, at: u8, preferred: usize) {
+    fn write_to_volume(&mut self, host_index: u8, preferred: usize) {
         let mut all = (0..self.containers.len())
             .cycle()
             .skip(preferred)
@@ -205,13 +239,17 @@ impl World {
                 index,
                 container
                     .volume
-                    .filter(|_| container.expected == Expected::Running)?,
+                    .filter(|_| container.expected == ExpectedState::Running)?,
             ))
         });
         let Some((index, volume)) = found else { return };
         let line = format!("line{}", self.serial);
         let script = format!("echo {line} >> /data/log && echo written");
-        if self.on(at, index, &["exec"], &["sh", "-c", &script]).stdout == "written\n" {
+        if self
+            .container_command(host_index, index, &["exec"], &["sh", "-c", &script])
+            .stdout
+            == "written\n"
+        {
             self.volumes[volume].push(line);
         }
     }

@@ -8,10 +8,10 @@ use anyhow::Context;
 use serde_json::json;
 
 use crate::cargo;
-use crate::package::{VERSION, printed, run};
+use crate::package::{VERSION, capture_stdout, run};
 
 /// Where the files of `tests/xtask/debian` stand in the archive, below `usr/lib`.
-const FOR_SYSTEMD: [(&str, &str); 5] = [
+const SYSTEMD_FILES: [(&str, &str); 5] = [
     ("berth.service", "systemd/system/berth.service"),
     ("berth.berth-store.service", "systemd/system/berth-store.service"),
     (
@@ -25,7 +25,7 @@ const FOR_SYSTEMD: [(&str, &str); 5] = [
 /// The user of the store in its image: nobody.
 const USER: &str = "65534:65534";
 
-fn name() -> String {
+fn artifact_name() -> String {
     format!("berth-{VERSION}-{}", std::env::consts::ARCH)
 }
 
@@ -39,47 +39,47 @@ fn tar(from: &Path, to: &Path) -> Command {
 }
 
 /// A path in a folder that is there afterwards.
-fn made_room(path: PathBuf) -> anyhow::Result<PathBuf> {
+fn with_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(path.parent().context("a path without a folder")?)?;
     Ok(path)
 }
 
 /// The archive of the folders `usr` and `etc` in `files`, with the units and a script that installs all.
-pub(crate) fn plain(files: &Path, above: &Path) -> anyhow::Result<PathBuf> {
-    let (tree, own) = (above.join(name()), cargo::root().join("tests/xtask"));
-    fs::create_dir_all(&tree)?;
-    let (script, license) = (own.join("install.sh"), cargo::root().join("LICENSE"));
+pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
+    let (staging, xtask_dir) = (out_dir.join(artifact_name()), cargo::root().join("tests/xtask"));
+    fs::create_dir_all(&staging)?;
+    let (script, license) = (xtask_dir.join("install.sh"), cargo::root().join("LICENSE"));
     run(Command::new("cp").arg("-a").args([
         &files.join("usr"),
         &files.join("etc"),
         &script,
         &license,
-        &tree,
+        &staging,
     ]))?;
-    for (from, to) in FOR_SYSTEMD {
-        let text = fs::read_to_string(own.join("debian").join(from))?;
+    for (from, to) in SYSTEMD_FILES {
+        let text = fs::read_to_string(xtask_dir.join("debian").join(from))?;
         let text = text.replace("/usr/bin/berth", "/usr/local/bin/berth");
-        fs::write(made_room(tree.join("usr/lib").join(to))?, text)?;
+        fs::write(with_parent_dir(staging.join("usr/lib").join(to))?, text)?;
     }
-    let archive = above.join(format!("{}.tar.gz", name()));
-    run(tar(above, &archive).args(["--owner=0", "--group=0", &name()]))?;
-    fs::remove_dir_all(tree)?;
+    let archive = out_dir.join(format!("{}.tar.gz", artifact_name()));
+    run(tar(out_dir, &archive).args(["--owner=0", "--group=0", &artifact_name()]))?;
+    fs::remove_dir_all(staging)?;
     Ok(archive)
 }
 
 /// The image `berth/store` for `docker load`: the binary, and the C library of this system.
-pub(crate) fn image(binary: &Path, above: &Path) -> anyhow::Result<PathBuf> {
-    let tree = above.join("image");
-    let (root, layer) = (tree.join("root"), tree.join("layer.tar"));
-    fs::copy(binary, made_room(root.join("usr/bin/berth"))?)?;
-    let libraries = printed(Command::new("ldd").arg(binary))?;
+pub(crate) fn image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
+    let staging = out_dir.join("image");
+    let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
+    fs::copy(binary, with_parent_dir(root.join("usr/bin/berth"))?)?;
+    let libraries = capture_stdout(Command::new("ldd").arg(binary))?;
     for library in libraries
         .split_whitespace()
         .filter_map(|word| word.strip_prefix('/'))
     {
-        fs::copy(Path::new("/").join(library), made_room(root.join(library))?)?;
+        fs::copy(Path::new("/").join(library), with_parent_dir(root.join(library))?)?;
     }
-    let data = tree.join("data");
+    let data = staging.join("data");
     fs::create_dir_all(root.join("var/lib"))?;
     fs::create_dir_all(data.join("var/lib/berth"))?;
     run(tar(&root, &layer).args(["--owner=0", "--group=0", "--mode=a+rX", "."]))?;
@@ -88,9 +88,9 @@ pub(crate) fn image(binary: &Path, above: &Path) -> anyhow::Result<PathBuf> {
         .args(["--numeric-owner", "--owner=65534", "--group=65534", "-C"])
         .arg(&data);
     run(append.arg("-rf").arg(&layer).arg("./var/lib/berth"))?;
-    let sum = printed(Command::new("sha256sum").arg(&layer))?;
+    let sum = capture_stdout(Command::new("sha256sum").arg(&layer))?;
     let config = json!({
-        "architecture": printed(Command::new("dpkg").arg("--print-architecture"))?.trim(),
+        "architecture": capture_stdout(Command::new("dpkg").arg("--print-architecture"))?.trim(),
         "os": "linux",
         "config": {
             "Entrypoint": ["berth"],
@@ -104,10 +104,10 @@ pub(crate) fn image(binary: &Path, above: &Path) -> anyhow::Result<PathBuf> {
     });
     let tags = [format!("berth/store:{VERSION}"), "berth/store:latest".to_owned()];
     let manifest = json!([{ "Config": "config.json", "RepoTags": tags, "Layers": ["layer.tar"] }]);
-    fs::write(tree.join("config.json"), config.to_string())?;
-    fs::write(tree.join("manifest.json"), manifest.to_string())?;
-    let image = above.join(format!("{}-image.tar", name()));
-    run(tar(&tree, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
-    fs::remove_dir_all(tree)?;
+    fs::write(staging.join("config.json"), config.to_string())?;
+    fs::write(staging.join("manifest.json"), manifest.to_string())?;
+    let image = out_dir.join(format!("{}-image.tar", artifact_name()));
+    run(tar(&staging, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
+    fs::remove_dir_all(staging)?;
     Ok(image)
 }

@@ -20,19 +20,19 @@ pub(crate) fn root() -> PathBuf {
 /// A call of cargo as from a shell. What `cargo run` tells this program of itself would have crates built anew whose
 /// build scripts look at such variables.
 fn command(arguments: &[&str]) -> Command {
-    let mut command = command_of(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = clean_command(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
     command
 }
 
 /// The same of a program that calls cargo.
-pub(crate) fn command_of(program: &OsStr) -> Command {
+pub(crate) fn clean_command(program: &OsStr) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
-    let own = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+    let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];
     for (name, _) in env::vars_os() {
-        let named = name.to_string_lossy();
-        if own.iter().any(|prefix| named.starts_with(prefix)) {
+        let name_text = name.to_string_lossy();
+        if prefixes.iter().any(|prefix| name_text.starts_with(prefix)) {
             command.env_remove(&name);
         }
     }
@@ -48,12 +48,12 @@ pub(crate) fn run_with(arguments: &[&str], environment: &[(&str, &str)]) -> anyh
 }
 
 /// What a build made: cargo's messages, of which there is one for each artifact.
-pub(crate) fn built(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     artifacts(arguments, command(arguments))
 }
 
 /// The same through `tests/rustc.sh`, which also lints.
-pub(crate) fn built_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+pub(crate) fn run_build_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
     build.env("RUSTC_WORKSPACE_WRAPPER", root().join("tests/rustc.sh"));
     artifacts(arguments, build)

@@ -40,7 +40,7 @@ const CASES: [(&str, &[&str]); 4] = [
 const DRIVERS: [&str; 2] = ["generic", "qemu"];
 
 /// What the disk for those has, as Debian's images for clouds do. debootstrap does not find the second by itself.
-const FOR_CLOUDS: [&str; 6] = [
+const CLOUD_IMAGE_PACKAGES: [&str; 6] = [
     "cloud-init",
     "python3-cffi-backend",
     "netplan.io",
@@ -50,27 +50,27 @@ const FOR_CLOUDS: [&str; 6] = [
 ];
 
 /// How long all scripts of a case may take, in seconds. An emulated host is five times as slow.
-const LONGEST: &str = "2400";
+const CASE_TIMEOUT_SECS: &str = "2400";
 
 /// Plays every case on every release, or those that are `wanted`, by the name of a release or of a case.
-pub(crate) fn run(wanted: &[String]) -> anyhow::Result<()> {
+pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
     let releases = RELEASES.map(|(release, _)| release);
     let cases = [&CASES.map(|(case, _)| case)[..], &DRIVERS].concat();
     let is_known = |name: &&String| releases.contains(&name.as_str()) || cases.contains(&name.as_str());
-    if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
+    if let Some(unknown) = selected.iter().find(|name| !is_known(name)) {
         bail!("there is no release and no case {unknown}");
     }
     packages::install(packages::FOR_HOSTS)?;
-    let made = package::build("release")?;
-    let newer = package::newer(&made.package)?;
+    let artifacts = package::build("release")?;
+    let newer = package::newer(&artifacts.package)?;
     let scripts = cargo::root().join("tests/hosts");
     let disks = cargo::root().join("target/hosts");
-    let chosen = |name: &str, kind: &[&str]| {
-        let mut of_kind = wanted
+    let is_selected = |name: &str, kind: &[&str]| {
+        let mut of_kind = selected
             .iter()
-            .filter(|wanted| kind.contains(&wanted.as_str()))
+            .filter(|selected| kind.contains(&selected.as_str()))
             .peekable();
-        of_kind.peek().is_none() || of_kind.any(|wanted| wanted == name)
+        of_kind.peek().is_none() || of_kind.any(|selected| selected == name)
     };
     let build = |release: &str, disk: &Path, extras: &[&str]| {
         package::run(
@@ -83,28 +83,28 @@ pub(crate) fn run(wanted: &[String]) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     for (release, extras) in RELEASES
         .into_iter()
-        .filter(|(release, _)| chosen(release, &releases))
+        .filter(|(release, _)| is_selected(release, &releases))
     {
-        for (case, parts) in CASES.into_iter().filter(|(case, _)| chosen(case, &cases)) {
+        for (case, case_scripts) in CASES.into_iter().filter(|(case, _)| is_selected(case, &cases)) {
             let disk = disks.join(release);
             build(release, &disk, extras)?;
-            let mut boot = boot(&scripts, &disk, parts);
+            let mut boot = boot(&scripts, &disk, case_scripts);
             boot.args([
-                &made.package,
+                &artifacts.package,
                 &newer,
-                &made.archive,
-                &made.image,
+                &artifacts.archive,
+                &artifacts.image,
                 &scripts.join("cases/check.sh"),
             ]);
-            failed.extend(play(format!("{release}: {case}"), &mut boot)?);
+            failed.extend(run_case(format!("{release}: {case}"), &mut boot)?);
         }
-        for driver in DRIVERS.into_iter().filter(|driver| chosen(driver, &cases)) {
+        for driver in DRIVERS.into_iter().filter(|driver| is_selected(driver, &cases)) {
             let disk = disks.join(format!("{release}-cloud"));
-            build(release, &disk, &FOR_CLOUDS)?;
+            build(release, &disk, &CLOUD_IMAGE_PACKAGES)?;
             package::run(Command::new(scripts.join("cloud.sh")).arg(&disk))?;
             let mut create = Command::new(scripts.join("machines.sh"));
-            create.arg(driver).arg(&made.binary).arg(disk.join("image"));
-            failed.extend(play(format!("{release}: {driver}"), &mut create)?);
+            create.arg(driver).arg(&artifacts.binary).arg(disk.join("image"));
+            failed.extend(run_case(format!("{release}: {driver}"), &mut create)?);
         }
     }
     fs::remove_file(newer)?;
@@ -115,7 +115,7 @@ pub(crate) fn run(wanted: &[String]) -> anyhow::Result<()> {
 }
 
 /// Plays one case, and gives its name back if it fails.
-fn play(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
+fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
     println!("\n== {name}");
     let started = Instant::now();
     let status = command.status()?;
@@ -124,13 +124,14 @@ fn play(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
 }
 
 /// The call that plays `parts`, without the files that they take.
-fn boot(scripts: &Path, disk: &Path, parts: &[&str]) -> Command {
+fn boot(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
     let mut boot = Command::new(scripts.join("run.sh"));
-    boot.args(["-t", LONGEST]);
+    boot.args(["-t", CASE_TIMEOUT_SECS]);
     let cases = scripts.join("cases");
-    for later in parts.iter().skip(1) {
+    for later in case_scripts.iter().skip(1) {
         boot.arg("-r").arg(cases.join(later));
     }
-    boot.arg(disk).args(parts.first().map(|first| cases.join(first)));
+    boot.arg(disk)
+        .args(case_scripts.first().map(|first| cases.join(first)));
     boot
 }

@@ -3,11 +3,11 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod archives;
+mod baselines;
 mod cargo;
 mod hosts;
 mod package;
 mod packages;
-mod peers;
 mod portable;
 mod servers;
 mod suite;
@@ -20,7 +20,7 @@ use anyhow::{Context, bail};
 use crate::suite::Selection;
 
 /// Asks for everything, however long it takes.
-const FULL: &str = "BERTH_TEST_FULL";
+const FULL_RUN_ENV: &str = "BERTH_TEST_FULL";
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
@@ -42,16 +42,16 @@ fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
-    let done = match command.as_str() {
+    let result = match command.as_str() {
         "check" => check(),
         "test" if rest.is_empty() => test(),
         "test" => suite::run(&Selection::Named(rest)),
         "ci" => test().and_then(|()| dependency_rules()),
         "bench" => bench(&rest),
-        "peers" => peers::unpacked().map(|folder| println!("{}", folder.display())),
-        "package" => package::build(rest.first().map_or("dist", String::as_str)).map(|made| {
+        "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
+        "package" => package::build(rest.first().map_or("dist", String::as_str)).map(|artifacts| {
             println!();
-            for file in [made.package, made.archive, made.image] {
+            for file in [artifacts.package, artifacts.archive, artifacts.image] {
                 println!("{}", file.display());
             }
         }),
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("xtask {command}: {error:#}");
@@ -72,7 +72,7 @@ fn main() -> ExitCode {
 }
 
 fn is_full_run() -> bool {
-    env::var_os(FULL).is_some_and(|value| value == "1")
+    env::var_os(FULL_RUN_ENV).is_some_and(|value| value == "1")
 }
 
 fn check_format() -> anyhow::Result<()> {
@@ -94,11 +94,11 @@ fn test() -> anyhow::Result<()> {
 }
 
 fn dependency_rules() -> anyhow::Result<()> {
-    let found = Command::new("cargo-deny")
+    let is_installed = Command::new("cargo-deny")
         .arg("--version")
         .output()
         .is_ok_and(|output| output.status.success());
-    if !found {
+    if !is_installed {
         println!("skipped: dependency rules (cargo-deny is not installed)");
         return Ok(());
     }
@@ -109,7 +109,7 @@ fn dependency_rules() -> anyhow::Result<()> {
 fn bench(arguments: &[String]) -> anyhow::Result<()> {
     packages::install(packages::FOR_BENCHMARKS)?;
     let both = ["--package", "berth", "--package", "berth-bench"];
-    let built = cargo::built(&[&["build", "--profile", "dist"][..], &both].concat())?;
+    let built = cargo::run_build(&[&["build", "--profile", "dist"][..], &both].concat())?;
     let program = built
         .iter()
         .filter(|message| message["target"]["name"] == "berth-bench")
@@ -117,7 +117,7 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
         .context("cargo built no berth-bench")?;
     let status = Command::new(program)
         .args(arguments)
-        .env("BERTH_PEERS", peers::unpacked()?)
+        .env("BERTH_PEERS", baselines::ensure_unpacked()?)
         .status()?;
     if !status.success() {
         bail!("berth-bench: {status}");

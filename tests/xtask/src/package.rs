@@ -13,7 +13,7 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The files of one build.
 #[derive(Debug)]
-pub(crate) struct Shipped {
+pub(crate) struct ReleaseArtifacts {
     pub(crate) binary: PathBuf,
     pub(crate) package: PathBuf,
     pub(crate) archive: PathBuf,
@@ -21,28 +21,28 @@ pub(crate) struct Shipped {
 }
 
 /// Builds berth by a cargo profile, and all that is shipped from it.
-pub(crate) fn build(profile: &str) -> anyhow::Result<Shipped> {
+pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     packages::install(packages::FOR_PACKAGING)?;
     let binary = portable::build(profile)?;
-    let above = cargo::root().join("target/package");
+    let out_dir = cargo::root().join("target/package");
     // Packages of other versions, too.
-    drop(fs::remove_dir_all(&above));
-    let source = above.join("berth");
+    drop(fs::remove_dir_all(&out_dir));
+    let source = out_dir.join("berth");
     copy(&cargo::root().join("tests/xtask/debian"), &source.join("debian"))?;
     fs::create_dir_all(source.join("usr/bin"))?;
     fs::copy(&binary, source.join("usr/bin/berth"))?;
     run(Command::new(&binary).arg("__manual").arg(&source))?;
-    let archive = archives::plain(&source, &above)?;
-    let image = archives::image(&binary, &above)?;
+    let archive = archives::build_tarball(&source, &out_dir)?;
+    let image = archives::image(&binary, &out_dir)?;
     fs::write(source.join("debian/changelog"), changelog()?)?;
     run(Command::new("debian/rules").arg("binary").current_dir(&source))?;
     fs::remove_dir_all(&source)?;
-    let made = fs::read_dir(&above)?
+    let outputs = fs::read_dir(&out_dir)?
         .filter_map(Result::ok)
         .map(|entry| entry.path());
-    let mut made = made.filter(|path| path.extension().is_some_and(|end| end == "deb"));
-    let package = made.next().context("debhelper made no package")?;
-    Ok(Shipped {
+    let mut outputs = outputs.filter(|path| path.extension().is_some_and(|extension| extension == "deb"));
+    let package = outputs.next().context("debhelper made no package")?;
+    Ok(ReleaseArtifacts {
         binary,
         package,
         archive,
@@ -92,7 +92,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// What a program prints that ends well.
-pub(crate) fn printed(command: &mut Command) -> anyhow::Result<String> {
+pub(crate) fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
     let output = command
         .stderr(Stdio::inherit())
         .output()

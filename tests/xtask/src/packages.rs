@@ -9,11 +9,11 @@ use anyhow::{Context, bail};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Package {
     name: &'static str,
-    shows: &'static str,
+    marker_file: &'static str,
 }
 
-const fn package(name: &'static str, shows: &'static str) -> Package {
-    Package { name, shows }
+const fn package(name: &'static str, marker_file: &'static str) -> Package {
+    Package { name, marker_file }
 }
 
 const BTRFS: Package = package("btrfs-progs", "/sbin/mkfs.btrfs");
@@ -94,7 +94,7 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     package("sudo", "/usr/bin/sudo"),
 ];
 
-/// What `cargo xtask bench` needs beside [`crate::peers`]: a load generator and servers of names.
+/// What `cargo xtask bench` needs beside [`crate::baselines`]: a load generator and servers of names.
 pub(crate) const FOR_BENCHMARKS: &[Package] = &[
     BUSYBOX,
     IP,
@@ -130,14 +130,16 @@ pub(crate) const FOR_HOSTS: &[Package] = &[
 ];
 
 /// The names of those packages that are not installed.
-pub(crate) fn missing(wanted: &[Package]) -> Vec<&'static str> {
-    let missing = wanted.iter().filter(|package| !Path::new(package.shows).exists());
+pub(crate) fn missing(required: &[Package]) -> Vec<&'static str> {
+    let missing = required
+        .iter()
+        .filter(|package| !Path::new(package.marker_file).exists());
     missing.map(|package| package.name).collect()
 }
 
 /// Installs what is missing of `wanted` with apt-get; does nothing when all is there.
-pub(crate) fn install(wanted: &[Package]) -> anyhow::Result<()> {
-    let missing = missing(wanted);
+pub(crate) fn install(required: &[Package]) -> anyhow::Result<()> {
+    let missing = missing(required);
     if missing.is_empty() {
         return Ok(());
     }

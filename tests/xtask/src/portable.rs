@@ -8,27 +8,27 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use crate::cargo;
-use crate::package::{printed, run};
+use crate::package::{capture_stdout, run};
 
 /// The oldest glibc that it runs with: that of Debian 10 and RHEL 8.
-const GLIBC: [u32; 2] = [2, 28];
+const MIN_GLIBC: [u32; 2] = [2, 28];
 
 /// Python packages.
 const TOOLS: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
 /// Builds berth by a cargo profile.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
-    let tools = tools()?;
+    let tools = ensure_tools()?;
     let target = format!("{}-unknown-linux-gnu", env::consts::ARCH);
-    let mut build = cargo::command_of(tools.join("bin/cargo-zigbuild").as_os_str());
+    let mut build = cargo::clean_command(tools.join("bin/cargo-zigbuild").as_os_str());
     build
         .args(["zigbuild", "--profile", profile, "--package", "berth", "--target"])
-        .arg(format!("{target}.{}.{}", GLIBC[0], GLIBC[1]))
+        .arg(format!("{target}.{}.{}", MIN_GLIBC[0], MIN_GLIBC[1]))
         .env("PYTHONPATH", tools);
     let built = cargo::artifacts(&["zigbuild", "--profile", profile], build)?;
     let binary = built.iter().find_map(|message| message["executable"].as_str());
     let binary = Path::new(binary.context("cargo built no berth")?);
-    check(&printed(
+    check_portability(&capture_stdout(
         Command::new("readelf")
             .args(["--wide", "--version-info", "--dynamic"])
             .arg(binary),
@@ -37,35 +37,37 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// The folder with the tools, which are installed when they are missing.
-fn tools() -> anyhow::Result<PathBuf> {
-    let folder = cargo::root().join("target/zig");
-    let (note, wanted) = (folder.join("made-from"), TOOLS.join(" "));
-    if fs::read_to_string(&note).is_ok_and(|made| made == wanted) {
-        return Ok(folder);
+fn ensure_tools() -> anyhow::Result<PathBuf> {
+    let dir = cargo::root().join("target/zig");
+    let (stamp_file, required) = (dir.join("made-from"), TOOLS.join(" "));
+    if fs::read_to_string(&stamp_file).is_ok_and(|installed| installed == required) {
+        return Ok(dir);
     }
-    println!("== installing {wanted}");
-    drop(fs::remove_dir_all(&folder));
+    println!("== installing {required}");
+    drop(fs::remove_dir_all(&dir));
     run(Command::new("pip3")
         .args(["install", "--quiet", "--target"])
-        .arg(&folder)
+        .arg(&dir)
         .args(TOOLS))?;
-    fs::write(note, wanted)?;
-    Ok(folder)
+    fs::write(stamp_file, required)?;
+    Ok(dir)
 }
 
 /// Refuses a binary of which readelf says that it needs a newer glibc, or any other library.
-fn check(described: &str) -> anyhow::Result<()> {
-    let words = || described.split(|letter: char| letter.is_whitespace() || "()[]".contains(letter));
-    let mut versions = words().filter_map(|word| word.strip_prefix("GLIBC_")).peekable();
+fn check_portability(readelf_output: &str) -> anyhow::Result<()> {
+    let tokens = || readelf_output.split(|letter: char| letter.is_whitespace() || "()[]".contains(letter));
+    let mut versions = tokens()
+        .filter_map(|token| token.strip_prefix("GLIBC_"))
+        .peekable();
     ensure!(versions.peek().is_some(), "readelf names no version of glibc");
     for version in versions {
         let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
         ensure!(
-            numbers.is_ok_and(|numbers| numbers[..] <= GLIBC[..]),
+            numbers.is_ok_and(|numbers| numbers[..] <= MIN_GLIBC[..]),
             "the binary needs GLIBC_{version}"
         );
     }
-    let of_glibc = [
+    let glibc_libraries = [
         "libc.",
         "libm.",
         "libdl.",
@@ -74,9 +76,9 @@ fn check(described: &str) -> anyhow::Result<()> {
         "libutil.",
         "ld-linux",
     ];
-    for library in words().filter(|word| word.contains(".so")) {
+    for library in tokens().filter(|token| token.contains(".so")) {
         ensure!(
-            of_glibc.iter().any(|name| library.starts_with(name)),
+            glibc_libraries.iter().any(|name| library.starts_with(name)),
             "the binary needs {library}"
         );
     }
@@ -90,11 +92,11 @@ mod tests {
     #[test]
     fn newer_symbols_and_other_libraries_are_refused() {
         let old = "(NEEDED) Shared library: [libc.so.6]\n 2 (GLIBC_2.2.5) 3 (GLIBC_2.3)\n Name: GLIBC_2.28 Flags: none";
-        assert!(check(old).is_ok());
-        for more in ["GLIBC_2.29", "GLIBC_3.0", "GLIBC_ABI_DT_RELR", "libgcc_s.so.1"] {
-            let refused = check(&format!("{old} ({more})")).expect_err(more);
-            assert_eq!(refused.to_string(), format!("the binary needs {more}"));
+        assert!(check_portability(old).is_ok());
+        for dependency in ["GLIBC_2.29", "GLIBC_3.0", "GLIBC_ABI_DT_RELR", "libgcc_s.so.1"] {
+            let error = check_portability(&format!("{old} ({dependency})")).expect_err(dependency);
+            assert_eq!(error.to_string(), format!("the binary needs {dependency}"));
         }
-        assert!(check("").is_err());
+        assert!(check_portability("").is_err());
     }
 }

@@ -12,19 +12,19 @@ use nix::mount::{MsFlags, mount};
 use crate::packages::{SERVERS, apt_get, missing};
 
 /// The folders of `/usr` that packages fill.
-const FOLDERS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
+const USR_SUBDIRS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
 
 /// Extracts the packages in `$0/archives` into `$0`, without running their scripts.
-const EXTRACT: &str = r#"for package in "$0"/archives/*.deb; do
+const EXTRACT_SCRIPT: &str = r#"for package in "$0"/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
 done"#;
 
 /// The folder with the servers that this machine lacks, and with their missing dependencies.
 pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     let names = missing(SERVERS);
-    let folder = target.join("servers").join(names.join("+"));
-    if names.is_empty() || folder.exists() {
-        return Ok(folder);
+    let dir = target.join("servers").join(names.join("+"));
+    if names.is_empty() || dir.exists() {
+        return Ok(dir);
     }
     println!("== unpacking {}", names.join(", "));
     let partial = target.join("servers/partial");
@@ -42,19 +42,19 @@ pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     let download = ["install", "--download-only", "--no-install-recommends", "-yqq"];
     apt_get(&[&download[..], &[&cache, "-oAPT::Sandbox::User=root"], &names].concat())?;
     let status = Command::new("bash")
-        .args(["-eo", "pipefail", "-c", EXTRACT])
+        .args(["-eo", "pipefail", "-c", EXTRACT_SCRIPT])
         .arg(&partial)
         .status()?;
     ensure!(status.success(), "the servers could not be unpacked: {status}");
     fs::remove_dir_all(archives)?;
-    fs::rename(&partial, &folder)?;
-    Ok(folder)
+    fs::rename(&partial, &dir)?;
+    Ok(dir)
 }
 
 /// Makes the unpacked files appear in `/usr`. The caller has a mount namespace of its own.
-pub(crate) fn overlay(folder: &Path) -> anyhow::Result<()> {
-    for name in FOLDERS {
-        let (unpacked, system) = (folder.join("usr").join(name), Path::new("/usr").join(name));
+pub(crate) fn overlay(dir: &Path) -> anyhow::Result<()> {
+    for name in USR_SUBDIRS {
+        let (unpacked, system) = (dir.join("usr").join(name), Path::new("/usr").join(name));
         if unpacked.exists() && system.exists() {
             let layers = format!("lowerdir={}:{}", unpacked.display(), system.display());
             mount(

@@ -19,7 +19,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::{packages, servers};
 use catalog::Test;
-use machine::Machine;
+use machine::ResourceSnapshot;
 use report::Report;
 
 /// Cargo's profile for lints and tests.
@@ -62,7 +62,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     let binary = target.join(PROFILE).join("berth");
     rewrite(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
     let sealed = sandbox::sealed_copy(&binary)?;
-    let shared = runner::Shared {
+    let shared = runner::RunContext {
         sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
         path: path_with_docker(&logs.join("bin"))?,
@@ -70,7 +70,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     };
     fs::create_dir(&shared.cache)?;
 
-    let before = Machine::observe()?;
+    let before = ResourceSnapshot::capture()?;
     println!(
         "\n== {} tests, with their output in {}",
         tests.len(),
@@ -82,7 +82,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
         runner::prepare(&setup)?;
         runner::run(tests, &shared, &mut report)
     })?;
-    leftovers.extend(Machine::observe()?.changes_since(&before));
+    leftovers.extend(ResourceSnapshot::capture()?.changes_since(&before));
     report.finish(&leftovers, started.elapsed())
 }
 
@@ -96,19 +96,19 @@ fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// `PATH` with such a copy of its docker client first, which a run starts thousands of times.
-fn path_with_docker(folder: &Path) -> anyhow::Result<OsString> {
-    let mut folders: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
-    let docker = folders
+fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
+    let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    let docker = dirs
         .iter()
-        .map(|folder| folder.join("docker"))
+        .map(|dir| dir.join("docker"))
         .find(|path| path.exists());
     // A link may lead to a launcher that depends on its place.
     if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
-        fs::create_dir(folder)?;
-        rewrite(&docker, &folder.join("docker"))?;
-        folders.insert(0, folder.to_owned());
+        fs::create_dir(dir)?;
+        rewrite(&docker, &dir.join("docker"))?;
+        dirs.insert(0, dir.to_owned());
     }
-    Ok(env::join_paths(folders)?)
+    Ok(env::join_paths(dirs)?)
 }
 
 /// The selected tests, after the setup steps of their programs.

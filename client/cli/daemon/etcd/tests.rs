@@ -2,17 +2,18 @@
 
 use super::*;
 
-fn settled(words: &str) -> Result<Settings, Refused> {
-    let words: Vec<OsString> = words.split_whitespace().map(OsString::from).collect();
-    match words::read(&words, &[], &|_| Err(String::new()))? {
-        Request::Serve(line) => settle(&line),
-        other @ (Request::Version | Request::Help) => panic!("{other:?}"),
+fn parse_settings(args: &str) -> Result<Settings, FlagError> {
+    let args: Vec<OsString> = args.split_whitespace().map(OsString::from).collect();
+    match words::parse(&args, &[], &|_| Err(String::new()))? {
+        EtcdAction::Serve(line) => member_settings(&line),
+        other @ (EtcdAction::Version | EtcdAction::Help) => panic!("{other:?}"),
     }
 }
 
 /// Listening for clients, told to clients, listening for members, told to members.
-fn addresses(words: &str) -> String {
-    let Settings { node, .. } = settled(words).unwrap_or_else(|refused| panic!("{words}: {}", refused.text));
+fn addresses(args: &str) -> String {
+    let Settings { node, .. } =
+        parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
     let mut listen: Vec<String> = node
         .client_listen
         .iter()
@@ -30,8 +31,8 @@ fn addresses(words: &str) -> String {
 }
 
 #[test]
-fn addresses_are_told_by_urls_or_by_the_flags_of_old() {
-    for (words, expected) in [
+fn addresses_come_from_url_flags_or_legacy_flags() {
+    for (args, expected) in [
         (
             "",
             "127.0.0.1:2379 127.0.0.1:4001 | http://localhost:2379 http://localhost:4001 | 2380 | http://localhost:2380",
@@ -54,13 +55,13 @@ fn addresses_are_told_by_urls_or_by_the_flags_of_old() {
             "127.0.0.1:8 | http://127.0.0.1:8 | 2380 | http://localhost:2380",
         ),
     ] {
-        assert_eq!(addresses(words), expected, "{words}");
+        assert_eq!(addresses(args), expected, "{args}");
     }
 }
 
 #[test]
-fn names_times_and_levels_are_taken() {
-    let settings = settled(
+fn parses_name_timing_and_log_level() {
+    let settings = parse_settings(
         "--name m0 --snapshot-count 5 --heartbeat-interval 50 --election-timeout 300 --cors http://a,*  --log-level warn \
          --initial-cluster m0=http://127.0.0.1:9,m0=http://127.0.0.1:8 --initial-cluster-token t \
          --initial-advertise-peer-urls http://localhost:8,http://localhost:9",
@@ -79,7 +80,7 @@ fn names_times_and_levels_are_taken() {
     assert_eq!(node.cors, ["http://a", "*"]);
     assert_eq!(settings.level, log::Level::Warn);
     let settings =
-        settled("--debug --snapshot-count 0 --listen-peer-urls http://127.0.0.1:1,http://127.0.0.1:2");
+        parse_settings("--debug --snapshot-count 0 --listen-peer-urls http://127.0.0.1:1,http://127.0.0.1:2");
     let settings = settings.expect("a sound command line");
     assert_eq!(
         (settings.level, settings.node.snapshot_count),
@@ -89,7 +90,7 @@ fn names_times_and_levels_are_taken() {
 }
 
 /// Words, and what is said to them.
-const CONTRADICTIONS: &[(&str, &str)] = &[
+const INVALID_COMMAND_LINES: &[(&str, &str)] = &[
     (
         "--listen-client-urls http://127.0.0.1:1",
         "--advertise-client-urls is required when --listen-client-urls is set explicitly",
@@ -155,13 +156,13 @@ const CONTRADICTIONS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn contradictions_are_refused_by_name() {
-    for (words, text) in CONTRADICTIONS {
-        let words = if words.starts_with("--name a --initial-cluster") {
-            format!("{words} --initial-advertise-peer-urls http://h:1")
+fn invalid_flags_are_named_in_the_error() {
+    for (args, text) in INVALID_COMMAND_LINES {
+        let args = if args.starts_with("--name a --initial-cluster") {
+            format!("{args} --initial-advertise-peer-urls http://h:1")
         } else {
-            (*words).to_owned()
+            (*args).to_owned()
         };
-        assert_eq!(settled(&words).expect_err(&words).text, *text);
+        assert_eq!(parse_settings(&args).expect_err(&args).message, *text);
     }
 }

@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use crate::args::StoreFlags;
-use crate::args::etcd::{CLIENTS, Line, PEERS, Refused, refuse};
-use crate::daemon::etcd::USUAL_PEERS;
+use crate::args::etcd::{DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS, FlagError, ParsedFlags, config_error};
+use crate::daemon::etcd::ETCD_DEFAULT_PEER_URLS;
 
 /// Where a member listens, and what it tells others.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,27 +31,27 @@ const CLIENT_NAMES: UrlFlags = UrlFlags {
 
 impl Urls {
     /// Those for clients.
-    pub(crate) fn clients(line: &Line, flags: &StoreFlags) -> Result<Urls, Refused> {
+    pub(crate) fn clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = CLIENT_NAMES;
-        let given = |name| line.get(name).is_some_and(|text| !text.is_empty());
+        let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
         // Who may become a gateway tells nobody where it is.
         let may_be_gateway = given("discovery") && flags.discovery_fallback == "proxy";
         if given(names.listen) && !given(names.advertise) && !given(names.addr) && !may_be_gateway {
-            return Err(refuse(
+            return Err(config_error(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly",
             ));
         }
-        Urls::of_gateway(line, flags)
+        Urls::for_gateway(parsed, flags)
     }
 
     /// Those for clients of a gateway, of which nobody is told.
-    pub(crate) fn of_gateway(line: &Line, flags: &StoreFlags) -> Result<Urls, Refused> {
+    pub(crate) fn for_gateway(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let is_secure = flags.tls.cert_file.is_some() || flags.tls.auto_tls;
-        Urls::read(line, &CLIENT_NAMES, CLIENTS, is_secure)
+        Urls::read(parsed, &CLIENT_NAMES, DEFAULT_CLIENT_URLS, is_secure)
     }
 
     /// Those for other members.
-    pub(crate) fn peers(line: &Line, flags: &StoreFlags) -> Result<Urls, Refused> {
+    pub(crate) fn peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = UrlFlags {
             listen: "listen-peer-urls",
             advertise: "initial-advertise-peer-urls",
@@ -59,15 +59,15 @@ impl Urls {
             addr: "peer-addr",
         };
         let is_secure = flags.tls.peer_cert_file.is_some() || flags.tls.peer_auto_tls;
-        Urls::read(line, &names, PEERS, is_secure)
+        Urls::read(parsed, &names, DEFAULT_PEER_URLS, is_secure)
     }
 
     /// Without a scheme, a certificate says whether it is https: `secure`.
-    fn read(line: &Line, names: &UrlFlags, usual: &str, secure: bool) -> Result<Urls, Refused> {
-        let get = |name| line.get(name).filter(|text| !text.is_empty());
+    fn read(parsed: &ParsedFlags, names: &UrlFlags, default: &str, secure: bool) -> Result<Urls, FlagError> {
+        let get = |name| parsed.get(name).filter(|text| !text.is_empty());
         for (url, old) in [(names.listen, names.bind), (names.advertise, names.addr)] {
             if get(url).is_some() && get(old).is_some() {
-                return Err(refuse(format!("--{url} and --{old} cannot both be given")));
+                return Err(config_error(format!("--{url} and --{old} cannot both be given")));
             }
         }
         let port = match get(names.addr) {
@@ -78,19 +78,19 @@ impl Urls {
             (Some(urls), _, _) => list(names.listen, urls)?,
             (None, Some(bind), _) => vec![url(host_and_port(names.bind, bind, port)?, secure)],
             (None, None, Some(addr)) => vec![url(host_and_port(names.addr, addr, None)?, secure)],
-            (None, None, None) => list(names.listen, usual)?,
+            (None, None, None) => list(names.listen, default)?,
         };
         let advertise = match (get(names.advertise), get(names.addr), get(names.bind)) {
             (Some(urls), _, _) => list(names.advertise, urls)?,
             (None, Some(addr), _) => vec![url(host_and_port(names.addr, addr, None)?, secure)],
             (None, None, Some(_)) => listen.clone(),
-            (None, None, None) => list(names.advertise, usual)?,
+            (None, None, None) => list(names.advertise, default)?,
         };
         Ok(Urls { listen, advertise })
     }
 
     /// Whether these are what others are told. If that was not said, each of the usual addresses of a lone member will do.
-    pub(crate) fn are(&self, urls: &[String], said: bool) -> bool {
+    pub(crate) fn advertises(&self, urls: &[String], is_explicit: bool) -> bool {
         let plain = |urls: &[String]| {
             let mut plain: Vec<String> = urls
                 .iter()
@@ -99,33 +99,33 @@ impl Urls {
             plain.sort();
             plain
         };
-        if said {
-            return plain(&self.advertise) == plain(urls) || lead_to_the_same(&self.advertise, urls);
+        if is_explicit {
+            return plain(&self.advertise) == plain(urls) || resolve_to_same_addresses(&self.advertise, urls);
         }
-        let usual = plain(&USUAL_PEERS.map(str::to_owned));
-        !urls.is_empty() && plain(urls).iter().all(|url| usual.contains(url))
+        let default = plain(&ETCD_DEFAULT_PEER_URLS.map(str::to_owned));
+        !urls.is_empty() && plain(urls).iter().all(|url| default.contains(url))
     }
 }
 
 /// Whether each URL of one list leads where one of the other does: names stand for addresses.
-fn lead_to_the_same(one: &[String], other: &[String]) -> bool {
-    let places = |urls: &[String]| -> Vec<(String, Vec<SocketAddr>)> {
+fn resolve_to_same_addresses(one: &[String], other: &[String]) -> bool {
+    let resolve_all = |urls: &[String]| -> Vec<(String, Vec<SocketAddr>)> {
         let split = urls.iter().filter_map(|url| url.split_once("://"));
-        let found = |place: &str| place.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
+        let resolve = |place: &str| place.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
         split
-            .map(|(scheme, place)| (scheme.to_owned(), found(place)))
+            .map(|(scheme, place)| (scheme.to_owned(), resolve(place)))
             .collect()
     };
-    let (one, other) = (places(one), places(other));
-    let meets = |(scheme, addresses): &(String, Vec<SocketAddr>), others: &[(String, Vec<SocketAddr>)]| {
+    let (one, other) = (resolve_all(one), resolve_all(other));
+    let overlaps = |(scheme, addresses): &(String, Vec<SocketAddr>), others: &[(String, Vec<SocketAddr>)]| {
         let mut same = others.iter().filter(|(other, _)| other == scheme);
         same.any(|(_, others)| addresses.iter().any(|address| others.contains(address)))
     };
-    one.iter().all(|place| meets(place, &other)) && other.iter().all(|place| meets(place, &one))
+    one.iter().all(|place| overlaps(place, &other)) && other.iter().all(|place| overlaps(place, &one))
 }
 
 /// URLs separated by commas.
-pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, Refused> {
+pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, FlagError> {
     let flag = format!("--{flag}");
     let urls: Vec<String> = text.split(',').map(|url| url.trim().to_owned()).collect();
     for url in &urls {
@@ -135,48 +135,52 @@ pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, Refused> {
 }
 
 /// `http://HOST:PORT` or `https://HOST:PORT`, and nothing behind it.
-pub(crate) fn check(flag: &str, url: &str) -> Result<(), Refused> {
+pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
     let Some((scheme, rest)) = url.split_once("://") else {
-        return Err(refuse(format!(
+        return Err(config_error(format!(
             "{flag} {url:?}: it must be http://HOST:PORT or https://HOST:PORT"
         )));
     };
     match scheme {
         "http" | "https" => {}
         "unix" | "unixs" => {
-            return Err(refuse(format!("{flag} {url:?}: {scheme} is not supported yet")));
+            return Err(config_error(format!(
+                "{flag} {url:?}: {scheme} is not supported yet"
+            )));
         }
         _ => {
             let text = format!("{flag}: URL scheme must be http, https, unix, or unixs: {url}");
-            return Err(refuse(text));
+            return Err(config_error(text));
         }
     }
-    let (place, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (address, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     if !path.is_empty() {
-        return Err(refuse(format!("{flag}: URL must not contain a path: {url}")));
+        return Err(config_error(format!(
+            "{flag}: URL must not contain a path: {url}"
+        )));
     }
-    let port = place.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+    let port = address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !matches!(port, Some(Ok(_))) {
         let text = format!("{flag}: URL address does not have the form \"host:port\": {url}");
-        return Err(refuse(text));
+        return Err(config_error(text));
     }
     Ok(())
 }
 
 /// `HOST:PORT`; where the port is missing another one may take its place.
-fn host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u16), Refused> {
-    let wrong = || refuse(format!("--{flag} {text:?}: it must be HOST:PORT"));
+fn host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u16), FlagError> {
+    let invalid = || config_error(format!("--{flag} {text:?}: it must be HOST:PORT"));
     let is_bracketed = text.starts_with('[') && text.ends_with(']');
     match text.rsplit_once(':') {
         Some((host, own)) if !is_bracketed => {
             let own = match own {
-                "" => port.ok_or_else(wrong)?,
-                own => own.parse().map_err(|_| wrong())?,
+                "" => port.ok_or_else(invalid)?,
+                own => own.parse().map_err(|_| invalid())?,
             };
             let host = if host.is_empty() { "0.0.0.0" } else { host };
             Ok((host.to_owned(), own))
         }
-        Some(_) | None => Ok((text.to_owned(), port.ok_or_else(wrong)?)),
+        Some(_) | None => Ok((text.to_owned(), port.ok_or_else(invalid)?)),
     }
 }
 

@@ -6,19 +6,19 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Context;
-use berth_engine::{CONTEXTS, CONTEXTS_INDEX, NamedContext};
+use berth_engine::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
 use berth_images::{PackMode, pack_directory, pack_text};
 
-use super::left_out;
+use super::excluded_paths;
 
 /// A folder, and what of it is left out.
-type Folder = (PathBuf, Vec<Vec<u8>>);
+type ContextDirectory = (PathBuf, Vec<Vec<u8>>);
 
 /// What is sent besides the files of the build.
 #[derive(Debug, Default)]
 pub(super) struct Contexts {
     names: BTreeMap<String, NamedContext>,
-    folders: Vec<Folder>,
+    directories: Vec<ContextDirectory>,
 }
 
 impl Contexts {
@@ -29,23 +29,23 @@ impl Contexts {
             let (name, value) = flag.split_once('=').with_context(|| {
                 format!("--build-context {flag}: it must be NAME=FOLDER or NAME=docker-image://IMAGE")
             })?;
-            let meant = match value.strip_prefix("docker-image://") {
+            let context = match value.strip_prefix("docker-image://") {
                 Some(image) => NamedContext::Image(image.to_owned()),
                 None => {
                     anyhow::ensure!(
                         !super::is_remote(value),
                         "--build-context {flag}: only folders and images are taken"
                     );
-                    let folder =
+                    let directory =
                         fs::canonicalize(value).with_context(|| format!("--build-context {flag}"))?;
-                    anyhow::ensure!(folder.is_dir(), "--build-context {flag}: it is no folder");
-                    let left_out = left_out(&folder, &folder.join(".dockerignore"), "")?;
-                    let number = contexts.folders.len().to_string();
-                    contexts.folders.push((folder, left_out));
+                    anyhow::ensure!(directory.is_dir(), "--build-context {flag}: it is no folder");
+                    let excluded = excluded_paths(&directory, &directory.join(".dockerignore"), "")?;
+                    let number = contexts.directories.len().to_string();
+                    contexts.directories.push((directory, excluded));
                     NamedContext::Folder(number)
                 }
             };
-            contexts.names.insert(name.to_owned(), meant);
+            contexts.names.insert(name.to_owned(), context);
         }
         Ok(contexts)
     }
@@ -60,16 +60,16 @@ impl Contexts {
             return Ok(());
         }
         let index = serde_json::to_string(&self.names)?;
-        pack_text(&format!("{CONTEXTS}/{CONTEXTS_INDEX}"), &index, writer)?;
-        for (number, (folder, left_out)) in self.folders.iter().enumerate() {
-            let left_out: Vec<&[u8]> = left_out.iter().map(Vec::as_slice).collect();
-            let below = format!("{CONTEXTS}/{number}");
-            let folder = File::open(folder)?;
+        pack_text(&format!("{NAMED_CONTEXTS_DIR}/{CONTEXTS_INDEX}"), &index, writer)?;
+        for (number, (directory, excluded)) in self.directories.iter().enumerate() {
+            let excluded: Vec<&[u8]> = excluded.iter().map(Vec::as_slice).collect();
+            let prefix = format!("{NAMED_CONTEXTS_DIR}/{number}");
+            let directory = File::open(directory)?;
             pack_directory(
-                folder.into(),
-                below.as_bytes(),
+                directory.into(),
+                prefix.as_bytes(),
                 PackMode::Everything,
-                &left_out,
+                &excluded,
                 None,
                 writer,
             )?;

@@ -8,43 +8,43 @@ use berth_wire::docker::PathStat;
 use serde_json::json;
 
 use super::client;
-use crate::args::{CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, Global, Output};
+use crate::args::{CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, GlobalFlags, Output};
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{print, print_line};
 
 /// Go's bits for kinds of files in a mode.
-const DIRECTORY: u32 = 1 << 31;
-const SYMLINK: u32 = 1 << 27;
+const GO_MODE_DIR: u32 = 1 << 31;
+const GO_MODE_SYMLINK: u32 = 1 << 27;
 
 /// One side of a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CopySide<'a> {
     /// A tar archive on standard input or output.
     Stream,
-    Here(&'a str),
+    Local(&'a str),
     Container(&'a str, &'a str),
 }
 
 impl<'a> CopySide<'a> {
     /// As docker reads it: a colon behind a name without slashes makes it one of a container.
-    fn read(text: &'a str) -> Self {
+    fn parse(text: &'a str) -> Self {
         match text.split_once(':') {
             _ if text == "-" => Self::Stream,
             Some((name, path)) if !name.is_empty() && !name.contains('/') && !text.starts_with('.') => {
                 Self::Container(name, path)
             }
-            _ => Self::Here(text),
+            _ => Self::Local(text),
         }
     }
 }
 
-pub(crate) async fn copy(global: &Global, args: CpArgs) -> Outcome {
+pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
     let client = client(global)?;
-    match (CopySide::read(&args.from), CopySide::read(&args.to)) {
+    match (CopySide::parse(&args.from), CopySide::parse(&args.to)) {
         (CopySide::Container(name, path), CopySide::Stream) => {
             to_stdout(client.archive(name, path).await?).await?;
         }
-        (CopySide::Container(name, path), CopySide::Here(target)) => {
+        (CopySide::Container(name, path), CopySide::Local(target)) => {
             from_container(&client, (name, path), target, &args).await?;
         }
         (CopySide::Stream, CopySide::Container(name, path)) => {
@@ -52,7 +52,7 @@ pub(crate) async fn copy(global: &Global, args: CpArgs) -> Outcome {
                 .put_archive(name, path, args.archive, tokio::io::stdin())
                 .await?;
         }
-        (CopySide::Here(source), CopySide::Container(name, path)) => {
+        (CopySide::Local(source), CopySide::Container(name, path)) => {
             to_container(&client, source, (name, path), &args).await?;
         }
         (CopySide::Container(..), CopySide::Container(..)) => {
@@ -60,7 +60,7 @@ pub(crate) async fn copy(global: &Global, args: CpArgs) -> Outcome {
                 "copying between containers is not supported".to_owned(),
             ));
         }
-        (CopySide::Stream | CopySide::Here(_), CopySide::Stream | CopySide::Here(_)) => {
+        (CopySide::Stream | CopySide::Local(_), CopySide::Stream | CopySide::Local(_)) => {
             return Err(Failure::usage(
                 "must specify at least one container source".to_owned(),
             ));
@@ -79,12 +79,12 @@ fn split(path: &str) -> (&str, &str) {
     }
 }
 
-fn wrong(text: String) -> Failure {
+fn usage_error(text: String) -> Failure {
     Failure::usage(text)
 }
 
 /// Whether a directory's contents are meant, and not itself.
-fn contents(path: &str) -> bool {
+fn is_contents_path(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
@@ -95,42 +95,52 @@ async fn from_container(
     args: &CpArgs,
 ) -> Result<(), Failure> {
     let mut path = path.to_owned();
-    let mut stat = there(client, name, &path).await?;
-    if args.follow_link && stat.mode & SYMLINK != 0 {
+    let mut stat = stat_existing(client, name, &path).await?;
+    if args.follow_link && stat.mode & GO_MODE_SYMLINK != 0 {
         path = stat.link_target;
-        stat = there(client, name, &path).await?;
+        stat = stat_existing(client, name, &path).await?;
     }
-    let directory = stat.mode & DIRECTORY != 0;
-    let here = Path::new(target);
-    let found = std::fs::metadata(here).ok();
-    let unpack = match found {
-        Some(found) if found.is_dir() => Unpack {
-            into: here.to_owned(),
+    let directory = stat.mode & GO_MODE_DIR != 0;
+    let local_path = Path::new(target);
+    let metadata = std::fs::metadata(local_path).ok();
+    let unpack = match metadata {
+        Some(metadata) if metadata.is_dir() => Unpack {
+            into: local_path.to_owned(),
             rename: None,
             owners: args.archive,
         },
         Some(_) if directory => {
-            return Err(wrong(format!("cannot copy a directory onto the file {target}")));
+            return Err(usage_error(format!(
+                "cannot copy a directory onto the file {target}"
+            )));
         }
         None if target.ends_with('/') && !directory => {
-            return Err(wrong(format!("the directory {target} does not exist")));
+            return Err(usage_error(format!("the directory {target} does not exist")));
         }
         Some(_) | None => {
-            let (parent, wanted) = split(target);
+            let (parent, target_name) = split(target);
             // The archive of `dir/.` has its names below a dot.
-            let inside = if contents(&path) { "." } else { stat.name.as_str() };
+            let entry_name = if is_contents_path(&path) {
+                "."
+            } else {
+                stat.name.as_str()
+            };
             Unpack {
                 into: PathBuf::from(parent),
-                rename: Some((inside.to_owned(), wanted.to_owned())),
+                rename: Some((entry_name.to_owned(), target_name.to_owned())),
                 owners: args.archive,
             }
         }
     };
-    if unpack.rename.as_ref().is_some_and(|(inside, _)| inside == ".") {
+    if unpack
+        .rename
+        .as_ref()
+        .is_some_and(|(entry_name, _)| entry_name == ".")
+    {
         // A new directory takes the contents.
-        std::fs::create_dir(here)?;
+        std::fs::create_dir(local_path)?;
         let into = Unpack {
-            into: here.to_owned(),
+            into: local_path.to_owned(),
             rename: None,
             owners: args.archive,
         };
@@ -139,13 +149,13 @@ async fn from_container(
     Ok(unpack.run(client.archive(name, &path).await?).await?)
 }
 
-async fn there(client: &EngineClient, name: &str, path: &str) -> Result<PathStat, Failure> {
+async fn stat_existing(client: &EngineClient, name: &str, path: &str) -> Result<PathStat, Failure> {
     match client.stat(name, path).await? {
         Some(stat) => Ok(stat),
         None => {
             // Tells a container that is not there from a path that is not.
             client.inspect(name).await?;
-            Err(wrong(format!("{name}:{path}: no such file or directory")))
+            Err(usage_error(format!("{name}:{path}: no such file or directory")))
         }
     }
 }
@@ -156,16 +166,17 @@ async fn to_container(
     (name, path): (&str, &str),
     args: &CpArgs,
 ) -> Result<(), Failure> {
-    let here = if args.follow_link {
+    let local_path = if args.follow_link {
         std::fs::canonicalize(source)
     } else {
         std::path::absolute(source)
     };
-    let here = here.map_err(|error| wrong(format!("{source}: {error}")))?;
-    let kind = std::fs::symlink_metadata(&here).map_err(|error| wrong(format!("{source}: {error}")))?;
+    let local_path = local_path.map_err(|error| usage_error(format!("{source}: {error}")))?;
+    let kind =
+        std::fs::symlink_metadata(&local_path).map_err(|error| usage_error(format!("{source}: {error}")))?;
     let mut path = path.to_owned();
     let mut stat = client.stat(name, &path).await?;
-    if let Some(link) = stat.as_ref().filter(|stat| stat.mode & SYMLINK != 0) {
+    if let Some(link) = stat.as_ref().filter(|stat| stat.mode & GO_MODE_SYMLINK != 0) {
         path.clone_from(&link.link_target);
         stat = client.stat(name, &path).await?;
     }
@@ -173,32 +184,34 @@ async fn to_container(
         client.inspect(name).await?;
     }
     let (own_name, _) = (split(source).1.to_owned(), ());
-    let (into, inside) = match stat {
-        Some(stat) if stat.mode & DIRECTORY != 0 && contents(source) => (path, ".".to_owned()),
-        Some(stat) if stat.mode & DIRECTORY != 0 => {
-            let real = here.file_name().map(|name| name.to_string_lossy().into_owned());
+    let (into, entry_name) = match stat {
+        Some(stat) if stat.mode & GO_MODE_DIR != 0 && is_contents_path(source) => (path, ".".to_owned()),
+        Some(stat) if stat.mode & GO_MODE_DIR != 0 => {
+            let real = local_path
+                .file_name()
+                .map(|name| name.to_string_lossy().into_owned());
             let real = if args.follow_link { Some(own_name) } else { real };
             (path, real.unwrap_or_else(|| ".".to_owned()))
         }
         Some(_) if kind.is_dir() => {
-            return Err(wrong(format!(
+            return Err(usage_error(format!(
                 "cannot copy a directory onto the file {name}:{path}"
             )));
         }
         None if path.ends_with('/') && !kind.is_dir() => {
-            return Err(wrong(format!("the directory {name}:{path} does not exist")));
+            return Err(usage_error(format!("the directory {name}:{path} does not exist")));
         }
         Some(_) | None => {
-            let (parent, wanted) = split(&path);
+            let (parent, target_name) = split(&path);
             let parent = if path.starts_with('/') || parent != "." {
                 parent
             } else {
                 "/"
             };
-            (parent.to_owned(), wanted.to_owned())
+            (parent.to_owned(), target_name.to_owned())
         }
     };
-    let (reader, packed) = Packing::begin(here, inside)?.parts();
+    let (reader, packed) = Packing::begin(local_path, entry_name)?.parts();
     client.put_archive(name, &into, args.archive, reader).await?;
     packed.await??;
     Ok(())
@@ -213,7 +226,7 @@ async fn to_stdout(mut archive: ArchiveStream) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn diff(global: &Global, args: DiffArgs) -> Outcome {
+pub(crate) async fn diff(global: &GlobalFlags, args: DiffArgs) -> Outcome {
     let changes = client(global)?.changes(&args.container).await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&changes)?)?,
@@ -233,7 +246,7 @@ pub(crate) async fn diff(global: &Global, args: DiffArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn export(global: &Global, args: ExportContainerArgs) -> Outcome {
+pub(crate) async fn export(global: &GlobalFlags, args: ExportContainerArgs) -> Outcome {
     let client = client(global)?;
     let Some(file) = &args.file else {
         to_stdout(client.export(&args.container).await?).await?;
@@ -241,14 +254,14 @@ pub(crate) async fn export(global: &Global, args: ExportContainerArgs) -> Outcom
     };
     let mut archive = client.export(&args.container).await?;
     let mut out =
-        std::fs::File::create(file).map_err(|error| wrong(format!("{}: {error}", file.display())))?;
+        std::fs::File::create(file).map_err(|error| usage_error(format!("{}: {error}", file.display())))?;
     while let Some(bytes) = archive.next().await? {
         out.write_all(&bytes)?;
     }
     Ok(0)
 }
 
-pub(crate) async fn commit(global: &Global, args: CommitArgs) -> Outcome {
+pub(crate) async fn commit(global: &GlobalFlags, args: CommitArgs) -> Outcome {
     let (repository, tag) = match &args.reference {
         None => (None, None),
         Some(reference) => {
@@ -285,26 +298,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_and_names() {
-        for (text, wanted) in [
+    fn parses_copy_paths_and_image_references() {
+        for (text, expected) in [
             ("-", CopySide::Stream),
             ("web:/etc", CopySide::Container("web", "/etc")),
             ("web:x:y", CopySide::Container("web", "x:y")),
-            ("./web:/etc", CopySide::Here("./web:/etc")),
-            ("/a:b", CopySide::Here("/a:b")),
-            ("a/b:c", CopySide::Here("a/b:c")),
-            (":x", CopySide::Here(":x")),
-            ("file", CopySide::Here("file")),
+            ("./web:/etc", CopySide::Local("./web:/etc")),
+            ("/a:b", CopySide::Local("/a:b")),
+            ("a/b:c", CopySide::Local("a/b:c")),
+            (":x", CopySide::Local(":x")),
+            ("file", CopySide::Local("file")),
         ] {
-            assert_eq!(CopySide::read(text), wanted, "{text}");
+            assert_eq!(CopySide::parse(text), expected, "{text}");
         }
-        for (path, wanted) in [
+        for (path, expected) in [
             ("/a/b", ("/a", "b")),
             ("/a", ("/", "a")),
             ("a", (".", "a")),
             ("a/b/", ("a", "b")),
         ] {
-            assert_eq!(split(path), wanted, "{path}");
+            assert_eq!(split(path), expected, "{path}");
         }
         assert_eq!(name_and_tag("r:5000/a"), ("r:5000/a".to_owned(), None));
         assert_eq!(name_and_tag("a:1"), ("a".to_owned(), Some("1".to_owned())));

@@ -5,10 +5,10 @@ use berth_sdk::{EventsOptions, LogsOptions, WaitCondition};
 use berth_wire::docker::{EventMessage, Stream};
 use serde_json::json;
 
-use super::time_args::moment;
-use super::{client, each, filters};
+use super::time_args::to_unix_timestamp;
+use super::{client, filters, for_each_name};
 use crate::args::{
-    EventsArgs, Global, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs,
+    EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs,
 };
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
@@ -16,9 +16,9 @@ use crate::format::Format;
 use crate::terminal::{print, print_line, report, write_frame};
 
 /// A time from the command line as the engine takes it.
-pub(crate) fn time(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
+pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
     let read = |text: &str| {
-        moment(text, clock::now()).ok_or_else(|| {
+        to_unix_timestamp(text, clock::now()).ok_or_else(|| {
             Failure::usage(format!(
                 "{flag} {text:?}: it must be Unix seconds, a date such as 2026-11-25T10:30:00Z, or an age such as 10m"
             ))
@@ -38,7 +38,7 @@ pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
     }
 }
 
-pub(crate) async fn logs(global: &Global, args: LogsArgs) -> Outcome {
+pub(crate) async fn logs(global: &GlobalFlags, args: LogsArgs) -> Outcome {
     let tail = tail(&args.tail)?;
     let options = LogsOptions {
         stdout: true,
@@ -47,13 +47,13 @@ pub(crate) async fn logs(global: &Global, args: LogsArgs) -> Outcome {
         timestamps: args.timestamps,
         details: args.details,
         tail,
-        since: time("--since", args.since.as_deref())?,
-        until: time("--until", args.until.as_deref())?,
+        since: parse_time_flag("--since", args.since.as_deref())?,
+        until: parse_time_flag("--until", args.until.as_deref())?,
     };
     let client = client(global)?;
-    let found = client.inspect(&args.container).await?;
-    let frames = client.logs(&found.id, &options).await?;
-    let mut frames = frames.raw(found.config.tty);
+    let inspected = client.inspect(&args.container).await?;
+    let frames = client.logs(&inspected.id, &options).await?;
+    let mut frames = frames.raw(inspected.config.tty);
     while let Some(frame) = frames.next().await? {
         match global.output {
             Output::Text => write_frame(&frame)?,
@@ -69,11 +69,11 @@ pub(crate) async fn logs(global: &Global, args: LogsArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn events(global: &Global, args: EventsArgs) -> Outcome {
+pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     let options = EventsOptions {
         filters: filters(&args.filter)?,
-        since: time("--since", args.since.as_deref())?,
-        until: time("--until", args.until.as_deref())?,
+        since: parse_time_flag("--since", args.since.as_deref())?,
+        until: parse_time_flag("--until", args.until.as_deref())?,
     };
     let mut events = client(global)?.events_of(&options).await?;
     let format = args.template.as_deref().map(Format::new).transpose()?;
@@ -112,7 +112,7 @@ pub(crate) fn event(event: &EventMessage) -> String {
     )
 }
 
-pub(crate) async fn wait(global: &Global, args: WaitArgs) -> Outcome {
+pub(crate) async fn wait(global: &GlobalFlags, args: WaitArgs) -> Outcome {
     let client = client(global)?;
     let mut code = 0;
     for name in &args.containers {
@@ -121,9 +121,9 @@ pub(crate) async fn wait(global: &Global, args: WaitArgs) -> Outcome {
             pending.code().await
         };
         match waited.await {
-            Ok(ended) => match global.output {
-                Output::Json => print_line(&json!({ "Name": name, "StatusCode": ended }).to_string())?,
-                Output::Text => print_line(&ended.to_string())?,
+            Ok(exit_code) => match global.output {
+                Output::Json => print_line(&json!({ "Name": name, "StatusCode": exit_code }).to_string())?,
+                Output::Text => print_line(&exit_code.to_string())?,
             },
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
@@ -135,13 +135,13 @@ pub(crate) async fn wait(global: &Global, args: WaitArgs) -> Outcome {
     Ok(code)
 }
 
-pub(crate) async fn port(global: &Global, args: PortArgs) -> Outcome {
-    let found = client(global)?.inspect(&args.container).await?;
-    let wanted = args.port.as_ref().map(|port| {
+pub(crate) async fn port(global: &GlobalFlags, args: PortArgs) -> Outcome {
+    let inspected = client(global)?.inspect(&args.container).await?;
+    let requested = args.port.as_ref().map(|port| {
         let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         format!("{port}/{}", protocol.to_ascii_lowercase())
     });
-    let ports = found.network_settings.ports;
+    let ports = inspected.network_settings.ports;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&ports)?)?;
         return Ok(0);
@@ -149,7 +149,7 @@ pub(crate) async fn port(global: &Global, args: PortArgs) -> Outcome {
     let mut any = false;
     for (port, bindings) in ports
         .iter()
-        .filter(|(port, _)| wanted.as_ref().is_none_or(|wanted| wanted == *port))
+        .filter(|(port, _)| requested.as_ref().is_none_or(|requested| requested == *port))
     {
         for binding in bindings.iter().flatten() {
             let host = if binding.host_ip.contains(':') {
@@ -158,22 +158,22 @@ pub(crate) async fn port(global: &Global, args: PortArgs) -> Outcome {
                 format!("{}:{}", binding.host_ip, binding.host_port)
             };
             any = true;
-            match wanted {
+            match requested {
                 Some(_) => print_line(&host)?,
                 None => print_line(&format!("{port} -> {host}"))?,
             }
         }
     }
-    match wanted {
-        Some(wanted) if !any => Err(Failure::usage(format!(
-            "no public port '{wanted}' published for {}",
+    match requested {
+        Some(requested) if !any => Err(Failure::usage(format!(
+            "no public port '{requested}' published for {}",
             args.container
         ))),
         Some(_) | None => Ok(0),
     }
 }
 
-pub(crate) async fn rename(global: &Global, args: RenameArgs) -> Outcome {
+pub(crate) async fn rename(global: &GlobalFlags, args: RenameArgs) -> Outcome {
     client(global)?.rename(&args.container, &args.name).await?;
     if global.output == Output::Json {
         print_line(&json!({ "Name": args.name, "Action": "renamed" }).to_string())?;
@@ -181,17 +181,17 @@ pub(crate) async fn rename(global: &Global, args: RenameArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn update(global: &Global, args: UpdateContainerArgs) -> Outcome {
+pub(crate) async fn update(global: &GlobalFlags, args: UpdateContainerArgs) -> Outcome {
     let request = update_request(&args)?;
     let client = client(global)?;
     let update = async |name: &str| {
-        let answer = client.update(name, &request).await?;
-        for warning in answer.warnings.iter().flatten() {
+        let response = client.update(name, &request).await?;
+        for warning in response.warnings.iter().flatten() {
             report(&format!("warning: {warning}"));
         }
         Ok(())
     };
-    each(global, &args.containers, "updated", update).await
+    for_each_name(global, &args.containers, "updated", update).await
 }
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_on_a_line() {
+    fn formats_an_event_as_one_line() {
         let line = r#"{"status":"start","id":"abc","from":"app","Type":"container","Action":"start","Actor":{"ID":"abc",
             "Attributes":{"name":"web","image":"app"}},"scope":"local","time":1795577128,"timeNano":1795577128000000250}"#;
         let message = serde_json::from_str(line).expect("an event");

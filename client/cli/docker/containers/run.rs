@@ -9,42 +9,42 @@ use serde_json::json;
 
 use super::client;
 use super::session::{Session, SessionEnd, SessionTarget, lacks_terminal};
-use crate::args::{Global, Output, RunArgs};
-use crate::config_file::text_of;
-use crate::docker::registry::pull_for;
+use crate::args::{GlobalFlags, Output, RunArgs};
+use crate::config_file::read_text_file;
+use crate::docker::registry::pull_for_create;
 use crate::docker::run_request::{Environment, Streams, create_request};
-use crate::exit::{self, ENGINE_REFUSES, Failure, Outcome};
-use crate::terminal::{Forwarded, print_line, report};
+use crate::exit::{self, ENGINE_ERROR, Failure, Outcome};
+use crate::terminal::{ForwardedSignals, print_line, report};
 
 /// What docker's client says where -it is used without a terminal.
 const NO_TTY: &str = "the input device is not a TTY";
 
-fn refused(error: impl Into<anyhow::Error>) -> Failure {
-    Failure::new(ENGINE_REFUSES, error)
+fn engine_failure(error: impl Into<anyhow::Error>) -> Failure {
+    Failure::new(ENGINE_ERROR, error)
 }
 
-pub(crate) async fn run(global: &Global, args: RunArgs) -> Outcome {
-    let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default()).map_err(refused)?;
+pub(crate) async fn run(global: &GlobalFlags, args: RunArgs) -> Outcome {
+    let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default()).map_err(engine_failure)?;
     if !args.detach && lacks_terminal(args.tty, args.interactive) {
-        return Err(refused(anyhow::Error::msg(NO_TTY)));
+        return Err(engine_failure(anyhow::Error::msg(NO_TTY)));
     }
-    let (client, created) = make(global, &args).await?;
+    let (client, created) = create_container(global, &args).await?;
     if !args.detach {
         return foreground(&client, &created.id, &args, keys).await;
     }
-    client.start(&created.id).await.map_err(exit::start)?;
-    said(global, &created)
+    client.start(&created.id).await.map_err(exit::start_failure)?;
+    print_created(global, &created)
 }
 
-pub(crate) async fn create(global: &Global, args: RunArgs) -> Outcome {
-    let (_, created) = make(global, &args).await.map_err(|failure| Failure {
+pub(crate) async fn create(global: &GlobalFlags, args: RunArgs) -> Outcome {
+    let (_, created) = create_container(global, &args).await.map_err(|failure| Failure {
         code: exit::FAILED,
         ..failure
     })?;
-    said(global, &created)
+    print_created(global, &created)
 }
 
-fn said(global: &Global, created: &CreateResponse) -> Outcome {
+fn print_created(global: &GlobalFlags, created: &CreateResponse) -> Outcome {
     match global.output {
         Output::Json => print_line(&json!({ "Id": created.id }).to_string())?,
         Output::Text => print_line(&created.id)?,
@@ -52,17 +52,20 @@ fn said(global: &Global, created: &CreateResponse) -> Outcome {
     Ok(0)
 }
 
-async fn make(global: &Global, args: &RunArgs) -> Result<(EngineClient, CreateResponse), Failure> {
-    let around = Environment {
+async fn create_container(
+    global: &GlobalFlags,
+    args: &RunArgs,
+) -> Result<(EngineClient, CreateResponse), Failure> {
+    let local_env = Environment {
         variable: &|name| std::env::var(name).ok(),
-        file: &|path| text_of(path),
+        file: &|path| read_text_file(path),
     };
-    let mut request = create_request(args, &around).map_err(refused)?;
+    let mut request = create_request(args, &local_env).map_err(engine_failure)?;
     if let Some(size) = Size::of_stdout().filter(|_| args.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
     let client = client(global).map_err(|failure| Failure {
-        code: ENGINE_REFUSES,
+        code: ENGINE_ERROR,
         ..failure
     })?;
     // Made first: a file that is there already must not cost a container.
@@ -71,27 +74,27 @@ async fn make(global: &Global, args: &RunArgs) -> Result<(EngineClient, CreateRe
         .as_ref()
         .map(File::create_new)
         .transpose()
-        .map_err(refused)?;
+        .map_err(engine_failure)?;
     if args.more.pull == "always" {
-        pull_for(&client, args.image(), args.more.quiet)
+        pull_for_create(&client, args.image(), args.more.quiet)
             .await
-            .map_err(as_refused)?;
+            .map_err(with_engine_exit_code)?;
     }
     let created = match client.create(args.name.as_deref(), &request).await {
         Err(error) if args.more.pull == "missing" && is_missing_image(&error) => {
-            pull_for(&client, args.image(), args.more.quiet)
+            pull_for_create(&client, args.image(), args.more.quiet)
                 .await
-                .map_err(as_refused)?;
+                .map_err(with_engine_exit_code)?;
             client.create(args.name.as_deref(), &request).await
         }
         created => created,
     };
-    let created = created.map_err(refused)?;
+    let created = created.map_err(engine_failure)?;
     for warning in &created.warnings {
         report(&format!("warning: {warning}"));
     }
     if let Some(mut file) = cidfile {
-        file.write_all(created.id.as_bytes()).map_err(refused)?;
+        file.write_all(created.id.as_bytes()).map_err(engine_failure)?;
     }
     Ok((client, created))
 }
@@ -101,18 +104,18 @@ fn is_missing_image(error: &SdkError) -> bool {
     error.engine_status() == Some(404) && error.to_string().contains("No such image")
 }
 
-fn as_refused(failure: Failure) -> Failure {
+fn with_engine_exit_code(failure: Failure) -> Failure {
     Failure {
-        code: ENGINE_REFUSES,
+        code: ENGINE_ERROR,
         ..failure
     }
 }
 
 /// Attach and wait come before the start, so that neither output nor end can be missed.
 pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
-    let signals = args.more.sig_proxy.then(Forwarded::new);
-    let mut signals = signals.transpose().map_err(refused)?;
-    let attached = Streams::of(args);
+    let signals = args.more.sig_proxy.then(ForwardedSignals::new);
+    let mut signals = signals.transpose().map_err(engine_failure)?;
+    let attached = Streams::from_args(args);
     let streams = AttachStreams {
         stdin: attached.stdin && args.interactive,
         stdout: attached.stdout,
@@ -121,22 +124,22 @@ pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, 
     let attached = client
         .attach(id, streams, args.detach_keys.as_deref())
         .await
-        .map_err(refused)?;
+        .map_err(engine_failure)?;
     let condition = if args.rm {
         WaitCondition::Removed
     } else {
         WaitCondition::NextExit
     };
-    let wait = client.wait(id, condition).await.map_err(refused)?;
-    client.start(id).await.map_err(exit::start)?;
+    let wait = client.wait(id, condition).await.map_err(engine_failure)?;
+    client.start(id).await.map_err(exit::start_failure)?;
     let session = Session {
         client,
-        of: SessionTarget::Container(id),
+        target: SessionTarget::Container(id),
         tty: args.tty,
         stdin: streams.stdin,
         keys,
     };
-    if session.run(attached, signals.as_mut()).await? == SessionEnd::Left {
+    if session.run(attached, signals.as_mut()).await? == SessionEnd::Detached {
         return Ok(0);
     }
     let mut code = std::pin::pin!(wait.code());
@@ -148,7 +151,7 @@ pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, 
             }
         };
         tokio::select! {
-            code = &mut code => return code.map(exit::of_container).map_err(refused),
+            code = &mut code => return code.map(exit::from_container_code).map_err(engine_failure),
             signal = signal => session.forward(signal).await,
         }
     }

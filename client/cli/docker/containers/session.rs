@@ -11,14 +11,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::terminal::{Forwarded, report, write_frame};
+use crate::terminal::{ForwardedSignals, report, write_frame};
 
 /// What is read of standard input at a time.
-const INPUT_PIECE: usize = 32 * 1024;
+const INPUT_CHUNK_BYTES: usize = 32 * 1024;
 
 /// How often the first size of a terminal is told, and the pause after a refusal: the process may not be there yet.
-const SIZE_TRIES: u32 = 10;
-const SIZE_PAUSE: Duration = Duration::from_millis(20);
+const RESIZE_ATTEMPTS: u32 = 10;
+const RESIZE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Whose process it is.
 #[derive(Debug, Clone, Copy)]
@@ -31,15 +31,15 @@ pub(super) enum SessionTarget<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionEnd {
     /// All output was read.
-    Output,
+    OutputClosed,
     /// The person left; the process goes on.
-    Left,
+    Detached,
 }
 
 /// What a session is.
 pub(super) struct Session<'a> {
     pub(super) client: &'a EngineClient,
-    pub(super) of: SessionTarget<'a>,
+    pub(super) target: SessionTarget<'a>,
     pub(super) tty: bool,
     pub(super) stdin: bool,
     pub(super) keys: DetachKeys,
@@ -55,7 +55,7 @@ impl Session<'_> {
     pub(super) async fn run(
         &self,
         attached: Attached,
-        signals: Option<&mut Forwarded>,
+        signals: Option<&mut ForwardedSignals>,
     ) -> io::Result<SessionEnd> {
         let mut attached = attached.raw(self.tty);
         let console = if self.tty && self.stdin && stdin_is_terminal() {
@@ -65,12 +65,12 @@ impl Session<'_> {
         };
         let mut resized = signal(SignalKind::window_change())?;
         let keys = (self.tty && self.stdin).then(|| self.keys.clone());
-        let (leave, left) = oneshot::channel();
-        let input = tokio::spawn(feed(attached.take_input(), self.stdin, keys, leave));
-        self.first_size().await;
-        let mut left = pin!(async {
-            match left.await {
-                Ok(left) => left,
+        let (detach_tx, detached) = oneshot::channel();
+        let input = tokio::spawn(forward_stdin(attached.take_input(), self.stdin, keys, detach_tx));
+        self.initial_resize().await;
+        let mut detached = pin!(async {
+            match detached.await {
+                Ok(detached) => detached,
                 Err(_) => pending().await,
             }
         });
@@ -84,9 +84,9 @@ impl Session<'_> {
                 }
             };
             tokio::select! {
-                copied = &mut output => break copied.map(|()| SessionEnd::Output),
-                left = &mut left => break left.map(|()| SessionEnd::Left),
-                _ = resized.recv(), if self.tty => drop(self.size().await),
+                copied = &mut output => break copied.map(|()| SessionEnd::OutputClosed),
+                detached = &mut detached => break detached.map(|()| SessionEnd::Detached),
+                _ = resized.recv(), if self.tty => drop(self.resize().await),
                 signal = signal => self.forward(signal).await,
             }
         };
@@ -97,7 +97,7 @@ impl Session<'_> {
 
     /// A signal goes to the container; those for further processes are this process's own.
     pub(super) async fn forward(&self, signal: &str) {
-        let SessionTarget::Container(id) = self.of else {
+        let SessionTarget::Container(id) = self.target else {
             return;
         };
         if let Err(error) = self.client.kill(id, Some(signal)).await {
@@ -105,22 +105,22 @@ impl Session<'_> {
         }
     }
 
-    async fn size(&self) -> Result<(), SdkError> {
+    async fn resize(&self) -> Result<(), SdkError> {
         let Some(size) = Size::of_stdout().filter(|_| self.tty) else {
             return Ok(());
         };
-        match self.of {
+        match self.target {
             SessionTarget::Container(id) => self.client.resize(id, size).await,
             SessionTarget::Exec(id) => self.client.resize_exec(id, size).await,
         }
     }
 
-    async fn first_size(&self) {
-        for _ in 0..SIZE_TRIES {
-            if self.size().await.is_ok() {
+    async fn initial_resize(&self) {
+        for _ in 0..RESIZE_ATTEMPTS {
+            if self.resize().await.is_ok() {
                 return;
             }
-            tokio::time::sleep(SIZE_PAUSE).await;
+            tokio::time::sleep(RESIZE_RETRY_DELAY).await;
         }
     }
 }
@@ -134,11 +134,11 @@ async fn copy_output(attached: &mut Attached) -> io::Result<()> {
 
 /// Sends standard input; its end is that of the process's. Without it the input ends at once. `leave` ends the session: by keys, or
 /// because there is more input that cannot be read.
-async fn feed(
+async fn forward_stdin(
     input: Option<AttachedInput>,
     interactive: bool,
     keys: Option<DetachKeys>,
-    leave: oneshot::Sender<io::Result<()>>,
+    detach_tx: oneshot::Sender<io::Result<()>>,
 ) {
     let Some(mut input) = input else { return };
     let copied = if interactive {
@@ -148,7 +148,7 @@ async fn feed(
     };
     if !matches!(copied, Ok(false)) {
         // Nobody listens any more when all has ended.
-        let _ = leave.send(copied.map(drop));
+        let _ = detach_tx.send(copied.map(drop));
         return;
     }
     drop(input.shutdown().await);
@@ -157,25 +157,25 @@ async fn feed(
 /// True when the keys were typed that leave.
 async fn copy_input(input: &mut AttachedInput, mut keys: Option<DetachKeys>) -> io::Result<bool> {
     let mut stdin = tokio::io::stdin();
-    let mut piece = vec![0; INPUT_PIECE];
+    let mut chunk = vec![0; INPUT_CHUNK_BYTES];
     let mut typed = Vec::new();
     loop {
-        let count = stdin.read(&mut piece).await?;
+        let count = stdin.read(&mut chunk).await?;
         if count == 0 {
             return Ok(false);
         }
         typed.clear();
-        let left = match &mut keys {
-            Some(keys) => keys.take(&piece[..count], &mut typed),
+        let detached = match &mut keys {
+            Some(keys) => keys.take(&chunk[..count], &mut typed),
             None => {
-                typed.extend_from_slice(&piece[..count]);
+                typed.extend_from_slice(&chunk[..count]);
                 false
             }
         };
         if input.write_all(&typed).await.is_err() || input.flush().await.is_err() {
             return Ok(false);
         }
-        if left {
+        if detached {
             return Ok(true);
         }
     }

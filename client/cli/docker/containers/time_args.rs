@@ -4,7 +4,7 @@ use berth_engine::clock::{NANOS_PER_SECOND, parse_since};
 
 /// Turns Unix seconds, a date (RFC 3339, or the beginning of one, in UTC unless it says otherwise) or an age (`1h30m`) into
 /// Unix seconds. `now` is in nanoseconds. `None` for any other text.
-pub(crate) fn moment(text: &str, now: i64) -> Option<String> {
+pub(crate) fn to_unix_timestamp(text: &str, now: i64) -> Option<String> {
     let nanos = parse_since(text, now).filter(|nanos| *nanos >= 0)?;
     let (seconds, fraction) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
     Some(if fraction == 0 {
@@ -16,11 +16,11 @@ pub(crate) fn moment(text: &str, now: i64) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::moment;
+    use super::to_unix_timestamp;
 
     #[test]
-    fn times_in_all_forms() {
-        for (text, wanted) in [
+    fn parses_all_time_formats() {
+        for (text, expected) in [
             ("0", Some("0")),
             ("1700000000", Some("1700000000")),
             ("1700000000.25", Some("1700000000.250000000")),
@@ -45,8 +45,8 @@ mod tests {
             ("99999999999999999999h", None),
         ] {
             assert_eq!(
-                moment(text, 1_000_000 * 1_000_000_000).as_deref(),
-                wanted,
+                to_unix_timestamp(text, 1_000_000 * 1_000_000_000).as_deref(),
+                expected,
                 "{text}"
             );
         }

@@ -3,10 +3,10 @@
 use berth_wire::docker::{BindOptions, Mount, TmpfsOptions, VolumeDriver, VolumeOptions};
 use berth_wire::size;
 
-use super::{FlagError, refuse};
+use super::{FlagError, flag_error};
 
 pub(super) fn parse_all(texts: &[String]) -> Result<Vec<Mount>, FlagError> {
-    let one = |text: &String| parse(text).map_err(|reason| refuse("--mount", text, reason));
+    let one = |text: &String| parse(text).map_err(|reason| flag_error("--mount", text, reason));
     texts.iter().map(one).collect()
 }
 
@@ -118,23 +118,23 @@ fn boolean(value: Option<&str>) -> Option<bool> {
 /// Parts between commas; one in double quotes may have commas, and double quotes written twice.
 fn fields(text: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
-    let mut letters = text.chars().peekable();
+    let mut chars = text.chars().peekable();
     loop {
         let mut field = String::new();
-        if letters.next_if_eq(&'"').is_some() {
+        if chars.next_if_eq(&'"').is_some() {
             loop {
-                match letters.next() {
+                match chars.next() {
                     None => return Err("a double quote is not closed".to_owned()),
-                    Some('"') if letters.next_if_eq(&'"').is_none() => break,
-                    Some(letter) => field.push(letter),
+                    Some('"') if chars.next_if_eq(&'"').is_none() => break,
+                    Some(character) => field.push(character),
                 }
             }
         }
-        while let Some(letter) = letters.next_if(|letter| *letter != ',') {
-            field.push(letter);
+        while let Some(character) = chars.next_if(|character| *character != ',') {
+            field.push(character);
         }
         all.push(field);
-        if letters.next().is_none() {
+        if chars.next().is_none() {
             return Ok(all);
         }
     }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts() {
+    fn parses_mount_flags() {
         let check = |text: &str| match parse(text) {
             Ok(mount) => format!(
                 "{} {:?} {} {}",
@@ -153,7 +153,7 @@ mod tests {
             ),
             Err(error) => error,
         };
-        for (text, wanted) in [
+        for (text, expected) in [
             ("target=/a", "volume \"\" /a false"),
             ("type=bind,src=/x,dst=/a,ro", "bind \"/x\" /a true"),
             ("Type=TMPFS,destination=/a,readonly=0", "tmpfs \"\" /a false"),
@@ -173,7 +173,7 @@ mod tests {
             ),
             ("target=/a,\"source=b", "a double quote is not closed"),
         ] {
-            assert_eq!(check(text), wanted, "{text}");
+            assert_eq!(check(text), expected, "{text}");
         }
         let full = parse(
             "type=volume,source=v,target=/d,volume-nocopy,volume-label=a=b,volume-driver=local,volume-opt=o=x,volume-subpath=s",

@@ -9,9 +9,9 @@ use super::*;
 use crate::args::{Cli, Command};
 
 /// The request of a command line, as JSON without everything that is empty; or the error.
-fn check(words: &str) -> String {
-    let words = words.split_whitespace().map(str::to_owned);
-    let line = ["berth", "run"].map(str::to_owned).into_iter().chain(words);
+fn check(flags: &str) -> String {
+    let flags = flags.split_whitespace().map(str::to_owned);
+    let line = ["berth", "run"].map(str::to_owned).into_iter().chain(flags);
     let cli = match Cli::try_parse_from(line) {
         Ok(cli) => cli,
         Err(error) => return error.to_string().lines().next().unwrap_or_default().to_owned(),
@@ -19,7 +19,7 @@ fn check(words: &str) -> String {
     let Command::Run(args) = cli.command else {
         panic!("not run")
     };
-    let around = Environment {
+    let local_env = Environment {
         variable: &|name| (name == "HOME").then(|| "/here".to_owned()),
         file: &|path| match path {
             path if path == Path::new("vars") => Ok("# remark\n\nA=1\n  B=x y\nHOME\nNONE\n".to_owned()),
@@ -29,7 +29,7 @@ fn check(words: &str) -> String {
             _ => Err(io::Error::from(io::ErrorKind::NotFound)),
         },
     };
-    match create_request(&args, &around) {
+    match create_request(&args, &local_env) {
         Ok(request) => shrink(serde_json::to_value(request).expect("json")).to_string(),
         Err(error) => error.to_string(),
     }
@@ -57,9 +57,9 @@ fn shrink(value: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn words_and_requests() {
+fn flags_map_to_request_fields() {
     let both = r#""AttachStderr":true,"AttachStdout":true"#;
-    for (words, wanted) in [
+    for (flags, expected) in [
         ("app echo hi", format!(r#"{{{both},"Cmd":["echo","hi"],"Image":"app"}}"#)),
         ("-d app", r#"{"Image":"app"}"#.to_owned()),
         (
@@ -97,14 +97,14 @@ fn words_and_requests() {
             r#"{"HostConfig":{"Binds":["/a:/b:ro"],"RestartPolicy":{"MaximumRetryCount":3,"Name":"on-failure"},"Sysctls":{"a.b":"1"},"Tmpfs":{"/t":"size=1m"}},"Image":"app"}"#.to_owned(),
         ),
     ] {
-        let seen = check(words);
-        assert_eq!(seen, wanted, "{words}");
+        let actual = check(flags);
+        assert_eq!(actual, expected, "{flags}");
     }
 }
 
 #[test]
-fn what_cannot_be_sent_is_named() {
-    for (words, wanted) in [
+fn errors_name_the_invalid_flag() {
+    for (flags, expected) in [
         (
             "-p 0:80 app",
             r#"--publish "0:80": a port is a number from 1 to 65535"#,
@@ -153,30 +153,30 @@ fn what_cannot_be_sent_is_named() {
         ("--sysctl a app", r#"--sysctl "a": it must be NAME=VALUE"#),
         ("--gpus all app", "error: unexpected argument '--gpus' found"),
     ] {
-        assert_eq!(check(words), wanted, "{words}");
+        assert_eq!(check(flags), expected, "{flags}");
     }
 }
 
 #[test]
-fn ranges_of_ports_are_spelled_out() {
-    let seen = check("-d -p [::1]:8000-8001:80-81/udp app");
+fn port_ranges_are_expanded() {
+    let actual = check("-d -p [::1]:8000-8001:80-81/udp app");
     assert!(
-        seen.contains(r#""80/udp":[{"HostIp":"::1","HostPort":"8000"}]"#),
-        "{seen}"
+        actual.contains(r#""80/udp":[{"HostIp":"::1","HostPort":"8000"}]"#),
+        "{actual}"
     );
     assert!(
-        seen.contains(r#""81/udp":[{"HostIp":"::1","HostPort":"8001"}]"#),
-        "{seen}"
+        actual.contains(r#""81/udp":[{"HostIp":"::1","HostPort":"8001"}]"#),
+        "{actual}"
     );
 }
 
 #[test]
-fn what_is_asked_of_a_network_stands_with_it() {
-    let words = "--network net --network-alias www --ip 10.1.2.3 --ip6 fd00::3 --mac-address 02:00:00:00:00:01 --link db:data app";
-    let request: serde_json::Value = serde_json::from_str(&check(words)).expect("a request");
+fn network_flags_go_into_endpoint_settings() {
+    let flags = "--network net --network-alias www --ip 10.1.2.3 --ip6 fd00::3 --mac-address 02:00:00:00:00:01 --link db:data app";
+    let request: serde_json::Value = serde_json::from_str(&check(flags)).expect("a request");
     assert_eq!(request["HostConfig"]["Links"], serde_json::json!(["db:data"]));
     assert_eq!(request["HostConfig"]["NetworkMode"], "net");
-    let line = ["berth", "run"].into_iter().chain(words.split(' '));
+    let line = ["berth", "run"].into_iter().chain(flags.split(' '));
     let Command::Run(args) = Cli::try_parse_from(line).expect("a command line").command else {
         panic!("not run")
     };

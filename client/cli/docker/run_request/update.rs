@@ -3,7 +3,7 @@
 use berth_wire::docker::{HostConfig, RestartPolicy};
 use berth_wire::size;
 
-use super::{FlagError, refuse, restart_policy};
+use super::{FlagError, flag_error, restart_policy};
 use crate::args::UpdateContainerArgs;
 
 /// The request that these words ask for.
@@ -14,11 +14,11 @@ pub(crate) fn update_request(args: &UpdateContainerArgs) -> Result<HostConfig, F
     let size = |flag, text: &Option<String>| match text.as_deref() {
         None => Ok(0),
         Some("-1") if flag == "--memory-swap" => Ok(-1),
-        Some(text) => size::bytes(text).map_err(|reason| refuse(flag, text, reason)),
+        Some(text) => size::bytes(text).map_err(|reason| flag_error(flag, text, reason)),
     };
     let nano_cpus = match args.cpus.as_deref() {
         None => 0,
-        Some(text) => size::nano_cpus(text).map_err(|reason| refuse("--cpus", text, reason))?,
+        Some(text) => size::nano_cpus(text).map_err(|reason| flag_error("--cpus", text, reason))?,
     };
     let restart_policy = match args.restart.as_deref() {
         None => RestartPolicy::default(),

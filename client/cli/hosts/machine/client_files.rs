@@ -26,7 +26,7 @@ const VARIABLES: [&str; 4] = [
 ];
 
 /// The folder has the host's id in its name: another machine may get the same name later.
-pub(super) fn folder(machine: &Machine) -> anyhow::Result<PathBuf> {
+pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
     let home = std::env::home_dir().context("this user has no home for certificates")?;
     let id: String = machine
         .host
@@ -41,7 +41,7 @@ pub(super) fn folder(machine: &Machine) -> anyhow::Result<PathBuf> {
 
 /// Gets a new certificate from the machine.
 pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
-    let printed = Shell::of(machine)?.service(&["credentials"])?;
+    let printed = Shell::for_machine(machine)?.service(&["credentials"])?;
     let parts = printed
         .split_terminator("=====\n")
         .filter_map(|part| Some(&part[part.find("-----BEGIN")?..]));
@@ -52,50 +52,50 @@ pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
         machine.name
     );
     remove(machine)?;
-    let folder = folder(machine)?;
+    let directory = cert_dir(machine)?;
     let write = || {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&folder)?;
+            .create(&directory)?;
         FILES.iter().zip(&parts).try_for_each(|(name, text)| {
             File::options()
                 .write(true)
                 .create_new(true)
                 .mode(0o600)
-                .open(folder.join(name))?
+                .open(directory.join(name))?
                 .write_all(text.as_bytes())
         })
     };
-    write().with_context(|| format!("cannot write to {}", folder.display()))?;
-    Ok(folder)
+    write().with_context(|| format!("cannot write to {}", directory.display()))?;
+    Ok(directory)
 }
 
 pub(super) fn remove(machine: &Machine) -> anyhow::Result<()> {
-    let folder = folder(machine)?;
-    match fs::remove_dir_all(&folder) {
+    let directory = cert_dir(machine)?;
+    match fs::remove_dir_all(&directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", folder.display()))
+            Err(error).with_context(|| format!("cannot remove {}", directory.display()))
         }
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-fn present(machine: &Machine) -> anyhow::Result<String> {
-    let folder = folder(machine)?;
-    let folder = if folder.join(FILES[2]).exists() {
-        folder
+fn ensure_certificates(machine: &Machine) -> anyhow::Result<String> {
+    let directory = cert_dir(machine)?;
+    let directory = if directory.join(FILES[2]).exists() {
+        directory
     } else {
         fetch(machine)?
     };
-    Ok(folder.to_string_lossy().into_owned())
+    Ok(directory.to_string_lossy().into_owned())
 }
 
 pub(super) fn config(machine: &Machine) -> anyhow::Result<()> {
-    let folder = present(machine)?;
+    let directory = ensure_certificates(machine)?;
     let files = ["tlscacert", "tlscert", "tlskey"].iter().zip(FILES);
     let files: String = files
-        .map(|(flag, file)| format!("--{flag}=\"{folder}/{file}\"\n"))
+        .map(|(flag, file)| format!("--{flag}=\"{directory}/{file}\"\n"))
         .collect();
     Ok(print(&format!("--tlsverify\n{files}-H={}\n", url(machine)))?)
 }
@@ -112,16 +112,26 @@ pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<
         return Ok(print(&script(shell, [None; 4], "-u"))?);
     };
     let machine = machines.find(name)?;
-    let (url, folder) = (url(machine), present(machine)?);
-    Ok(print(&script(shell, ["1", &url, &folder, name].map(Some), name))?)
+    let (url, directory) = (url(machine), ensure_certificates(machine)?);
+    Ok(print(&script(
+        shell,
+        ["1", &url, &directory, name].map(Some),
+        name,
+    ))?)
 }
 
 /// Lines that set the variables, or unset those without a value.
-fn script(shell: UserShell, values: [Option<&str>; 4], words: &str) -> String {
-    let escaped = |value: &str, signs: &str| -> String {
+fn script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
+    let escaped = |value: &str, special_chars: &str| -> String {
         value
             .chars()
-            .flat_map(|letter| signs.contains(letter).then_some('\\').into_iter().chain([letter]))
+            .flat_map(|character| {
+                special_chars
+                    .contains(character)
+                    .then_some('\\')
+                    .into_iter()
+                    .chain([character])
+            })
             .collect()
     };
     let line = |(name, value): (&&str, Option<&str>)| match (shell, value) {
@@ -136,10 +146,10 @@ fn script(shell: UserShell, values: [Option<&str>; 4], words: &str) -> String {
     lines
         + &match shell {
             UserShell::Bash => {
-                format!("# Run this command to configure your shell:\n# eval $(berth machine env {words})\n")
+                format!("# Run this command to configure your shell:\n# eval $(berth machine env {args})\n")
             }
             UserShell::Fish => {
-                format!("# Run this command to configure your shell:\n# eval (berth machine env {words})\n")
+                format!("# Run this command to configure your shell:\n# eval (berth machine env {args})\n")
             }
             // Its interactive shell knows no comments.
             UserShell::Tcsh => String::new(),
@@ -151,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_values_as_text() {
+    fn env_script_escapes_shell_metacharacters() {
         let odd = "/home/a \"b\" $HOME `id` \\";
         let lines = script(UserShell::Bash, ["1", "tcp://a:1", odd, "m"].map(Some), "m");
         let mut shell = std::process::Command::new("sh");

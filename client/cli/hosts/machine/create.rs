@@ -13,12 +13,12 @@ use crate::args::{DriverName, MachineCreateArgs};
 use crate::terminal::note;
 
 /// The oldest Linux with all system calls that the engine needs.
-const OLDEST_KERNEL: (u32, u32) = (5, 12);
+const MIN_KERNEL_VERSION: (u32, u32) = (5, 12);
 
 /// The longest name: that of a host.
-const LONGEST_NAME: usize = 59;
+const MAX_NAME_LEN: usize = 59;
 
-const UNIT: &str = "[Unit]
+const SYSTEMD_UNIT: &str = "[Unit]
 Description=Berth: key-value store and container engine
 Wants=network-online.target
 After=network-online.target firewalld.service
@@ -36,13 +36,13 @@ WantedBy=multi-user.target
 impl Machines {
     pub(super) async fn create(&self, args: &MachineCreateArgs) -> anyhow::Result<()> {
         let name = &args.name;
-        let is_name = name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        let is_name = name.starts_with(|character: char| character.is_ascii_alphanumeric())
             && name
                 .chars()
-                .all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter));
+                .all(|character| character.is_ascii_alphanumeric() || "-.".contains(character));
         ensure!(
-            is_name && name.len() <= LONGEST_NAME,
-            "{name:?} is no name of a host: it has up to {LONGEST_NAME} letters, digits, dots and dashes"
+            is_name && name.len() <= MAX_NAME_LEN,
+            "{name:?} is no name of a host: it has up to {MAX_NAME_LEN} letters, digits, dots and dashes"
         );
         ensure!(self.find(name).is_err(), "machine {name:?} already exists");
         let mut machine = match args.driver {
@@ -55,15 +55,15 @@ impl Machines {
             .map(str::to_owned)
             .into();
         machine.names.extend(args.tls_san.iter().cloned());
-        let made = self.provision(&mut machine, args).await;
-        if made.is_err() && args.driver != DriverName::Generic {
+        let provisioned = self.provision(&mut machine, args).await;
+        if provisioned.is_err() && args.driver != DriverName::Generic {
             // The first failure is the one to tell.
             drop(local::destroy(&machine));
             if !machine.host.is_empty() {
                 drop(self.engine.remove_host(&machine.host, true).await);
             }
         }
-        made?;
+        provisioned?;
         note(&format!(
             "{name} is a host of the cluster. To connect docker to it alone, run: eval $(berth machine env {name})"
         ));
@@ -76,11 +76,11 @@ impl Machines {
         match args.driver {
             DriverName::Generic => {}
             DriverName::Local => local::power_on(machine)?,
-            DriverName::Qemu => qemu::make(machine, args).and_then(|()| qemu::boot(machine))?,
+            DriverName::Qemu => qemu::create(machine, args).and_then(|()| qemu::boot(machine))?,
         }
-        let shell = Shell::of(machine)?;
-        let has_systemd = check(&shell)?;
-        let mut host = own_host(&shell);
+        let shell = Shell::for_machine(machine)?;
+        let has_systemd = check_compatible(&shell)?;
+        let mut host = remote_host_id(&shell);
         match (&host, hosts.iter().find(|row| row.host.name == machine.name)) {
             (Some(host), Some(named)) if *host == named.host.id => {}
             (Some(_), _) => bail!(
@@ -95,7 +95,7 @@ impl Machines {
         }
         note(&format!("copying berth to {}", machine.address));
         shell.install()?;
-        shell.service_with(&["configure", UNIT], &settings)?;
+        shell.service_with_secret(&["configure", SYSTEMD_UNIT], &settings)?;
         shell.service(&["name", &machine.name])?;
         shell.service(&["certify", &machine.names.join(",")])?;
         shell.service(&["restart"])?;
@@ -110,7 +110,7 @@ impl Machines {
                 .advertise_addr
                 .iter()
                 .flat_map(|address| ["--advertise-addr", address]);
-            shell.service_with(
+            shell.service_with_secret(
                 &["berth", "join", "-"]
                     .into_iter()
                     .chain(advertised)
@@ -118,7 +118,7 @@ impl Machines {
                 &token,
             )?;
             shell.service(&["listed"])?;
-            host = own_host(&shell);
+            host = remote_host_id(&shell);
         }
         let host = host.context("the machine has joined, and does not list itself")?;
         machine.host = host;
@@ -129,7 +129,7 @@ impl Machines {
 }
 
 /// The id that a machine has as a host; none if it belongs to no cluster, or has no berth.
-fn own_host(shell: &Shell<'_>) -> Option<String> {
+fn remote_host_id(shell: &Shell<'_>) -> Option<String> {
     let rows: Vec<HostRow> =
         serde_json::from_str(&shell.service(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
     rows.into_iter().find(|row| row.is_own).map(|row| row.host.id)
@@ -139,10 +139,10 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     let file = |flag: &str, file: &Option<PathBuf>| match file {
         None => Ok(String::new()),
         Some(file) => {
-            let found = file
+            let canonical = file
                 .canonicalize()
                 .with_context(|| format!("{flag} {}", file.display()))?;
-            anyhow::Ok(found.to_string_lossy().into_owned())
+            anyhow::Ok(canonical.to_string_lossy().into_owned())
         }
     };
     let access = SshAccess {
@@ -156,14 +156,14 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
         config: file("--generic-ssh-config", &args.generic_ssh_config)?,
     };
     // The address may be a name that only ssh's settings know.
-    let asked = ssh(&access, &["-G"])
+    let output = ssh(&access, &["-G"])
         .stdin(Stdio::null())
         .output()
         .context("cannot run ssh: is it installed?")?;
-    let settings = String::from_utf8_lossy(&asked.stdout);
+    let settings = String::from_utf8_lossy(&output.stdout);
     let address = settings.lines().find_map(|line| line.strip_prefix("hostname "));
     let address =
-        address.with_context(|| format!("ssh: {}", String::from_utf8_lossy(&asked.stderr).trim()))?;
+        address.with_context(|| format!("ssh: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     Ok(Machine {
         name: args.name.clone(),
         host: String::new(),
@@ -176,7 +176,7 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
 }
 
 /// Refuses a machine on which this program cannot run; returns whether it has systemd.
-pub(super) fn check(shell: &Shell<'_>) -> anyhow::Result<bool> {
+pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     let name = &shell.machine.name;
     let described = shell.service(&["describe"])?;
     // A login may print a greeting first.
@@ -192,12 +192,12 @@ pub(super) fn check(shell: &Shell<'_>) -> anyhow::Result<bool> {
          the line that berth up prints"
     );
     let mut numbers = release
-        .split(|letter: char| !letter.is_ascii_digit())
+        .split(|character: char| !character.is_ascii_digit())
         .map(|number| number.parse().unwrap_or(0));
     let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    let (major, minor) = OLDEST_KERNEL;
+    let (major, minor) = MIN_KERNEL_VERSION;
     ensure!(
-        version >= OLDEST_KERNEL,
+        version >= MIN_KERNEL_VERSION,
         "{name} has Linux {release}, and berth needs {major}.{minor}: upgrade its kernel"
     );
     ensure!(
@@ -225,12 +225,12 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
         };
         table.insert(name.to_owned(), all);
     };
-    let everywhere = if machine.address.contains(':') {
+    let wildcard = if machine.address.contains(':') {
         "[::]"
     } else {
         "0.0.0.0"
     };
-    add("listen", &format!("tcp://{everywhere}:{}", machine.engine_port));
+    add("listen", &format!("tcp://{wildcard}:{}", machine.engine_port));
     add("tlsverify", "true");
     for (name, file) in [
         ("tlscacert", "ca"),
@@ -263,8 +263,8 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
 }
 
 /// Gives a machine a new authority and certificate, and this user a new one too.
-pub(super) fn certify_anew(machine: &Machine) -> anyhow::Result<()> {
-    let shell = Shell::of(machine)?;
+pub(super) fn regenerate_certs(machine: &Machine) -> anyhow::Result<()> {
+    let shell = Shell::for_machine(machine)?;
     shell.service(&["certify", &machine.names.join(",")])?;
     shell.service(&["restart"])?;
     client_files::fetch(machine).map(drop)

@@ -17,15 +17,15 @@ const LOCAL: &str = concat!(include_str!("bridge.sh"), include_str!("local.sh"))
 const QEMU: &str = concat!(include_str!("bridge.sh"), include_str!("qemu.sh"));
 
 /// The addresses of local machines but for their last part; that of the bridge ends in 1. `bridge.sh` has the same.
-const NET: &str = "198.19.255";
+const SUBNET_PREFIX: &str = "198.19.255";
 
-pub(super) fn folder(machine: &Machine) -> &str {
-    machine.driver.home().map_or("", |(_, folder)| folder)
+pub(super) fn directory(machine: &Machine) -> &str {
+    machine.driver.home().map_or("", |(_, directory)| directory)
 }
 
 /// Does an action of the driver's script, which is the first of the words.
-pub(super) fn script(machine: &Machine, words: &[&str]) -> anyhow::Result<String> {
-    let (script, needs) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
+pub(super) fn script(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
+    let (script, requirements) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         (
             QEMU,
             "A virtual machine needs root, and the packages qemu-system-x86, qemu-utils, iproute2 and openssh-client",
@@ -36,19 +36,19 @@ pub(super) fn script(machine: &Machine, words: &[&str]) -> anyhow::Result<String
             "A local machine needs root, and the packages iproute2 and util-linux",
         )
     };
-    let (action, rest) = words.split_first().context("no action")?;
+    let (action, rest) = args.split_first().context("no action")?;
     let number = machine.address.rsplit('.').next().unwrap_or_default();
     let mut command = Command::new("sh");
     command
-        .args(["-c", script, "berth-machine", action, folder(machine), number])
+        .args(["-c", script, "berth-machine", action, directory(machine), number])
         .args(rest)
         .stdin(Stdio::null());
-    let done = command.output().context("cannot run sh")?;
-    if !done.status.success() {
-        let said = String::from_utf8_lossy(&done.stderr);
-        bail!("{}: {}\n{needs}", machine.name, said.trim());
+    let output = command.output().context("cannot run sh")?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("{}: {}\n{requirements}", machine.name, stderr.trim());
     }
-    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// The record of a new one, in a new folder below `parent`.
@@ -57,31 +57,31 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
         machine
             .driver
             .home()
-            .is_some_and(|(owner, _)| owner == machines.own)
+            .is_some_and(|(owner, _)| owner == machines.own_host_id)
     };
     let here: Vec<&Machine> = machines.all.iter().filter(is_here).collect();
     let hosts = machines.engine.hosts().await?;
-    if let Some(far) = hosts
+    if let Some(remote) = hosts
         .iter()
         .find(|row| !row.is_own && here.iter().all(|machine| machine.host != row.host.id))
     {
         bail!(
             "{} could not reach a local or virtual machine: those are for a cluster on one host",
-            far.host.name
+            remote.host.name
         );
     }
-    let mut free = (2..=254).map(|number| format!("{NET}.{number}"));
+    let mut free = (2..=254).map(|number| format!("{SUBNET_PREFIX}.{number}"));
     let address = free.find(|address| here.iter().all(|machine| machine.address != *address));
     let address = address.context("a host has 253 local and virtual machines at most")?;
-    let folder = std::path::absolute(parent.join(name))?;
-    let text = folder
+    let directory = std::path::absolute(parent.join(name))?;
+    let text = directory
         .to_str()
-        .with_context(|| format!("{} is no UTF-8", folder.display()))?
+        .with_context(|| format!("{} is no UTF-8", directory.display()))?
         .to_owned();
     let mut builder = fs::DirBuilder::new();
     // Removing the machine deletes its folder, so that it takes none that is there.
-    let made = fs::create_dir_all(parent).and_then(|()| builder.mode(0o700).create(&folder));
-    made.with_context(|| format!("cannot make {text}"))?;
+    let created = fs::create_dir_all(parent).and_then(|()| builder.mode(0o700).create(&directory));
+    created.with_context(|| format!("cannot make {text}"))?;
     Ok(Machine {
         name: name.to_owned(),
         host: String::new(),
@@ -90,7 +90,7 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
         names: Vec::new(),
         settings: format!("{text}/etc"),
         driver: MachineDriver::Local {
-            owner: machines.own.clone(),
+            owner: machines.own_host_id.clone(),
             folder: text,
         },
     })
@@ -98,19 +98,19 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
 
 /// Settings that keep it apart from this host, with which it shares its files and its cgroups.
 pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
-    let folder = folder(machine);
+    let directory = directory(machine);
     // The folder tells machines of the same name apart that two clusters have on one host.
-    let sum = folder
+    let sum = directory
         .bytes()
         .fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     [
-        ("data-dir", format!("{folder}/data")),
+        ("data-dir", format!("{directory}/data")),
         ("cgroup-parent", format!("berth-{}-{sum:08x}", machine.name)),
     ]
 }
 
 /// The number of its first process; none if it is stopped.
-pub(super) fn first_process(machine: &Machine) -> Option<String> {
+pub(super) fn main_pid(machine: &Machine) -> Option<String> {
     script(machine, &["pid"]).ok()
 }
 
@@ -126,7 +126,7 @@ pub(super) fn power_off(machine: &Machine) -> anyhow::Result<()> {
 pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
     let [(_, data), (_, cgroup)] = settings(machine);
     let engine = format!("{data}/engine");
-    if let Ok(shell) = Shell::of(machine)
+    if let Ok(shell) = Shell::for_machine(machine)
         && Path::new(&engine).exists()
     {
         shell.service(&["clear", "--data-dir", &engine, "--cgroup-parent", &cgroup])?;
@@ -136,8 +136,8 @@ pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
 
 /// Deletes it with all its data.
 pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
-    let folder = folder(machine);
-    if !Path::new(folder).exists() {
+    let directory = directory(machine);
+    if !Path::new(directory).exists() {
         return Ok(());
     }
     // One that was killed has left cgroups, which only its engine knows.
@@ -147,6 +147,6 @@ pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
         Ok(())
     };
     power_off(machine)?;
-    fs::remove_dir_all(folder).with_context(|| format!("cannot remove {folder}"))?;
+    fs::remove_dir_all(directory).with_context(|| format!("cannot remove {directory}"))?;
     cleared
 }

@@ -13,18 +13,18 @@ use crate::args::MachineCreateArgs;
 use crate::terminal::note;
 
 /// Longest wait for a machine to start or to shut down. An emulated one takes minutes.
-const LONGEST_CHANGE: Duration = Duration::from_secs(900);
+const BOOT_OR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
 /// Pause between two looks at it.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
     let image = args
         .qemu_image
         .as_ref()
         .context("the driver qemu needs --qemu-image")?;
-    let found = image.canonicalize();
-    let found = found.with_context(|| format!("--qemu-image {}", image.display()))?;
-    Ok(found.to_string_lossy().into_owned())
+    let canonical = image.canonicalize();
+    let canonical = canonical.with_context(|| format!("--qemu-image {}", image.display()))?;
+    Ok(canonical.to_string_lossy().into_owned())
 }
 
 /// The record of a new one, with an empty folder.
@@ -35,18 +35,18 @@ pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyho
     );
     image(args)?;
     let mut machine = local::plan(machines, &args.name, &args.local_dir).await?;
-    let folder = local::folder(&machine).to_owned();
+    let directory = local::directory(&machine).to_owned();
     machine.settings = "/etc/berth".to_owned();
     machine.driver = MachineDriver::Qemu {
-        owner: machines.own.clone(),
+        owner: machines.own_host_id.clone(),
         ssh: SshAccess {
             destination: machine.address.clone(),
             user: "root".to_owned(),
             port: None,
-            key: format!("{folder}/key"),
-            config: format!("{folder}/ssh-config"),
+            key: format!("{directory}/key"),
+            config: format!("{directory}/ssh-config"),
         },
-        folder,
+        folder: directory,
         memory: args.qemu_memory,
         cpus: args.qemu_cpu_count,
         is_emulated: args.qemu_no_kvm,
@@ -55,7 +55,7 @@ pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyho
 }
 
 /// Makes its disk and its keys.
-pub(super) fn make(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
+pub(super) fn create(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
     let size = args.qemu_disk_size.to_string();
     local::script(machine, &["make", &machine.name, &image(args)?, &size]).map(drop)
 }
@@ -66,7 +66,7 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
         memory,
         cpus,
         is_emulated,
-        folder,
+        folder: directory,
         ..
     } = &machine.driver
     else {
@@ -74,49 +74,49 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
     };
     // QEMU takes the first accelerator that works.
     let kvm = if *is_emulated { "" } else { "-accel kvm" };
-    let words = format!("up {kvm} -accel tcg -cpu max -m {memory} -smp {cpus}");
-    local::script(machine, &words.split_whitespace().collect::<Vec<_>>())?;
+    let args = format!("up {kvm} -accel tcg -cpu max -m {memory} -smp {cpus}");
+    local::script(machine, &args.split_whitespace().collect::<Vec<_>>())?;
     note(&format!("waiting for {} to boot", machine.name));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         ensure!(
-            local::first_process(machine).is_some(),
+            local::main_pid(machine).is_some(),
             "QEMU has ended: {}",
-            last_lines(folder, "boot")
+            last_lines(directory, "boot")
         );
-        match Shell::of(machine)?.service(&["booted"]) {
+        match Shell::for_machine(machine)?.service(&["booted"]) {
             Ok(_) => return Ok(()),
-            Err(error) if begun.elapsed() > LONGEST_CHANGE => bail!(
+            Err(error) if started_at.elapsed() > BOOT_OR_SHUTDOWN_TIMEOUT => bail!(
                 "{}\nThe image has to boot by BIOS and to have cloud-init and sshd. Its console ends with:\n{}",
                 error.to_string().lines().next().unwrap_or_default(),
-                last_lines(folder, "console")
+                last_lines(directory, "console")
             ),
-            Err(_) => std::thread::sleep(LOOK),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-fn last_lines(folder: &str, log: &str) -> String {
-    let bytes = std::fs::read(Path::new(folder).join("log").join(log)).unwrap_or_default();
-    let text =
-        String::from_utf8_lossy(&bytes).replace(|letter: char| letter.is_control() && letter != '\n', "");
+fn last_lines(directory: &str, log: &str) -> String {
+    let bytes = std::fs::read(Path::new(directory).join("log").join(log)).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes)
+        .replace(|character: char| character.is_control() && character != '\n', "");
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(5)..].join("\n")
 }
 
 /// Has its system shut down.
 pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
-    if local::first_process(machine).is_some() {
-        Shell::of(machine)?.go_down("poweroff")?;
+    if local::main_pid(machine).is_some() {
+        Shell::for_machine(machine)?.run_power_action("poweroff")?;
     }
-    let begun = Instant::now();
-    while local::first_process(machine).is_some() {
+    let started_at = Instant::now();
+    while local::main_pid(machine).is_some() {
         ensure!(
-            begun.elapsed() < LONGEST_CHANGE,
+            started_at.elapsed() < BOOT_OR_SHUTDOWN_TIMEOUT,
             "{0} does not shut down: berth machine kill {0}",
             machine.name
         );
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     local::power_off(machine)
 }

@@ -13,10 +13,10 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{Machines, local};
 use crate::args::MachineScpArgs;
 
-const SERVICE: &str = include_str!("service.sh");
+const SERVICE_SCRIPT: &str = include_str!("service.sh");
 
 /// A script's output follows this line; a login shell may print a greeting before it.
-const OUTPUT_BEGINS: &str = "berth-output\n";
+const OUTPUT_MARKER: &str = "berth-output\n";
 
 /// Runs a script as root, with sudo if need be, and asks nothing.
 const AS_ROOT: &str =
@@ -35,11 +35,11 @@ const SSH_FAILED: i32 = 255;
 #[derive(Debug)]
 pub(super) struct Shell<'a> {
     pub(super) machine: &'a Machine,
-    way: Way<'a>,
+    transport: ShellTransport<'a>,
 }
 
 #[derive(Debug)]
-enum Way<'a> {
+enum ShellTransport<'a> {
     Ssh(&'a SshAccess),
     /// The number of the machine's first process.
     Namespaces(String),
@@ -47,7 +47,7 @@ enum Way<'a> {
 
 /// The options that ssh and scp share.
 fn options(access: &SshAccess) -> Vec<String> {
-    let mut words: Vec<String> = SSH_OPTIONS
+    let mut argv: Vec<String> = SSH_OPTIONS
         .iter()
         .flat_map(|option| ["-o", option])
         .map(str::to_owned)
@@ -55,17 +55,17 @@ fn options(access: &SshAccess) -> Vec<String> {
     // The record is the cluster's, and the files are those of whoever made it: elsewhere ssh takes its usual ones.
     for (flag, file) in [("-F", &access.config), ("-i", &access.key)] {
         if std::path::Path::new(file).exists() {
-            words.extend([flag.to_owned(), file.clone()]);
+            argv.extend([flag.to_owned(), file.clone()]);
         }
     }
-    if asks_about_new_keys(access, &words) {
-        words.extend(["-o", "StrictHostKeyChecking=accept-new"].map(str::to_owned));
+    if prompts_for_unknown_host_keys(access, &argv) {
+        argv.extend(["-o", "StrictHostKeyChecking=accept-new"].map(str::to_owned));
     }
-    words
+    argv
 }
 
 /// Whether the user's settings leave ssh at its default, which would ask a question. Any other choice of theirs stands.
-fn asks_about_new_keys(access: &SshAccess, options: &[String]) -> bool {
+fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool {
     let settings = ssh_with(access, options, &["-G"]).stdin(Stdio::null()).output();
     settings.is_ok_and(|settings| {
         String::from_utf8_lossy(&settings.stdout)
@@ -93,17 +93,17 @@ fn ssh_with(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
 }
 
 impl<'a> Shell<'a> {
-    pub(super) fn of(machine: &'a Machine) -> anyhow::Result<Self> {
+    pub(super) fn for_machine(machine: &'a Machine) -> anyhow::Result<Self> {
         let running = || {
-            local::first_process(machine)
+            local::main_pid(machine)
                 .with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))
         };
-        let way = match &machine.driver {
-            MachineDriver::Generic { ssh } => Way::Ssh(ssh),
-            MachineDriver::Local { .. } => Way::Namespaces(running()?),
-            MachineDriver::Qemu { ssh, .. } => running().map(|_| Way::Ssh(ssh))?,
+        let transport = match &machine.driver {
+            MachineDriver::Generic { ssh } => ShellTransport::Ssh(ssh),
+            MachineDriver::Local { .. } => ShellTransport::Namespaces(running()?),
+            MachineDriver::Qemu { ssh, .. } => running().map(|_| ShellTransport::Ssh(ssh))?,
         };
-        Ok(Self { machine, way })
+        Ok(Self { machine, transport })
     }
 
     fn enter(pid: &str) -> Command {
@@ -120,33 +120,41 @@ impl<'a> Shell<'a> {
     }
 
     /// A shell for a person, or a command line for it.
-    pub(super) fn login(&self, words: &[String]) -> Command {
-        let mut command = match &self.way {
-            Way::Ssh(access) => ssh(access, &[]),
-            Way::Namespaces(pid) => {
+    pub(super) fn login(&self, argv: &[String]) -> Command {
+        let mut command = match &self.transport {
+            ShellTransport::Ssh(access) => ssh(access, &[]),
+            ShellTransport::Namespaces(pid) => {
                 let mut command = Self::enter(pid);
-                command.arg("sh").args((!words.is_empty()).then_some("-c"));
+                command.arg("sh").args((!argv.is_empty()).then_some("-c"));
                 command
             }
         };
-        command.args((!words.is_empty()).then(|| words.join(" ")));
+        command.args((!argv.is_empty()).then(|| argv.join(" ")));
         command
     }
 
-    fn script(&self, words: &[&str], input: Stdio) -> anyhow::Result<Output> {
+    fn script(&self, argv: &[&str], input: Stdio) -> anyhow::Result<Output> {
         let settings = self.machine.settings.as_str();
         let all = [
-            &["sh", "-c", AS_ROOT, "sh", SERVICE, "berth-machine", settings],
-            words,
+            &[
+                "sh",
+                "-c",
+                AS_ROOT,
+                "sh",
+                SERVICE_SCRIPT,
+                "berth-machine",
+                settings,
+            ],
+            argv,
         ]
         .concat();
-        let mut command = match &self.way {
-            Way::Ssh(access) => {
+        let mut command = match &self.transport {
+            ShellTransport::Ssh(access) => {
                 let mut command = ssh(access, &["-T", "-o", "BatchMode=yes"]);
                 command.arg(for_any_shell(&shlex::try_join(all)?));
                 command
             }
-            Way::Namespaces(pid) => {
+            ShellTransport::Namespaces(pid) => {
                 let mut command = Self::enter(pid);
                 command.args(all);
                 command
@@ -160,23 +168,23 @@ impl<'a> Shell<'a> {
     }
 
     /// Does one action of `service.sh`; returns what it prints.
-    pub(super) fn service(&self, words: &[&str]) -> anyhow::Result<String> {
-        self.printed(&self.script(words, Stdio::null())?)
+    pub(super) fn service(&self, argv: &[&str]) -> anyhow::Result<String> {
+        self.checked_stdout(&self.script(argv, Stdio::null())?)
     }
 
     /// The same with a secret on standard input. Every user of either machine can read arguments.
-    pub(super) fn service_with(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
+    pub(super) fn service_with_secret(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
         let mut input = File::from(memfd_create("berth-input", MemfdFlags::CLOEXEC)?);
         input.write_all(secret.as_bytes())?;
         input.rewind()?;
-        self.printed(&self.script(arguments, input.into())?)
+        self.checked_stdout(&self.script(arguments, input.into())?)
     }
 
     /// Copies this program to the machine.
     pub(super) fn install(&self) -> anyhow::Result<()> {
         let program = File::open("/proc/self/exe").context("cannot read berth's own executable")?;
-        let done = self.script(&["install"], program.into())?;
-        self.printed(&done).map(drop).map_err(|error| {
+        let output = self.script(&["install"], program.into())?;
+        self.checked_stdout(&output).map(drop).map_err(|error| {
             if format!("{error}").contains("GLIBC") {
                 anyhow!("{error}\nThis berth needs a newer C library than the machine has: use the one that cargo xtask package builds, which needs glibc 2.28")
             } else {
@@ -186,37 +194,37 @@ impl<'a> Shell<'a> {
     }
 
     /// Does an action that may end the connection: `reboot` or `poweroff`.
-    pub(super) fn go_down(&self, action: &str) -> anyhow::Result<()> {
+    pub(super) fn run_power_action(&self, action: &str) -> anyhow::Result<()> {
         // Else a machine that cannot be reached would pass for one that has gone down before it could answer.
         self.service(&["describe"])?;
-        let done = self.script(&[action], Stdio::null())?;
-        if done.status.code() == Some(SSH_FAILED) {
+        let output = self.script(&[action], Stdio::null())?;
+        if output.status.code() == Some(SSH_FAILED) {
             Ok(())
         } else {
-            self.printed(&done).map(drop)
+            self.checked_stdout(&output).map(drop)
         }
     }
 
-    fn printed(&self, done: &Output) -> anyhow::Result<String> {
-        if done.status.success() {
-            return Ok(without_greeting(&String::from_utf8_lossy(&done.stdout)).to_owned());
+    fn checked_stdout(&self, output: &Output) -> anyhow::Result<String> {
+        if output.status.success() {
+            return Ok(strip_banner(&String::from_utf8_lossy(&output.stdout)).to_owned());
         }
-        let said = String::from_utf8_lossy(&done.stderr);
-        let lines = said
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let lines = stderr
             .lines()
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with("Warning: Permanently added"));
-        let said = lines.collect::<Vec<_>>().join("\n");
-        let said = if said.is_empty() {
-            done.status.to_string()
+        let stderr = lines.collect::<Vec<_>>().join("\n");
+        let stderr = if stderr.is_empty() {
+            output.status.to_string()
         } else {
-            said
+            stderr
         };
-        let step = next_step(&said, done.status.code() == Some(SSH_FAILED));
+        let hint = troubleshooting_hint(&stderr, output.status.code() == Some(SSH_FAILED));
         bail!(
-            "{}: {said}{}",
+            "{}: {stderr}{}",
             self.machine.name,
-            step.map(|step| format!("\n{step}")).unwrap_or_default()
+            hint.map(|hint| format!("\n{hint}")).unwrap_or_default()
         )
     }
 }
@@ -226,24 +234,24 @@ fn for_any_shell(line: &str) -> String {
     format!(r#"sh -c 'eval "$(echo {} | base64 -d)"'"#, STANDARD.encode(line))
 }
 
-fn without_greeting(output: &str) -> &str {
+fn strip_banner(output: &str) -> &str {
     output
-        .split_once(OUTPUT_BEGINS)
+        .split_once(OUTPUT_MARKER)
         .map_or(output, |(_, output)| output)
 }
 
 /// What helps against a failure that ssh or sudo has told of.
-fn next_step(said: &str, is_of_ssh: bool) -> Option<&'static str> {
-    if !is_of_ssh {
-        return said.contains("sudo:").then_some(
+fn troubleshooting_hint(stderr: &str, is_ssh_error: bool) -> Option<&'static str> {
+    if !is_ssh_error {
+        return stderr.contains("sudo:").then_some(
             "Log in as root (--generic-ssh-user root), or let the user run sudo without a password (NOPASSWD in /etc/sudoers)",
         );
     }
-    Some(if said.contains("Permission denied") {
+    Some(if stderr.contains("Permission denied") {
         "Name a key that the machine accepts with --generic-ssh-key, or add it to your agent (ssh-add); ssh-copy-id installs one"
-    } else if said.contains("host key is known") {
+    } else if stderr.contains("host key is known") {
         "Your settings of ssh accept no unknown host key: check the machine's, and add it to known_hosts"
-    } else if said.contains("Host key verification failed") {
+    } else if stderr.contains("Host key verification failed") {
         "If the machine was installed anew, remove its old key with ssh-keygen -R"
     } else {
         "Check the address and --generic-ssh-port, that sshd runs there, and that no firewall closes its port"
@@ -264,9 +272,9 @@ pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<
             continue;
         };
         let (user, name) = name.split_once('@').unwrap_or(("", name));
-        match Shell::of(machines.reach(name)?)?.way {
-            Way::Namespaces(pid) => files.push(format!("/proc/{pid}/root/{path}")),
-            Way::Ssh(access) => {
+        match Shell::for_machine(machines.find_manageable(name)?)?.transport {
+            ShellTransport::Namespaces(pid) => files.push(format!("/proc/{pid}/root/{path}")),
+            ShellTransport::Ssh(access) => {
                 command.args(options(access));
                 files.push(scp_uri(access, user, path));
             }
@@ -302,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greeting_of_a_login_shell_is_no_output_of_a_script() -> anyhow::Result<()> {
+    fn login_banner_is_stripped_from_script_output() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",
             for_any_shell(&shlex::try_join([
@@ -314,7 +322,7 @@ mod tests {
             ])?)
         );
         let output = Command::new("sh").args(["-c", &line]).output()?;
-        assert_eq!(without_greeting(str::from_utf8(&output.stdout)?), "result\n");
+        assert_eq!(strip_banner(str::from_utf8(&output.stdout)?), "result\n");
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use berth_wire::cluster::{HostRow, Machine, MachineDriver};
 use serde_json::{Value, json};
 
 use super::{Machines, client_files, local};
-use crate::args::{Global, MachineLsArgs, Output};
+use crate::args::{GlobalFlags, MachineLsArgs, Output};
 use crate::exit::Failure;
 use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
@@ -32,7 +32,7 @@ pub(super) fn url(machine: &Machine) -> String {
     }
 }
 
-fn plain(failure: Failure) -> anyhow::Error {
+fn into_error(failure: Failure) -> anyhow::Error {
     failure.error.unwrap_or_else(|| anyhow!("the reader has gone"))
 }
 
@@ -46,7 +46,10 @@ impl Machines {
     pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {
         let is_local = machine.driver.home().is_some();
         match hosts.iter().find(|row| row.host.id == machine.host) {
-            _ if is_local && self.reach(&machine.name).is_ok() && local::first_process(machine).is_none() => {
+            _ if is_local
+                && self.find_manageable(&machine.name).is_ok()
+                && local::main_pid(machine).is_none() =>
+            {
                 "Stopped"
             }
             Some(row) if row.silent.is_some() => "Timeout",
@@ -55,13 +58,13 @@ impl Machines {
         }
     }
 
-    pub(super) async fn list(&self, global: &Global, args: &MachineLsArgs) -> anyhow::Result<u8> {
+    pub(super) async fn list(&self, global: &GlobalFlags, args: &MachineLsArgs) -> anyhow::Result<u8> {
         let hosts = self.engine.hosts().await?;
         let mut rows = Vec::new();
         for machine in &self.all {
             let host = hosts.iter().find(|row| row.host.id == machine.host);
             let state = self.state(machine, &hosts);
-            if !is_wanted(machine, state, host, &args.filter)? {
+            if !matches_filters(machine, state, host, &args.filter)? {
                 continue;
             }
             let values = [
@@ -80,14 +83,20 @@ impl Machines {
                 }
                 .to_owned(),
             ];
-            rows.push(TITLES.iter().map(|(word, _)| *word).zip(values).collect::<Row>());
+            rows.push(
+                TITLES
+                    .iter()
+                    .map(|(field, _)| *field)
+                    .zip(values)
+                    .collect::<Row>(),
+            );
         }
         if global.output == Output::Json {
             let rows = rows.into_iter().map(|row| row.into_iter().collect::<Value>());
             print_line(&rows.collect::<Value>().to_string())?;
             return Ok(0);
         }
-        let columns = TITLES.map(|(word, _)| format!("{{{{.{word}}}}}")).join("\t");
+        let columns = TITLES.map(|(field, _)| format!("{{{{.{field}}}}}")).join("\t");
         let format = match &args.format {
             _ if args.quiet => "{{.Name}}".to_owned(),
             Some(format) => format.clone(),
@@ -95,13 +104,13 @@ impl Machines {
         };
         Format::new(&format)
             .and_then(|format| format.print(&TITLES, rows))
-            .map_err(plain)?;
+            .map_err(into_error)?;
         Ok(0)
     }
 }
 
 /// Of the filters of one kind any may fit, and each kind has to.
-fn is_wanted(
+fn matches_filters(
     machine: &Machine,
     state: &str,
     host: Option<&HostRow>,
@@ -109,27 +118,27 @@ fn is_wanted(
 ) -> anyhow::Result<bool> {
     let mut kinds = std::collections::BTreeMap::<&str, bool>::new();
     for filter in filters {
-        let (kind, wanted) = filter.split_once('=').unwrap_or((filter, ""));
-        let fits = match kind {
-            "driver" => machine.driver.name() == wanted,
-            "state" => state.eq_ignore_ascii_case(wanted),
-            "name" => machine.name.contains(wanted),
+        let (kind, expected) = filter.split_once('=').unwrap_or((filter, ""));
+        let is_match = match kind {
+            "driver" => machine.driver.name() == expected,
+            "state" => state.eq_ignore_ascii_case(expected),
+            "name" => machine.name.contains(expected),
             "label" => {
                 let mut labels = host
                     .into_iter()
                     .flat_map(|row| row.host.labels.iter().chain(&row.settings.labels));
-                labels.any(|(name, value)| format!("{name}={value}") == wanted)
+                labels.any(|(name, value)| format!("{name}={value}") == expected)
             }
             _ => bail!("--filter {filter:?}: the filters are driver, state, name and label"),
         };
-        *kinds.entry(kind).or_default() |= fits;
+        *kinds.entry(kind).or_default() |= is_match;
     }
-    Ok(kinds.into_values().all(|fits| fits))
+    Ok(kinds.into_values().all(|is_match| is_match))
 }
 
 pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result<()> {
-    let folder = client_files::folder(machine)?;
-    let file = |name: &str| folder.join(name).to_string_lossy().into_owned();
+    let directory = client_files::cert_dir(machine)?;
+    let file = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let mut driver = json!({ "IPAddress": machine.address, "MachineName": machine.name, "EnginePort": machine.engine_port });
     if let MachineDriver::Generic { ssh } | MachineDriver::Qemu { ssh, .. } = &machine.driver {
         (driver["SSHUser"], driver["SSHKeyPath"]) = (json!(ssh.user), json!(ssh.key));
@@ -138,8 +147,8 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
     if let MachineDriver::Qemu { memory, cpus, .. } = &machine.driver {
         (driver["Memory"], driver["CPU"]) = (json!(memory), json!(cpus));
     }
-    if let Some((_, folder)) = machine.driver.home() {
-        driver["StorePath"] = json!(folder);
+    if let Some((_, directory)) = machine.driver.home() {
+        driver["StorePath"] = json!(directory);
     }
     let document = json!({
         "ConfigVersion": 3, "Name": machine.name, "DriverName": machine.driver.name(), "Driver": driver, "HostID": machine.host,
@@ -150,7 +159,7 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
         Some(format) => print(
             &Format::new(format)
                 .and_then(|format| format.document(&document))
-                .map_err(plain)?,
+                .map_err(into_error)?,
         )?,
         None => print_line(&serde_json::to_string_pretty(&document)?)?,
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::args::duration;
+use crate::args::parse_duration;
 
 /// What a flag holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FlagKind {
     Bool,
     Text,
     Number,
@@ -17,13 +17,13 @@ pub(super) enum Kind {
 }
 
 /// What is between the texts of a list: no word has it.
-const BETWEEN: char = '\0';
+const LIST_SEPARATOR: char = '\0';
 
 /// A flag of a command: its names, long one first, and what the help says.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Flag {
     pub(super) names: &'static [&'static str],
-    pub(super) kind: Kind,
+    pub(super) kind: FlagKind,
     pub(super) help: &'static str,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Flag {
 pub(super) struct FlagValues(BTreeMap<&'static str, String>);
 
 impl FlagValues {
-    pub(super) fn is(&self, name: &str) -> bool {
+    pub(super) fn is_set(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|value| value == "true")
     }
 
@@ -43,51 +43,54 @@ impl FlagValues {
 
     /// All texts of a list, empty ones too.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
-        let texts = self.0.get(name).map(|texts| texts.split(BETWEEN));
+        let texts = self.0.get(name).map(|texts| texts.split(LIST_SEPARATOR));
         texts.into_iter().flatten().map(str::to_owned).collect()
     }
 
     pub(super) fn number(&self, name: &str) -> i64 {
-        self.0.get(name).and_then(|value| whole(value).ok()).unwrap_or(0)
+        self.0
+            .get(name)
+            .and_then(|value| parse_go_int(value).ok())
+            .unwrap_or(0)
     }
 
     /// A number above zero.
-    pub(super) fn count(&self, name: &str) -> Option<u64> {
+    pub(super) fn positive_number(&self, name: &str) -> Option<u64> {
         u64::try_from(self.number(name)).ok().filter(|count| *count > 0)
     }
 
     pub(super) fn time(&self, name: &str) -> Option<Duration> {
-        duration(self.0.get(name)?).ok()
+        parse_duration(self.0.get(name)?).ok()
     }
 }
 
 /// Moves the flags of a command, with their values, in front of its other words. What follows `--` stays.
-pub(super) fn reorder(flags: &[Flag], words: &[String]) -> Vec<String> {
+pub(super) fn reorder(flags: &[Flag], args: &[String]) -> Vec<String> {
     let (mut front, mut rest) = (Vec::new(), Vec::new());
     // Whether a flag was seen that could not be told from one that takes a value.
     let mut value_next = false;
-    for (at, word) in words.iter().enumerate() {
-        let known = is_flag(flags, word);
+    for (at, arg) in args.iter().enumerate() {
+        let known = is_flag(flags, arg);
         if value_next && !known {
             value_next = false;
-            front.push(word.clone());
-        } else if word == "--" {
-            rest.insert(0, word.clone());
-            rest.extend_from_slice(&words[at + 1..]);
+            front.push(arg.clone());
+        } else if arg == "--" {
+            rest.insert(0, arg.clone());
+            rest.extend_from_slice(&args[at + 1..]);
             break;
         } else if known {
-            front.push(word.clone());
-            value_next = !word.contains('=');
+            front.push(arg.clone());
+            value_next = !arg.contains('=');
         } else {
-            rest.push(word.clone());
+            rest.push(arg.clone());
         }
     }
     front.append(&mut rest);
     front
 }
 
-fn is_flag(flags: &[Flag], word: &str) -> bool {
-    let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
+fn is_flag(flags: &[Flag], arg: &str) -> bool {
+    let name = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
     let name = name.map(|name| name.split('=').next().unwrap_or_default());
     name.is_some_and(|name| find(flags, name).is_some())
 }
@@ -97,11 +100,11 @@ fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
 }
 
 /// Reads flags up to the first word that is none; returns them and the other words.
-pub(super) fn parse(flags: &[Flag], words: &[String]) -> Result<(FlagValues, Vec<String>), String> {
-    let mut given = FlagValues::default();
+pub(super) fn parse(flags: &[Flag], args: &[String]) -> Result<(FlagValues, Vec<String>), String> {
+    let mut values = FlagValues::default();
     let mut at = 0;
-    while let Some(word) = words.get(at) {
-        let Some(name) = word.strip_prefix('-').filter(|name| !name.is_empty()) else {
+    while let Some(arg) = args.get(at) {
+        let Some(name) = arg.strip_prefix('-').filter(|name| !name.is_empty()) else {
             break;
         };
         at += 1;
@@ -110,7 +113,7 @@ pub(super) fn parse(flags: &[Flag], words: &[String]) -> Result<(FlagValues, Vec
             break;
         }
         if name.starts_with(['-', '=']) {
-            return Err(format!("bad flag syntax: {word}"));
+            return Err(format!("bad flag syntax: {arg}"));
         }
         let (name, value) = match name.split_once('=') {
             Some((name, value)) => (name, Some(value)),
@@ -119,46 +122,50 @@ pub(super) fn parse(flags: &[Flag], words: &[String]) -> Result<(FlagValues, Vec
         let flag = find(flags, name).ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
         let value = match (value, flag.kind) {
             (Some(value), _) => value.to_owned(),
-            (None, Kind::Bool) => "true".to_owned(),
-            (None, Kind::Text | Kind::Number | Kind::Time | Kind::List) => {
-                let value = words.get(at);
+            (None, FlagKind::Bool) => "true".to_owned(),
+            (None, FlagKind::Text | FlagKind::Number | FlagKind::Time | FlagKind::List) => {
+                let value = args.get(at);
                 at += 1;
                 value
                     .ok_or_else(|| format!("flag needs an argument: -{name}"))?
                     .clone()
             }
         };
-        let mut value = checked(flag.kind, name, &value)?;
-        if let Some(before) = given.0.get(flag.names[0]).filter(|_| flag.kind == Kind::List) {
-            value = format!("{before}{BETWEEN}{value}");
+        let mut value = validate_value(flag.kind, name, &value)?;
+        if let Some(before) = values
+            .0
+            .get(flag.names[0])
+            .filter(|_| flag.kind == FlagKind::List)
+        {
+            value = format!("{before}{LIST_SEPARATOR}{value}");
         }
-        given.0.insert(flag.names[0], value);
+        values.0.insert(flag.names[0], value);
     }
-    Ok((given, words.get(at..).unwrap_or_default().to_vec()))
+    Ok((values, args.get(at..).unwrap_or_default().to_vec()))
 }
 
-fn checked(kind: Kind, name: &str, value: &str) -> Result<String, String> {
+fn validate_value(kind: FlagKind, name: &str, value: &str) -> Result<String, String> {
     match kind {
-        Kind::Text | Kind::List => Ok(value.to_owned()),
-        Kind::Bool => match value {
+        FlagKind::Text | FlagKind::List => Ok(value.to_owned()),
+        FlagKind::Bool => match value {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok("true".to_owned()),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok("false".to_owned()),
             _ => Err(format!(
                 "invalid boolean value {value:?} for -{name}: parse error"
             )),
         },
-        Kind::Number => whole(value)
+        FlagKind::Number => parse_go_int(value)
             .map(|_| value.to_owned())
-            .map_err(|why| format!("invalid value {value:?} for flag -{name}: {why}")),
-        Kind::Time => duration(value)
+            .map_err(|reason| format!("invalid value {value:?} for flag -{name}: {reason}")),
+        FlagKind::Time => parse_duration(value)
             .map(|_| value.to_owned())
             .map_err(|_| format!("invalid value {value:?} for flag -{name}: parse error")),
     }
 }
 
 /// A whole number as Go reads it: decimal, or with 0x, 0o, 0b or a leading 0.
-fn whole(text: &str) -> Result<i64, &'static str> {
-    const WRONG: &str = "parse error";
+fn parse_go_int(text: &str) -> Result<i64, &'static str> {
+    const PARSE_ERROR: &str = "parse error";
     let (negative, digits) = match text.strip_prefix(['-', '+']) {
         Some(digits) => (text.starts_with('-'), digits),
         None => (false, text),
@@ -172,7 +179,7 @@ fn whole(text: &str) -> Result<i64, &'static str> {
         _ => (10, lower.as_str()),
     };
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(radix)) {
-        return Err(WRONG);
+        return Err(PARSE_ERROR);
     }
     let signed = if negative {
         format!("-{digits}")
@@ -189,38 +196,38 @@ mod tests {
     const FLAGS: &[Flag] = &[
         Flag {
             names: &["in-order"],
-            kind: Kind::Bool,
+            kind: FlagKind::Bool,
             help: "",
         },
         Flag {
             names: &["recursive", "r"],
-            kind: Kind::Bool,
+            kind: FlagKind::Bool,
             help: "",
         },
         Flag {
             names: &["ttl"],
-            kind: Kind::Number,
+            kind: FlagKind::Number,
             help: "",
         },
         Flag {
             names: &["with"],
-            kind: Kind::Text,
+            kind: FlagKind::Text,
             help: "",
         },
         Flag {
             names: &["timeout"],
-            kind: Kind::Time,
+            kind: FlagKind::Time,
             help: "",
         },
     ];
 
-    fn words(line: &str) -> Vec<String> {
+    fn split_args(line: &str) -> Vec<String> {
         line.split_whitespace().map(str::to_owned).collect()
     }
 
     #[test]
     fn flags_move_to_the_front() {
-        for (line, wanted) in [
+        for (line, expected) in [
             ("/a 2 --ttl 100", "--ttl 100 /a 2"),
             ("/a --ttl=100 2", "--ttl=100 /a 2"),
             // What follows a switch is taken for its value: the words change places, as they do in etcdctl.
@@ -231,17 +238,17 @@ mod tests {
             ("/a - --ttl 5", "--ttl 5 /a -"),
             ("-r / -- env", "-r / -- env"),
         ] {
-            assert_eq!(reorder(FLAGS, &words(line)).join(" "), wanted, "{line}");
+            assert_eq!(reorder(FLAGS, &split_args(line)).join(" "), expected, "{line}");
         }
     }
 
     #[test]
-    fn flags_are_read() {
-        let check = |line: &str| match parse(FLAGS, &words(line)) {
-            Ok((given, rest)) => format!("{:?} {}", given.0, rest.join(" ")),
-            Err(why) => why,
+    fn parses_flags() {
+        let check = |line: &str| match parse(FLAGS, &split_args(line)) {
+            Ok((values, rest)) => format!("{:?} {}", values.0, rest.join(" ")),
+            Err(reason) => reason,
         };
-        for (line, wanted) in [
+        for (line, expected) in [
             ("--ttl 5 /a b", r#"{"ttl": "5"} /a b"#),
             ("-ttl=0x10 -r /a", r#"{"recursive": "true", "ttl": "0x10"} /a"#),
             ("-- -r", "{} -r"),
@@ -262,13 +269,13 @@ mod tests {
                 r#"invalid value "1x" for flag -timeout: parse error"#,
             ),
         ] {
-            assert_eq!(check(line), wanted, "{line}");
+            assert_eq!(check(line), expected, "{line}");
         }
     }
 
     #[test]
-    fn numbers() {
-        for (text, wanted) in [
+    fn parses_go_integers() {
+        for (text, expected) in [
             ("0", Ok(0)),
             ("-1", Ok(-1)),
             ("+7", Ok(7)),
@@ -279,7 +286,7 @@ mod tests {
             ("--1", Err("parse error")),
             ("0x", Err("parse error")),
         ] {
-            assert_eq!(whole(text), wanted, "{text}");
+            assert_eq!(parse_go_int(text), expected, "{text}");
         }
     }
 }

@@ -1,24 +1,28 @@
 //! The commands of etcdctl on users and roles: which words there are, and the complaints about them.
 
-use super::flags::{Flag, FlagValues, Kind, parse, reorder};
-use super::table::word_help;
-use super::{Invocation, no_such};
+use super::commands::command_help;
+use super::flags::{Flag, FlagKind, FlagValues, parse, reorder};
+use super::{Invocation, unknown_command};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
 use crate::keys::kv::{Session, users};
 use crate::terminal::print;
 
-const fn flag(names: &'static [&'static str], kind: Kind, help: &'static str) -> Flag {
+const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str) -> Flag {
     Flag { names, kind, help }
 }
 
-const ROLES: &[Flag] = &[flag(&["roles"], Kind::List, "a role")];
+const USER_GRANT_FLAGS: &[Flag] = &[flag(&["roles"], FlagKind::List, "a role")];
 
-const PATH: &[Flag] = &[
-    flag(&["path"], Kind::Text, "a key, or a beginning of keys with a star"),
-    flag(&["read"], Kind::Bool, "read and watch"),
-    flag(&["write"], Kind::Bool, "write and remove"),
-    flag(&["readwrite", "rw"], Kind::Bool, "both"),
+const ROLE_GRANT_FLAGS: &[Flag] = &[
+    flag(
+        &["path"],
+        FlagKind::Text,
+        "a key, or a beginning of keys with a star",
+    ),
+    flag(&["read"], FlagKind::Bool, "read and watch"),
+    flag(&["write"], FlagKind::Bool, "write and remove"),
+    flag(&["readwrite", "rw"], FlagKind::Bool, "both"),
 ];
 
 /// What a command line asks for.
@@ -29,109 +33,115 @@ enum ParsedCommand {
 }
 
 /// Carries out `user`, `role` or `auth`.
-pub(super) async fn carry_out(invocation: Invocation, mut session: Session, sync: bool) -> Outcome {
+pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: bool) -> Outcome {
     let Some((name, rest)) = invocation.args.split_first() else {
-        print(&word_help(invocation.word))?;
+        print(&command_help(invocation.spec))?;
         return Ok(0);
     };
-    let flags = match (invocation.word.name, name.as_str()) {
-        ("user", "grant" | "revoke") => ROLES,
-        ("role", "grant" | "revoke") => PATH,
+    let flags = match (invocation.spec.name, name.as_str()) {
+        ("user", "grant" | "revoke") => USER_GRANT_FLAGS,
+        ("role", "grant" | "revoke") => ROLE_GRANT_FLAGS,
         _ => &[],
     };
-    let (given, words) = match parse(flags, &reorder(flags, rest)) {
+    let (values, args) = match parse(flags, &reorder(flags, rest)) {
         Ok(parsed) => parsed,
-        Err(why) => {
+        Err(reason) => {
             print(&format!(
-                "Incorrect Usage: {why}\n\n{}",
-                word_help(invocation.word)
+                "Incorrect Usage: {reason}\n\n{}",
+                command_help(invocation.spec)
             ))?;
-            return Err(Failure::usage(why));
+            return Err(Failure::usage(reason));
         }
     };
-    let asked = match invocation.word.name {
-        "user" => ParsedCommand::User(user(name, &given, &words)?),
-        "role" => ParsedCommand::Role(role(name, &given, &words)?),
-        _ => ParsedCommand::Auth(auth(name, &words)?),
+    let parsed_command = match invocation.spec.name {
+        "user" => ParsedCommand::User(user(name, &values, &args)?),
+        "role" => ParsedCommand::Role(role(name, &values, &args)?),
+        _ => ParsedCommand::Auth(parse_auth_command(name, &args)?),
     };
     if sync {
         session.sync().await?;
     }
     // Its client says so, and so does each of its APIs for these.
-    session.announce();
-    session.announce();
-    match asked {
+    session.log_endpoints();
+    session.log_endpoints();
+    match parsed_command {
         ParsedCommand::User(command) => users::user(&session, command).await,
         ParsedCommand::Role(command) => users::role(&session, command).await,
         ParsedCommand::Auth(command) => users::auth(&session, command).await,
     }
 }
 
-fn refuse<T>(text: &str) -> Result<T, Failure> {
+fn usage_error<T>(text: &str) -> Result<T, Failure> {
     Err(Failure::usage(text.to_owned()))
 }
 
-fn user(name: &str, given: &FlagValues, words: &[String]) -> Result<UserCommand, Failure> {
-    let one = || match words {
+fn user(name: &str, values: &FlagValues, args: &[String]) -> Result<UserCommand, Failure> {
+    let single_arg = || match args {
         [user] => Ok(user.clone()),
-        _ => refuse("Please provide a username"),
+        _ => usage_error("Please provide a username"),
     };
-    let roles = || match given.list("roles") {
-        roles if roles.is_empty() => refuse("No roles specified; please use `--roles`"),
+    let roles = || match values.list("roles") {
+        roles if roles.is_empty() => usage_error("No roles specified; please use `--roles`"),
         roles => Ok(roles),
     };
     Ok(match name {
-        "list" if words.is_empty() => UserCommand::List,
-        "list" => return refuse("No arguments accepted"),
-        "add" => UserCommand::Add { user: one()? },
-        "get" => UserCommand::Get { user: one()? },
-        "remove" => UserCommand::Remove { user: one()? },
-        "passwd" => UserCommand::Passwd { user: one()? },
+        "list" if args.is_empty() => UserCommand::List,
+        "list" => return usage_error("No arguments accepted"),
+        "add" => UserCommand::Add { user: single_arg()? },
+        "get" => UserCommand::Get { user: single_arg()? },
+        "remove" => UserCommand::Remove { user: single_arg()? },
+        "passwd" => UserCommand::Passwd { user: single_arg()? },
         "grant" => {
             let roles = roles()?;
-            UserCommand::Grant { user: one()?, roles }
+            UserCommand::Grant {
+                user: single_arg()?,
+                roles,
+            }
         }
         "revoke" => {
             let roles = roles()?;
-            UserCommand::Revoke { user: one()?, roles }
+            UserCommand::Revoke {
+                user: single_arg()?,
+                roles,
+            }
         }
-        name => return Err(no_such(name)),
+        name => return Err(unknown_command(name)),
     })
 }
 
-fn role(name: &str, given: &FlagValues, words: &[String]) -> Result<RoleCommand, Failure> {
-    let one = || match words {
+fn role(name: &str, values: &FlagValues, args: &[String]) -> Result<RoleCommand, Failure> {
+    let single_arg = || match args {
         [role] => Ok(role.clone()),
-        _ => refuse("Please provide a role name"),
+        _ => usage_error("Please provide a role name"),
     };
     Ok(match name {
-        "list" if words.is_empty() => RoleCommand::List,
-        "list" => return refuse("No arguments accepted"),
-        "add" => RoleCommand::Add { role: one()? },
-        "get" => RoleCommand::Get { role: one()? },
-        "remove" => RoleCommand::Remove { role: one()? },
-        "grant" => RoleCommand::Grant(change(given, one)?),
-        "revoke" => RoleCommand::Revoke(change(given, one)?),
-        name => return Err(no_such(name)),
+        "list" if args.is_empty() => RoleCommand::List,
+        "list" => return usage_error("No arguments accepted"),
+        "add" => RoleCommand::Add { role: single_arg()? },
+        "get" => RoleCommand::Get { role: single_arg()? },
+        "remove" => RoleCommand::Remove { role: single_arg()? },
+        "grant" => RoleCommand::Grant(parse_role_change(values, single_arg)?),
+        "revoke" => RoleCommand::Revoke(parse_role_change(values, single_arg)?),
+        name => return Err(unknown_command(name)),
     })
 }
 
 /// The complaints come in etcdctl's order.
-fn change(
-    given: &FlagValues,
+fn parse_role_change(
+    values: &FlagValues,
     role: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<RoleChangeArgs, Failure> {
-    let Some(path) = given.text("path") else {
-        return refuse("No path specified; please use `--path`");
+    let Some(path) = values.text("path") else {
+        return usage_error("No path specified; please use `--path`");
     };
     users::check_path(&path)?;
     let access = AccessArgs {
-        read: given.is("read"),
-        write: given.is("write"),
-        readwrite: given.is("readwrite"),
+        read: values.is_set("read"),
+        write: values.is_set("write"),
+        readwrite: values.is_set("readwrite"),
     };
     if u8::from(access.read) + u8::from(access.write) + u8::from(access.readwrite) != 1 {
-        return refuse("Please specify exactly one of --read, --write or --readwrite");
+        return usage_error("Please specify exactly one of --read, --write or --readwrite");
     }
     Ok(RoleChangeArgs {
         role: role()?,
@@ -140,14 +150,14 @@ fn change(
     })
 }
 
-fn auth(name: &str, words: &[String]) -> Result<AuthCommand, Failure> {
+fn parse_auth_command(name: &str, args: &[String]) -> Result<AuthCommand, Failure> {
     let command = match name {
         "enable" => AuthCommand::Enable,
         "disable" => AuthCommand::Disable,
-        name => return Err(no_such(name)),
+        name => return Err(unknown_command(name)),
     };
-    if !words.is_empty() {
-        return refuse("No arguments accepted");
+    if !args.is_empty() {
+        return usage_error("No arguments accepted");
     }
     Ok(command)
 }

@@ -12,11 +12,11 @@ pub(super) fn error(code: u8, text: &str) -> Failure {
 /// The failure of a request. One that etcd's client sends only once is reported without the round of members.
 pub(super) fn failure(code: u8, failures: &Failures, once: bool) -> Failure {
     let errors = failures.errors();
-    if let Some(refusal) = failures.refusal() {
-        return error(code, &refusal.to_string());
+    if let Some(store_error) = failures.refusal() {
+        return error(code, &store_error.to_string());
     }
     match errors {
-        [only] if once => error(code, &text(only)),
+        [only] if once => error(code, &go_error_message(only)),
         errors => error(code, &format!("{}\n{}", unavailable(errors), detail(errors))),
     }
 }
@@ -29,31 +29,31 @@ pub(super) fn never_connected(failures: &Failures) -> bool {
 
 /// The round of members in one text, which ends with a newline.
 pub(super) fn unavailable(errors: &[SdkError]) -> String {
-    let mut said = String::from("client: etcd cluster is unavailable or misconfigured");
+    let mut message = String::from("client: etcd cluster is unavailable or misconfigured");
     for (at, error) in errors.iter().enumerate() {
-        said.push_str(&format!("; error #{at}: {}\n", text(error)));
+        message.push_str(&format!("; error #{at}: {}\n", go_error_message(error)));
     }
-    said
+    message
 }
 
 fn detail(errors: &[SdkError]) -> String {
     let lines = errors.iter().enumerate();
     lines
-        .map(|(at, error)| format!("error #{at}: {}\n", text(error)))
+        .map(|(at, error)| format!("error #{at}: {}\n", go_error_message(error)))
         .collect()
 }
 
 /// One error in Go's words.
-pub(super) fn text(error: &SdkError) -> String {
+pub(super) fn go_error_message(error: &SdkError) -> String {
     match error {
-        SdkError::Connect { endpoint, source } => dial(endpoint, source),
+        SdkError::Connect { endpoint, source } => dial_error_message(endpoint, source),
         SdkError::TimedOut { endpoint, .. } => format!("client: endpoint {endpoint} exceeded header timeout"),
         SdkError::Unexpected {
             endpoint,
             status: 500 | 503,
             ..
         } => format!("client: etcd member {endpoint} has no leader"),
-        SdkError::Tls { source, .. } => handshake(source).unwrap_or_else(|| error.chain()),
+        SdkError::Tls { source, .. } => tls_error_message(source).unwrap_or_else(|| error.chain()),
         SdkError::Endpoint(_)
         | SdkError::TlsFiles(_)
         | SdkError::Broken { .. }
@@ -68,8 +68,8 @@ pub(super) fn text(error: &SdkError) -> String {
 }
 
 /// A failure of TLS; none for those that Go has no usual words for.
-fn handshake(problem: &TlsProblem) -> Option<String> {
-    let words = match problem {
+fn tls_error_message(problem: &TlsProblem) -> Option<String> {
+    let message = match problem {
         TlsProblem::UnknownAuthority => "x509: certificate signed by unknown authority",
         TlsProblem::Expired | TlsProblem::NotYetValid => "x509: certificate has expired or is not yet valid",
         TlsProblem::OtherName { host, names } => {
@@ -83,22 +83,22 @@ fn handshake(problem: &TlsProblem) -> Option<String> {
         TlsProblem::Slow => "net/http: TLS handshake timeout",
         TlsProblem::Host(_) | TlsProblem::Files(_) | TlsProblem::Other(_) => return None,
     };
-    Some(words.to_owned())
+    Some(message.to_owned())
 }
 
 /// A connection that was not made.
-fn dial(endpoint: &Endpoint, source: &std::io::Error) -> String {
-    let place = match endpoint {
+fn dial_error_message(endpoint: &Endpoint, source: &std::io::Error) -> String {
+    let address = match endpoint {
         Endpoint::Tcp { host, port, .. } => format!("tcp {host}:{port}"),
         Endpoint::Unix(path) => format!("unix {}", path.display()),
     };
     match source.raw_os_error() {
         Some(number) => {
-            let words = nix::errno::Errno::from_raw(number).desc().to_lowercase();
-            format!("dial {place}: connect: {words}")
+            let description = nix::errno::Errno::from_raw(number).desc().to_lowercase();
+            format!("dial {address}: connect: {description}")
         }
-        None if source.kind() == std::io::ErrorKind::TimedOut => format!("dial {place}: i/o timeout"),
-        None => format!("dial {place}: {source}"),
+        None if source.kind() == std::io::ErrorKind::TimedOut => format!("dial {address}: i/o timeout"),
+        None => format!("dial {address}: {source}"),
     }
 }
 
@@ -109,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_that_were_not_made() {
+    fn connect_errors_match_go() {
         let endpoint = Endpoint::parse("http://127.0.0.1:1", None).expect("an endpoint");
         let check = |source: io::Error| {
-            text(&SdkError::Connect {
+            go_error_message(&SdkError::Connect {
                 endpoint: endpoint.clone(),
                 source,
             })

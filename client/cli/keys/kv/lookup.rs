@@ -7,26 +7,26 @@ use berth_sdk::{KeysCall, SdkError};
 use serde::Serialize;
 
 use super::Session;
-use super::chosen::Choice;
-use super::watch::ended_by;
-use crate::args::{LookupArgs, PortChoice};
+use super::endpoint_filter::EndpointFilter;
+use super::watch::signal_exit_code;
+use crate::args::{LookupArgs, PortFilter};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{StopSignals, print, report};
-use berth_discovery::announce::{parse_place, services_directory, why_no_segment};
+use berth_discovery::announce::{key_segment_error, parse_endpoint_key, services_directory};
+use berth_discovery::endpoints;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::{Follower, Patience, Wait};
-use berth_discovery::places;
+use berth_discovery::follow::{Debounce, Follower, StoreBackoff};
 
 /// Each list is printed as it was.
-const AT_ONCE: Wait = Wait {
+const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
-    longest: Duration::ZERO,
+    max_delay: Duration::ZERO,
 };
 
 /// One port of a running container. Those that have the service's key come before those beside them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct Place {
+struct LookupEndpoint {
     /// The port inside the container.
     port: u16,
     protocol: String,
@@ -37,26 +37,26 @@ struct Place {
 }
 
 /// What is looked for, and how it is shown.
-struct Question<'a> {
+struct LookupQuery<'a> {
     session: &'a Session,
     directory: String,
-    choice: Choice<'a>,
-    port: Option<PortChoice>,
+    filter: EndpointFilter<'a>,
+    port: Option<PortFilter>,
     format: Option<Format>,
 }
 
 pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
     let LookupArgs { service, port, .. } = &args;
-    if let Some(reason) = why_no_segment(service) {
+    if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
             "{service:?} cannot be the name of a service: {reason}"
         )));
     }
     let services = services_directory(&args.prefix);
-    let question = Question {
+    let query = LookupQuery {
         session,
         directory: format!("{services}/{service}"),
-        choice: Choice {
+        filter: EndpointFilter {
             store: session.client(),
             directory: &services,
             service,
@@ -66,16 +66,16 @@ pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
         format: args.template.as_deref().map(Format::new).transpose()?,
     };
     if args.watch {
-        let mut end = StopSignals::new()?;
+        let mut stop_signals = StopSignals::new()?;
         return tokio::select! {
-            never = question.follow() => match never? {},
-            signal = end.next() => Ok(ended_by(session, signal)),
+            never = query.follow() => match never? {},
+            signal = stop_signals.next() => Ok(signal_exit_code(session, signal)),
         };
     }
-    let all = question.ask().await?;
+    let all = query.fetch_endpoints().await?;
     let is_registered = !all.is_empty() && args.tag.is_none();
-    let places = question.chosen(all).await.map_err(exit::keys)?;
-    if places.is_empty() {
+    let endpoints = query.apply_filter(all).await.map_err(exit::store_failure)?;
+    if endpoints.is_empty() {
         let tag = args.tag.as_ref().map(|tag| format!(" with the tag {tag:?}"));
         let port = port.as_ref().map(|port| format!(" with port {port}"));
         let (tag, port) = (tag.unwrap_or_default(), port.unwrap_or_default());
@@ -88,99 +88,102 @@ pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
             "no running container{tag}{port} is {found} as {service:?}: berth why says more"
         )));
     }
-    print(&question.text(&places)?)?;
+    print(&query.render(&endpoints)?)?;
     Ok(0)
 }
 
-impl Question<'_> {
+impl LookupQuery<'_> {
     /// Where the service answers now.
-    async fn ask(&self) -> Result<Vec<Place>, Failure> {
+    async fn fetch_endpoints(&self) -> Result<Vec<LookupEndpoint>, Failure> {
         let call = KeysCall::get(&self.directory, false, true, false);
         let nodes = match self.session.send(&call).await {
-            Ok(answer) => answer.event.node.nodes,
+            Ok(response) => response.event.node.nodes,
             Err(failure) if is_missing(&failure) => Vec::new(),
             Err(failure) => return Err(failure),
         };
         let values = nodes
             .iter()
             .filter_map(|node| Some((&node.key, node.value.as_ref()?)));
-        Ok(self.places(values))
+        Ok(self.endpoints(values))
     }
 
     /// The places that fit among keys and their values.
-    fn places<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<Place> {
-        let fits = |place: &Place| {
+    fn endpoints<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<LookupEndpoint> {
+        let fits = |endpoint: &LookupEndpoint| {
             let port = self.port.as_ref();
-            port.is_none_or(|port| port.fits(place.port, &place.protocol))
+            port.is_none_or(|port| port.matches(endpoint.port, &endpoint.protocol))
         };
-        let places = keys.filter_map(|(key, value)| {
+        let endpoints = keys.filter_map(|(key, value)| {
             let name = key.strip_prefix(&self.directory)?.strip_prefix('/')?;
-            place_of(name, value)
+            endpoint_from_key(name, value)
         });
-        let mut places: Vec<Place> = places.filter(fits).collect();
-        places.sort();
-        places
+        let mut endpoints: Vec<LookupEndpoint> = endpoints.filter(fits).collect();
+        endpoints.sort();
+        endpoints
     }
 
     /// Those that are meant.
-    async fn chosen(&self, places: Vec<Place>) -> Result<Vec<Place>, SdkError> {
-        let known = places.iter().map(|place| places::Place {
-            port: place.port,
-            protocol: place.protocol.clone(),
-            address: place.address.clone(),
-            id: place.container.clone().unwrap_or_default(),
+    async fn apply_filter(&self, endpoints: Vec<LookupEndpoint>) -> Result<Vec<LookupEndpoint>, SdkError> {
+        let candidates = endpoints.iter().map(|endpoint| endpoints::ServiceEndpoint {
+            port: endpoint.port,
+            protocol: endpoint.protocol.clone(),
+            address: endpoint.address.clone(),
+            id: endpoint.container.clone().unwrap_or_default(),
         });
-        let meant = self.choice.among(known.collect()).await?;
-        let places = places.into_iter().zip(meant);
-        Ok(places
-            .filter(|(_, is_meant)| *is_meant)
-            .map(|(place, _)| place)
+        let matches = self.filter.matches(candidates.collect()).await?;
+        let endpoints = endpoints.into_iter().zip(matches);
+        Ok(endpoints
+            .filter(|(_, is_match)| *is_match)
+            .map(|(endpoint, _)| endpoint)
             .collect())
     }
 
     /// Prints the list whenever it has changed, each with an empty line behind it, until that fails.
     async fn follow(&self) -> Result<Infallible, Failure> {
         let directories = vec![self.directory.clone()];
-        let mut follower = Follower::new(self.session.client(), directories, AT_ONCE).saying(report);
-        let mut patience = Patience::saying(report);
+        let mut follower = Follower::new(self.session.client(), directories, NO_DEBOUNCE).with_logger(report);
+        let mut retry = StoreBackoff::with_logger(report);
         let mut last = None;
         loop {
             let change = follower.next().await;
             let change = change.map_err(|failures| self.session.failed(failures, false))?;
-            let places = match self.chosen(self.places(change.files.iter())).await {
-                Ok(places) => places,
+            let endpoints = match self.apply_filter(self.endpoints(change.files.iter())).await {
+                Ok(endpoints) => endpoints,
                 Err(error) if error.may_pass() => {
-                    patience.wait("no change is seen", &error).await;
-                    follower.again();
+                    retry.wait("no change is seen", &error).await;
+                    follower.force_relist();
                     continue;
                 }
-                Err(error) => return Err(exit::keys(error)),
+                Err(error) => return Err(exit::store_failure(error)),
             };
-            patience.answered();
-            if last.as_ref() != Some(&places) {
-                print(&format!("{}\n", self.text(&places)?))?;
-                last = Some(places);
+            retry.reset();
+            if last.as_ref() != Some(&endpoints) {
+                print(&format!("{}\n", self.render(&endpoints)?))?;
+                last = Some(endpoints);
             }
         }
     }
 
-    fn text(&self, places: &[Place]) -> Result<String, Failure> {
+    fn render(&self, endpoints: &[LookupEndpoint]) -> Result<String, Failure> {
         if let Some(format) = &self.format {
-            return places.iter().map(|place| format.document(place)).collect();
+            return endpoints
+                .iter()
+                .map(|endpoint| format.document(endpoint))
+                .collect();
         }
         if self.session.is_json() {
-            return Ok(serde_json::to_string(places)? + "\n");
+            return Ok(serde_json::to_string(endpoints)? + "\n");
         }
-        Ok(lines(places))
+        Ok(address_lines(endpoints))
     }
 }
 
 /// Each address once: a port may be there for two protocols.
-fn lines(places: &[Place]) -> String {
+fn address_lines(endpoints: &[LookupEndpoint]) -> String {
     let mut addresses: Vec<&str> = Vec::new();
-    for place in places {
-        if !addresses.contains(&place.address.as_str()) {
-            addresses.push(&place.address);
+    for endpoint in endpoints {
+        if !addresses.contains(&endpoint.address.as_str()) {
+            addresses.push(&endpoint.address);
         }
     }
     addresses.iter().map(|address| format!("{address}\n")).collect()
@@ -192,9 +195,9 @@ fn is_missing(failure: &Failure) -> bool {
 }
 
 /// What a key `PORT-PROTOCOL` or `PORT-PROTOCOL.ID` says; none for keys that are something else.
-fn place_of(name: &str, address: &str) -> Option<Place> {
-    let (port, protocol, container) = parse_place(name)?;
-    is_address(address).then(|| Place {
+fn endpoint_from_key(name: &str, address: &str) -> Option<LookupEndpoint> {
+    let (port, protocol, container) = parse_endpoint_key(name)?;
+    is_address(address).then(|| LookupEndpoint {
         port,
         protocol: protocol.to_owned(),
         container: container.map(str::to_owned),
@@ -214,18 +217,18 @@ fn is_address(value: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn place(key: &str, value: &str) -> Option<String> {
-        place_of(key, value).map(|place| serde_json::to_string(&place).expect("a document"))
+    fn endpoint(key: &str, value: &str) -> Option<String> {
+        endpoint_from_key(key, value).map(|endpoint| serde_json::to_string(&endpoint).expect("a document"))
     }
 
     #[test]
-    fn keys_of_engines_are_places() {
+    fn registration_keys_parse_as_endpoints() {
         assert_eq!(
-            place("80-tcp", "10.0.0.2:80").as_deref(),
+            endpoint("80-tcp", "10.0.0.2:80").as_deref(),
             Some(r#"{"port":80,"protocol":"tcp","container":null,"address":"10.0.0.2:80"}"#)
         );
         assert_eq!(
-            place("53-udp.0123456789ab", "[fd00::1]:53").as_deref(),
+            endpoint("53-udp.0123456789ab", "[fd00::1]:53").as_deref(),
             Some(r#"{"port":53,"protocol":"udp","container":"0123456789ab","address":"[fd00::1]:53"}"#)
         );
         for (key, value) in [
@@ -238,19 +241,23 @@ mod tests {
             ("80-tcp", "a\nb:80"),
             ("80-tcp", ""),
         ] {
-            assert_eq!(place(key, value), None, "{key} {value:?}");
+            assert_eq!(endpoint(key, value), None, "{key} {value:?}");
         }
     }
 
     #[test]
     fn an_address_is_printed_once() {
-        let place = |protocol: &str, address: &str| Place {
+        let endpoint = |protocol: &str, address: &str| LookupEndpoint {
             port: 53,
             protocol: protocol.to_owned(),
             container: None,
             address: address.to_owned(),
         };
-        let places = [place("tcp", "a:53"), place("udp", "a:53"), place("udp", "b:53")];
-        assert_eq!(lines(&places), "a:53\nb:53\n");
+        let endpoints = [
+            endpoint("tcp", "a:53"),
+            endpoint("udp", "a:53"),
+            endpoint("udp", "b:53"),
+        ];
+        assert_eq!(address_lines(&endpoints), "a:53\nb:53\n");
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
 use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
 
-use super::{Session, Shape, Style, failures};
+use super::{CliStyle, KeyFormat, Session, failures};
 use crate::args::{HealthArgs, MemberCommand};
-use crate::exit::{Failure, NOT_HEALTHY, Outcome, STORE_REFUSES};
+use crate::exit::{Failure, NOT_HEALTHY, Outcome, STORE_ERROR};
 use crate::terminal::{StopSignals, print, print_line};
 
 /// Time between two looks of `cluster-health --forever`.
-const NEXT_LOOK: Duration = Duration::from_secs(10);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome {
     match command {
@@ -27,21 +27,21 @@ async fn list(session: &Session) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_failed(error);
     // etcdctl lists members in one shape.
-    if session.style() == Style::Berth && session.shape() != &Shape::Simple {
+    if session.style() == CliStyle::Berth && session.key_format() != &KeyFormat::Simple {
         let members = client.standings().await.map_err(failed)?;
-        return standings(members, session.shape() == &Shape::Json);
+        return print_member_statuses(members, session.key_format() == &KeyFormat::Json);
     }
     let members = client.members().await.map_err(failed)?;
     // Without a leader the list is still worth showing: nobody is marked then.
     let leader = client.leader().await.map(|leader| leader.id).unwrap_or_default();
     for member in &members {
-        print_line(&line(member, &leader))?;
+        print_line(&format_member(member, &leader))?;
     }
     Ok(0)
 }
 
 /// The members with what etcd does not tell of them.
-fn standings(members: Vec<Standing>, json: bool) -> Outcome {
+fn print_member_statuses(members: Vec<Standing>, json: bool) -> Outcome {
     if json {
         let body = StandingsBody { members };
         print_line(&serde_json::to_string(&body).unwrap_or_default())?;
@@ -54,13 +54,16 @@ fn standings(members: Vec<Standing>, json: bool) -> Outcome {
     } in &members
     {
         let leader = if *is_leader { &member.id } else { "" };
-        print_line(&format!("{} isLearner={is_learner}", line(member, leader)))?;
+        print_line(&format!(
+            "{} isLearner={is_learner}",
+            format_member(member, leader)
+        ))?;
     }
     Ok(0)
 }
 
 /// A member as etcdctl lists it; one without a name has not started yet.
-fn line(member: &Member, leader: &str) -> String {
+fn format_member(member: &Member, leader: &str) -> String {
     let Member {
         id,
         name,
@@ -71,9 +74,9 @@ fn line(member: &Member, leader: &str) -> String {
     if name.is_empty() {
         return format!("{id}[unstarted]: peerURLs={peers}");
     }
-    let leads = id == leader;
+    let is_leader = id == leader;
     format!(
-        "{id}: name={name} peerURLs={peers} clientURLs={} isLeader={leads}",
+        "{id}: name={name} peerURLs={peers} clientURLs={} isLeader={is_leader}",
         client_urls.join(",")
     )
 }
@@ -87,19 +90,19 @@ async fn add(session: &Session, name: &str, peer_url: &str) -> Outcome {
         added.id
     ))?;
     let members = client.members().await.map_err(failed)?;
-    print(&settings(name, &added.id, &members))?;
-    if session.style() == Style::Berth {
+    print(&etcd_environment(name, &added.id, &members))?;
+    if session.style() == CliStyle::Berth {
         let cluster = initial_cluster(name, &added.id, &members);
         print_line(&format!(
             "\nNext, on its host:\n{}",
-            start(name, peer_url, &cluster)
+            start_command(name, peer_url, &cluster)
         ))?;
     }
     Ok(0)
 }
 
 /// The command that starts the new member.
-fn start(name: &str, peer_url: &str, cluster: &str) -> String {
+fn start_command(name: &str, peer_url: &str, cluster: &str) -> String {
     let address = peer_url
         .split_once("://")
         .map_or(peer_url, |(_, address)| address);
@@ -122,7 +125,7 @@ fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
 }
 
 /// What the new member is to be started with, in etcd's words.
-fn settings(name: &str, id: &str, members: &[Member]) -> String {
+fn etcd_environment(name: &str, id: &str, members: &[Member]) -> String {
     let cluster = initial_cluster(name, id, members);
     format!(
         "\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
@@ -162,7 +165,7 @@ async fn move_leader(session: &Session, member: Option<String>) -> Outcome {
     let members = client.members().await.map_err(failed)?;
     let id = match &member {
         None => None,
-        Some(wanted) => Some(identify(&members, wanted)?),
+        Some(wanted) => Some(resolve_member_id(&members, wanted)?),
     };
     client.move_leader(id).await.map_err(failed)?;
     let leader = client.leader().await.map_err(failed)?;
@@ -171,7 +174,7 @@ async fn move_leader(session: &Session, member: Option<String>) -> Outcome {
 }
 
 /// The id of a member by its id or name.
-fn identify<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str, Failure> {
+fn resolve_member_id<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str, Failure> {
     let named: Vec<&Member> = members
         .iter()
         .filter(|member| member.id == wanted || member.name == wanted)
@@ -186,39 +189,39 @@ fn identify<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str, Failure>
 }
 
 pub(crate) async fn health(session: &Session, args: HealthArgs) -> Outcome {
-    let mut end = StopSignals::new()?;
+    let mut stop_signals = StopSignals::new()?;
     loop {
         let code = tokio::select! {
-            code = look(session) => code?,
-            _ = end.next() => return Ok(0),
+            code = check_cluster_health(session) => code?,
+            _ = stop_signals.next() => return Ok(0),
         };
         if !args.forever {
             return Ok(code);
         }
         print(&format!(
             "\nnext check after {} second...\n\n",
-            NEXT_LOOK.as_secs()
+            HEALTH_POLL_INTERVAL.as_secs()
         ))?;
         tokio::select! {
-            () = tokio::time::sleep(NEXT_LOOK) => {}
-            _ = end.next() => return Ok(0),
+            () = tokio::time::sleep(HEALTH_POLL_INTERVAL) => {}
+            _ = stop_signals.next() => return Ok(0),
         }
     }
 }
 
-async fn look(session: &Session) -> Outcome {
+async fn check_cluster_health(session: &Session) -> Outcome {
     let members = match session.client().members().await {
         Ok(members) => members,
         Err(error) => {
             print_line("cluster may be unhealthy: failed to list members")?;
             return Err(match (session.style(), error) {
-                (Style::Etcdctl, MembersError::Unanswered(failures)) => {
-                    failures::failure(STORE_REFUSES, &failures, false)
+                (CliStyle::Etcdctl, MembersError::Unanswered(failures)) => {
+                    failures::failure(STORE_ERROR, &failures, false)
                 }
-                (Style::Etcdctl, error @ MembersError::Refused { .. }) => {
-                    failures::error(STORE_REFUSES, &error.to_string())
+                (CliStyle::Etcdctl, error @ MembersError::Refused { .. }) => {
+                    failures::error(STORE_ERROR, &error.to_string())
                 }
-                (Style::Berth, error) => session.members_failed(error),
+                (CliStyle::Berth, error) => session.members_failed(error),
             });
         }
     };
@@ -236,23 +239,23 @@ async fn look(session: &Session) -> Outcome {
             print_line(&format!(
                 "member {id} is unreachable: [{urls}] are all unreachable"
             ))?;
-        } else if shares_urls && let Some(fault) = fault_on_its_host(session, member).await {
+        } else if shares_urls && let Some(fault) = remote_health_problem(session, member).await {
             print_line(&format!("member {id} is {fault} host {}", member.name))?;
-        } else if examine(session, member, cluster.as_deref()).await? {
+        } else if check_member(session, member, cluster.as_deref()).await? {
             healthy += 1;
         }
     }
-    let (word, code) = match healthy {
+    let (verdict, code) = match healthy {
         healthy if healthy == members.len() => ("healthy", 0),
         0 => ("unavailable", NOT_HEALTHY),
         _ => ("degraded", NOT_HEALTHY),
     };
-    print_line(&format!("cluster is {word}"))?;
+    print_line(&format!("cluster is {verdict}"))?;
     Ok(code)
 }
 
 /// Has the local member ask that of another host. Older builds cannot.
-async fn fault_on_its_host(session: &Session, member: &Member) -> Option<&'static str> {
+async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
     let response = session.client().raw(Method::GET, &path, None).await.ok()?;
     match serde_json::from_slice::<Health>(&response.body)
@@ -284,7 +287,7 @@ async fn accepts_peers(member: &Member) -> bool {
 }
 
 /// Asks a member at one URL after the other until it answers.
-async fn examine(session: &Session, member: &Member, cluster: Option<&str>) -> Result<bool, Failure> {
+async fn check_member(session: &Session, member: &Member, cluster: Option<&str>) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
         print_line(&format!(
@@ -293,8 +296,8 @@ async fn examine(session: &Session, member: &Member, cluster: Option<&str>) -> R
         return Ok(false);
     }
     for url in &member.client_urls {
-        let answered = ask(session, url).await;
-        if answered.is_ok()
+        let result = query_health(session, url).await;
+        if result.is_ok()
             && let Some(other) = other_cluster(session, url, cluster).await
         {
             print_line(&format!(
@@ -306,7 +309,7 @@ async fn examine(session: &Session, member: &Member, cluster: Option<&str>) -> R
             ))?;
             return Ok(false);
         }
-        match answered {
+        match result {
             Ok(true) => {
                 print_line(&format!("member {id} is healthy: got healthy result from {url}"))?;
                 return Ok(true);
@@ -318,9 +321,9 @@ async fn examine(session: &Session, member: &Member, cluster: Option<&str>) -> R
                 return Ok(false);
             }
             Err(error) => {
-                let why = format!("Get \"{url}/health\": {}", failures::text(&error));
+                let reason = format!("Get \"{url}/health\": {}", failures::go_error_message(&error));
                 print_line(&format!(
-                    "failed to check the health of member {id} on {url}: {why}"
+                    "failed to check the health of member {id} on {url}: {reason}"
                 ))?;
             }
         }
@@ -335,11 +338,11 @@ async fn examine(session: &Session, member: &Member, cluster: Option<&str>) -> R
 /// The cluster for which a URL answers, if it is not this one.
 async fn other_cluster(session: &Session, url: &str, cluster: Option<&str>) -> Option<String> {
     let (endpoint, cluster) = (Endpoint::parse(url, None).ok()?, cluster?);
-    let told = session.client().cluster_id(Some(&endpoint)).await.ok()??;
-    (told != cluster).then_some(told)
+    let reported = session.client().cluster_id(Some(&endpoint)).await.ok()??;
+    (reported != cluster).then_some(reported)
 }
 
-async fn ask(session: &Session, url: &str) -> Result<bool, SdkError> {
+async fn query_health(session: &Session, url: &str) -> Result<bool, SdkError> {
     let endpoint = Endpoint::parse(url, None)?;
     session.client().health(&endpoint).await
 }
@@ -360,19 +363,19 @@ mod tests {
     #[test]
     fn members_are_listed() {
         assert_eq!(
-            line(&member("a1", "one"), "a1"),
+            format_member(&member("a1", "one"), "a1"),
             "a1: name=one peerURLs=http://a1:1,http://a1:2 clientURLs=http://a1:3 isLeader=true"
         );
         assert_eq!(
-            line(&member("b2", ""), "a1"),
+            format_member(&member("b2", ""), "a1"),
             "b2[unstarted]: peerURLs=http://b2:1,http://b2:2"
         );
     }
 
     #[test]
-    fn a_new_member_is_told_how_to_start() {
+    fn new_member_gets_etcd_environment() {
         assert_eq!(
-            settings("new", "b2", &[member("a1", "one"), member("b2", "")]),
+            etcd_environment("new", "b2", &[member("a1", "one"), member("b2", "")]),
             "\nETCD_NAME=\"new\"\nETCD_INITIAL_CLUSTER=\"one=http://a1:1,one=http://a1:2,new=http://b2:1,new=http://b2:2\"\n\
              ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
         );

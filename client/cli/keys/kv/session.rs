@@ -10,8 +10,8 @@ use berth_sdk::{
 use tokio::time::timeout;
 
 use super::{failures, show, users};
-use crate::args::{Format, Global, StoreClient};
-use crate::exit::{self, FAILED, Failure, NO_STORE, STORE_REFUSES};
+use crate::args::{Format, GlobalFlags, StoreClientFlags};
+use crate::exit::{self, FAILED, Failure, STORE_ERROR, STORE_UNREACHABLE};
 use crate::terminal::{note, print};
 
 /// The port of an endpoint that names none.
@@ -19,7 +19,7 @@ const DEFAULT_PORT: u16 = 2379;
 
 /// Whose manners: words, exit codes, which members are asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Style {
+pub(crate) enum CliStyle {
     /// berth's own.
     Berth,
     /// Those of etcdctl, to the byte.
@@ -28,7 +28,7 @@ pub(crate) enum Style {
 
 /// How a key is printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum KeyFormat {
     /// Its value.
     Simple,
     /// Its value and its numbers.
@@ -41,10 +41,10 @@ pub(crate) enum Shape {
 
 /// What it takes to reach the store.
 #[derive(Debug, Clone)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionConfig {
     pub(crate) endpoints: String,
-    pub(crate) limit: Option<Duration>,
-    pub(crate) total: Option<Duration>,
+    pub(crate) request_timeout: Option<Duration>,
+    pub(crate) total_timeout: Option<Duration>,
     pub(crate) debug: bool,
     /// A name and a password with a colon between them; the password is asked for without.
     pub(crate) user: Option<String>,
@@ -56,24 +56,24 @@ pub(crate) struct Connection {
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     client: EtcdClient,
-    shape: Shape,
-    style: Style,
-    total: Option<Duration>,
+    key_format: KeyFormat,
+    style: CliStyle,
+    total_timeout: Option<Duration>,
     debug: bool,
 }
 
 impl Session {
     /// A session of `berth`.
-    pub(crate) fn open(global: &Global, store: &StoreClient) -> Result<Self, Failure> {
-        let shape = match global.format {
-            Format::Text => Shape::Simple,
-            Format::Extended => Shape::Extended,
-            Format::Json => Shape::Json,
+    pub(crate) fn open(global: &GlobalFlags, store: &StoreClientFlags) -> Result<Self, Failure> {
+        let key_format = match global.format {
+            Format::Text => KeyFormat::Simple,
+            Format::Extended => KeyFormat::Extended,
+            Format::Json => KeyFormat::Json,
         };
-        let connection = Connection {
+        let connection = ConnectionConfig {
             endpoints: store.peers.clone().unwrap_or_else(|| global.endpoints.clone()),
-            limit: store.timeout,
-            total: store.total_timeout,
+            request_timeout: store.timeout,
+            total_timeout: store.total_timeout,
             debug: store.debug,
             user: store.username.clone(),
             tls: TlsFiles {
@@ -83,35 +83,38 @@ impl Session {
                 insecure: store.insecure_skip_tls_verify,
             },
         };
-        Self::new(connection, shape, Style::Berth)
+        Self::new(connection, key_format, CliStyle::Berth)
     }
 
     /// A session of etcdctl; [`Session::sync`] comes next.
-    pub(crate) fn of_etcdctl(connection: Connection, shape: Shape) -> Result<Self, Failure> {
-        Self::new(connection, shape, Style::Etcdctl)
+    pub(crate) fn for_etcdctl(connection: ConnectionConfig, key_format: KeyFormat) -> Result<Self, Failure> {
+        Self::new(connection, key_format, CliStyle::Etcdctl)
     }
 
     /// The same for a command that sends a request for each key: a new connection for each would use up the host's ports.
-    pub(crate) fn keeping_connections(&self) -> Self {
+    pub(crate) fn with_keep_alive(&self) -> Self {
         Self {
             client: self.client.clone().keeping_connections(),
             ..self.clone()
         }
     }
 
-    fn new(connection: Connection, shape: Shape, style: Style) -> Result<Self, Failure> {
+    fn new(connection: ConnectionConfig, key_format: KeyFormat, style: CliStyle) -> Result<Self, Failure> {
         let endpoints = parse_endpoints(&connection.endpoints, Some(DEFAULT_PORT))?;
         let mut client = EtcdClient::new(endpoints)?;
-        if let Some(limit) = connection.limit.filter(|limit| !limit.is_zero()) {
-            client = client.with_limit(limit);
+        if let Some(request_timeout) = connection
+            .request_timeout
+            .filter(|request_timeout| !request_timeout.is_zero())
+        {
+            client = client.with_limit(request_timeout);
         }
         if let Some(user) = &connection.user {
-            let asked;
+            let prompted;
             let (name, password) = match user.split_once(':') {
                 Some(split) => split,
                 None => {
-                    asked = users::ask(style, "Password: ")?;
-                    (user.as_str(), asked.as_str())
+                    prompted = users::prompt_password(style, "Password: ")?;
+                    (user.as_str(), prompted.as_str())
                 }
             };
             client = client.with_user(name, password);
@@ -128,9 +131,11 @@ impl Session {
         }
         Ok(Self {
             client,
-            shape,
+            key_format,
             style,
-            total: connection.total.filter(|total| !total.is_zero()),
+            total_timeout: connection
+                .total_timeout
+                .filter(|total_timeout| !total_timeout.is_zero()),
             debug: connection.debug,
         })
     }
@@ -155,14 +160,14 @@ impl Session {
                     note(&format!(
                         "Try '--no-sync' if you want to access non-published client endpoints({given})."
                     ));
-                    return Err(failures::error(STORE_REFUSES, "client: no endpoints available"));
+                    return Err(failures::error(STORE_ERROR, "client: no endpoints available"));
                 }
                 self.client = self
                     .client
                     .with_members(parse_endpoints(&urls.join(","), Some(DEFAULT_PORT))?)?;
             }
             Err(MembersError::Unanswered(failures)) if failures::never_connected(&failures) => {
-                return Err(failures::failure(NO_STORE, &failures, false));
+                return Err(failures::failure(STORE_UNREACHABLE, &failures, false));
             }
             // The command itself will find out with the members that were given.
             Err(MembersError::Unanswered(_) | MembersError::Refused { .. }) => {}
@@ -174,45 +179,45 @@ impl Session {
     }
 
     /// Says which members will be asked.
-    pub(crate) fn announce(&self) {
+    pub(crate) fn log_endpoints(&self) {
         if self.debug {
             note(&format!("Cluster-Endpoints: {}", self.endpoint_list(", ")));
         }
     }
 
-    fn endpoint_list(&self, between: &str) -> String {
+    fn endpoint_list(&self, separator: &str) -> String {
         let endpoints: Vec<String> = self.client.endpoints().map(Endpoint::to_string).collect();
-        endpoints.join(between)
+        endpoints.join(separator)
     }
 
     pub(crate) fn client(&self) -> &EtcdClient {
         &self.client
     }
 
-    pub(crate) fn style(&self) -> Style {
+    pub(crate) fn style(&self) -> CliStyle {
         self.style
     }
 
-    pub(crate) fn shape(&self) -> &Shape {
-        &self.shape
+    pub(crate) fn key_format(&self) -> &KeyFormat {
+        &self.key_format
     }
 
     pub(crate) fn is_json(&self) -> bool {
-        self.shape == Shape::Json && self.style == Style::Berth
+        self.key_format == KeyFormat::Json && self.style == CliStyle::Berth
     }
 
     pub(crate) fn is_simple(&self) -> bool {
-        self.shape == Shape::Simple
+        self.key_format == KeyFormat::Simple
     }
 
     /// Sends a request.
     pub(crate) async fn send(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
-        self.within(call, false).await
+        self.send_with_timeout(call, false).await
     }
 
     /// Sends a request that etcd's client tries only once; berth's own client decides by what happened.
     pub(crate) async fn send_once(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
-        self.within(call, true).await
+        self.send_with_timeout(call, true).await
     }
 
     /// Waits for a change, without a limit.
@@ -220,41 +225,41 @@ impl Session {
         self.client.send(call).await
     }
 
-    async fn within(&self, call: &KeysCall, once: bool) -> Result<KeyAnswer, Failure> {
+    async fn send_with_timeout(&self, call: &KeysCall, once: bool) -> Result<KeyAnswer, Failure> {
         let sent = self.client.send(call);
-        let answer = match self.total {
+        let response = match self.total_timeout {
             None => sent.await,
-            Some(total) => match timeout(total, sent).await {
-                Ok(answer) => answer,
-                Err(_) => return Err(self.too_late(total)),
+            Some(total_timeout) => match timeout(total_timeout, sent).await {
+                Ok(response) => response,
+                Err(_) => return Err(self.timeout_error(total_timeout)),
             },
         };
-        answer.map_err(|failures| self.failed(failures, once))
+        response.map_err(|failures| self.failed(failures, once))
     }
 
-    fn too_late(&self, total: Duration) -> Failure {
+    fn timeout_error(&self, total_timeout: Duration) -> Failure {
         match self.style {
-            Style::Berth => Failure::new(
-                NO_STORE,
-                anyhow::anyhow!("the store did not answer within {total:?}"),
+            CliStyle::Berth => Failure::new(
+                STORE_UNREACHABLE,
+                anyhow::anyhow!("the store did not answer within {total_timeout:?}"),
             ),
-            Style::Etcdctl => failures::error(STORE_REFUSES, "context deadline exceeded"),
+            CliStyle::Etcdctl => failures::error(STORE_ERROR, "context deadline exceeded"),
         }
     }
 
     /// The end of a command that a request failed.
     pub(crate) fn failed(&self, failures: Failures, once: bool) -> Failure {
         match self.style {
-            Style::Berth => exit::keys(failures.into_error()),
-            Style::Etcdctl => failures::failure(STORE_REFUSES, &failures, once),
+            CliStyle::Berth => exit::store_failure(failures.into_error()),
+            CliStyle::Etcdctl => failures::failure(STORE_ERROR, &failures, once),
         }
     }
 
     /// The end of a command that makes no sense.
     pub(crate) fn usage(&self, text: &str) -> Failure {
         match self.style {
-            Style::Berth => Failure::usage(text.to_owned()),
-            Style::Etcdctl => failures::error(FAILED, text),
+            CliStyle::Berth => Failure::usage(text.to_owned()),
+            CliStyle::Etcdctl => failures::error(FAILED, text),
         }
     }
 
@@ -262,20 +267,22 @@ impl Session {
     pub(crate) fn members_failed(&self, error: MembersError) -> Failure {
         match (self.style, error) {
             (_, MembersError::Refused { message, .. }) => Failure::usage(message),
-            (Style::Berth, MembersError::Unanswered(failures)) => exit::keys(failures.into_error()),
-            (Style::Etcdctl, MembersError::Unanswered(failures)) => {
+            (CliStyle::Berth, MembersError::Unanswered(failures)) => {
+                exit::store_failure(failures.into_error())
+            }
+            (CliStyle::Etcdctl, MembersError::Unanswered(failures)) => {
                 Failure::usage(failures::unavailable(failures.errors()))
             }
         }
     }
 
     /// Prints a key in the shape that was asked for.
-    pub(crate) fn show(&self, answer: &KeyAnswer) -> io::Result<()> {
-        match &self.shape {
-            Shape::Simple => print(&show::simple(&answer.event)),
-            Shape::Extended => print(&show::extended(answer)),
-            Shape::Json => print(&show::json(&answer.event)),
-            Shape::Unknown(name) => {
+    pub(crate) fn show(&self, response: &KeyAnswer) -> io::Result<()> {
+        match &self.key_format {
+            KeyFormat::Simple => print(&show::simple(&response.event)),
+            KeyFormat::Extended => print(&show::extended(response)),
+            KeyFormat::Json => print(&show::json(&response.event)),
+            KeyFormat::Unknown(name) => {
                 note(&format!("Unsupported output format: {name}"));
                 Ok(())
             }

@@ -13,21 +13,21 @@ pub(super) fn simple(event: &Event) -> String {
 }
 
 /// The numbers of a key and its value.
-pub(super) fn extended(answer: &KeyAnswer) -> String {
-    let node = &answer.event.node;
+pub(super) fn extended(response: &KeyAnswer) -> String {
+    let node = &response.event.node;
     let mut text = format!(
         "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
         node.key, node.created_index, node.modified_index
     );
-    if let Some(before) = &answer.event.prev_node {
+    if let Some(before) = &response.event.prev_node {
         text.push_str(&format!("PrevNode.Value: {}\n", value(before)));
     }
     text.push_str(&format!(
         "TTL: {}\nIndex: {}\n",
         node.ttl.unwrap_or(0),
-        answer.index
+        response.index
     ));
-    if answer.event.action != "delete" {
+    if response.event.action != "delete" {
         text.push_str(&format!("\n{}\n", value(node)));
     }
     text
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn values() {
-        for (text, wanted) in [
+    fn simple_format_prints_value() {
+        for (text, expected) in [
             (r#"{"action":"set","node":{"key":"/a","value":"5"}}"#, "5\n"),
             (
                 r#"{"action":"delete","node":{"key":"/a"},"prevNode":{"key":"/a","value":"5"}}"#,
@@ -123,32 +123,32 @@ mod tests {
                 "\n",
             ),
         ] {
-            assert_eq!(simple(&event(text)), wanted);
+            assert_eq!(simple(&event(text)), expected);
         }
     }
 
     #[test]
-    fn numbers() {
-        let answer = |text: &str| KeyAnswer {
+    fn extended_format_prints_indexes_and_ttl() {
+        let response = |text: &str| KeyAnswer {
             event: event(text),
             index: 9,
             document: String::new(),
         };
         assert_eq!(
-            extended(&answer(
+            extended(&response(
                 r#"{"action":"set","node":{"key":"/a","value":"6","ttl":3,"createdIndex":7,"modifiedIndex":8},"prevNode":{"value":"5"}}"#
             )),
             "Key: /a\nCreated-Index: 7\nModified-Index: 8\nPrevNode.Value: 5\nTTL: 3\nIndex: 9\n\n6\n"
         );
         assert_eq!(
-            extended(&answer(r#"{"action":"delete","node":{"key":"/a"}}"#)),
+            extended(&response(r#"{"action":"delete","node":{"key":"/a"}}"#)),
             "Key: /a\nCreated-Index: 0\nModified-Index: 0\nTTL: 0\nIndex: 9\n"
         );
     }
 
     #[test]
-    fn documents() {
-        for (text, wanted) in [
+    fn json_format_matches_etcdctl() {
+        for (text, expected) in [
             (
                 r#"{"action":"get","node":{"key":"/h","value":"<&>\"é\n\u0001","createdIndex":1,"modifiedIndex":2}}"#,
                 "{\"action\":\"get\",\"node\":{\"key\":\"/h\",\"value\":\"\\u003c\\u0026\\u003e\\\"é\\n\\u0001\",\"nodes\":null,\"createdIndex\":1,\"modifiedIndex\":2},\"prevNode\":null}\n",
@@ -158,7 +158,7 @@ mod tests {
                 "{\"action\":\"get\",\"node\":{\"key\":\"/q\",\"dir\":true,\"value\":\"\",\"nodes\":[{\"key\":\"/q/1\",\"value\":\"1\",\"nodes\":null,\"createdIndex\":0,\"modifiedIndex\":0}],\"createdIndex\":0,\"modifiedIndex\":0,\"expiration\":\"2026-01-01T00:00:00Z\",\"ttl\":7},\"prevNode\":null}\n",
             ),
         ] {
-            assert_eq!(json(&event(text)), wanted);
+            assert_eq!(json(&event(text)), expected);
         }
     }
 }

@@ -10,18 +10,18 @@ use crate::terminal::print;
 
 pub(crate) async fn run(session: &Session, args: TreeArgs) -> Outcome {
     let call = KeysCall::get(&args.key, true, true, args.quorum);
-    let answer = session.send(&call).await?;
+    let response = session.send(&call).await?;
     if session.is_simple() {
-        print(&draw(&answer.event.node, args.values))?;
+        print(&draw(&response.event.node, args.values))?;
     } else {
-        session.show(&answer)?;
+        session.show(&response)?;
     }
     Ok(0)
 }
 
 /// The tree and how much is in it.
 fn draw(root: &Node, values: bool) -> String {
-    let mut drawing = Drawing {
+    let mut drawing = TreeRenderer {
         text: String::new(),
         directories: 0,
         keys: 0,
@@ -29,7 +29,7 @@ fn draw(root: &Node, values: bool) -> String {
     };
     let name = if root.key.is_empty() { "/" } else { &root.key };
     drawing.label(name, root);
-    drawing.below(&root.nodes, "");
+    drawing.draw_children(&root.nodes, "");
     if !root.dir {
         drawing.keys = 1;
     }
@@ -42,14 +42,14 @@ fn draw(root: &Node, values: bool) -> String {
     format!("{}\n{directories}, {keys}\n", drawing.text)
 }
 
-struct Drawing {
+struct TreeRenderer {
     text: String,
     directories: usize,
     keys: usize,
     values: bool,
 }
 
-impl Drawing {
+impl TreeRenderer {
     fn label(&mut self, name: &str, node: &Node) {
         self.text.push_str(name);
         match &node.value {
@@ -60,7 +60,7 @@ impl Drawing {
         self.text.push('\n');
     }
 
-    fn below(&mut self, nodes: &[Node], indent: &str) {
+    fn draw_children(&mut self, nodes: &[Node], indent: &str) {
         for (at, node) in nodes.iter().enumerate() {
             let last = at + 1 == nodes.len();
             self.text.push_str(indent);
@@ -70,7 +70,7 @@ impl Drawing {
             if node.dir {
                 self.directories += 1;
                 let indent = format!("{indent}{}", if last { "    " } else { "│   " });
-                self.below(&node.nodes, &indent);
+                self.draw_children(&node.nodes, &indent);
             } else {
                 self.keys += 1;
             }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees() {
+    fn renders_tree_with_counts() {
         let root: Node = serde_json::from_str(
             r#"{"dir":true,"nodes":[{"key":"/d","dir":true,"nodes":[{"key":"/d/x","value":"1"},{"key":"/d/y","value":""}]},{"key":"/f","value":"a\nb"}]}"#,
         )

@@ -4,7 +4,7 @@ use berth_sdk::MembersError;
 use berth_wire::etcd::{KeyPermissions, Permissions, RoleChange, UserChange};
 use serde::Serialize;
 
-use super::{Session, Style};
+use super::{CliStyle, Session};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
 use crate::password;
@@ -18,12 +18,12 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
         UserCommand::Get { user } => {
             let found = client.user(&user).await.map_err(failed)?;
             if session.is_json() {
-                return document(&found);
+                return print_json(&found);
             }
             // etcdctl's own list begins with a blank for each role.
             let blanks = match session.style() {
-                Style::Berth => String::new(),
-                Style::Etcdctl => " ".repeat(found.roles.len()),
+                CliStyle::Berth => String::new(),
+                CliStyle::Etcdctl => " ".repeat(found.roles.len()),
             };
             print(&format!(
                 "User: {}\nRoles: {blanks}{}\n",
@@ -34,7 +34,7 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
         UserCommand::List => {
             let users = client.users().await.map_err(failed)?;
             if session.is_json() {
-                return document(&users);
+                return print_json(&users);
             }
             for user in users {
                 print_line(&user.user)?;
@@ -47,22 +47,22 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
         UserCommand::Grant { user, roles } => {
             let change = UserChange {
                 grant: roles,
-                ..named(&user)
+                ..empty_user_change(&user)
             };
             update(session, &change).await?;
         }
         UserCommand::Revoke { user, roles } => {
             let change = UserChange {
                 revoke: roles,
-                ..named(&user)
+                ..empty_user_change(&user)
             };
             update(session, &change).await?;
         }
         UserCommand::Passwd { user } => {
-            exists(session, &user).await?;
+            ensure_user_exists(session, &user).await?;
             let change = UserChange {
-                password: ask(session.style(), "New password: ")?,
-                ..named(&user)
+                password: prompt_password(session.style(), "New password: ")?,
+                ..empty_user_change(&user)
             };
             client.put_user(&change).await.map_err(failed)?;
             print_line("Password updated")?;
@@ -71,7 +71,7 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
     Ok(0)
 }
 
-fn named(user: &str) -> UserChange {
+fn empty_user_change(user: &str) -> UserChange {
     UserChange {
         user: user.to_owned(),
         ..UserChange::default()
@@ -86,7 +86,7 @@ async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
 }
 
 /// Refuses a user that is not there. One with a role that is not there is.
-async fn exists(session: &Session, user: &str) -> Result<(), Failure> {
+async fn ensure_user_exists(session: &Session, user: &str) -> Result<(), Failure> {
     let users = session.client().users().await;
     let users = users.map_err(|error| session.members_failed(error))?;
     if users.iter().any(|found| found.user == user) {
@@ -95,29 +95,29 @@ async fn exists(session: &Session, user: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!("auth: User {user} does not exist.")))
 }
 
-async fn add(session: &Session, words: &str) -> Outcome {
+async fn add(session: &Session, user_arg: &str) -> Outcome {
     let client = session.client();
-    let (name, given) = match words.split_once(':') {
+    let (name, given) = match user_arg.split_once(':') {
         Some((name, password)) => (name, Some(password.to_owned())),
-        None => (words, None),
+        None => (user_arg, None),
     };
     // etcdctl looks for a user with the name that was given, the password with it.
-    let looked_for = match session.style() {
-        Style::Berth => name,
-        Style::Etcdctl => words,
+    let lookup_name = match session.style() {
+        CliStyle::Berth => name,
+        CliStyle::Etcdctl => user_arg,
     };
-    match client.user(looked_for).await {
+    match client.user(lookup_name).await {
         Ok(_) => return Err(Failure::usage(format!("User {name} already exists"))),
         // What else is wrong will be told by the request that follows.
         Err(MembersError::Refused { .. } | MembersError::Unanswered(_)) => {}
     }
     let password = match given {
         Some(password) => password,
-        None => ask(session.style(), "New password: ")?,
+        None => prompt_password(session.style(), "New password: ")?,
     };
     let change = UserChange {
         password,
-        ..named(name)
+        ..empty_user_change(name)
     };
     let added = client.put_user(&change).await;
     added.map_err(|error| session.members_failed(error))?;
@@ -126,10 +126,10 @@ async fn add(session: &Session, words: &str) -> Outcome {
 }
 
 /// Asks for a password. etcdctl asks on standard output.
-pub(crate) fn ask(style: Style, question: &str) -> Result<String, Failure> {
+pub(crate) fn prompt_password(style: CliStyle, prompt: &str) -> Result<String, Failure> {
     match style {
-        Style::Berth => password::ask(question, note_part),
-        Style::Etcdctl => password::ask(question, print),
+        CliStyle::Berth => password::prompt(prompt, note_part),
+        CliStyle::Etcdctl => password::prompt(prompt, print),
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
         RoleCommand::Get { role } => {
             let found = client.role(&role).await.map_err(failed)?;
             if session.is_json() {
-                return document(&found);
+                return print_json(&found);
             }
             let KeyPermissions { read, write } = &found.permissions.kv;
             let lines = |list: &Option<Vec<String>>| -> String {
@@ -168,7 +168,7 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
                 .await
                 .map_err(|error| list_failed(session, error))?;
             if session.is_json() {
-                return document(&roles);
+                return print_json(&roles);
             }
             for role in roles {
                 print_line(&role.role)?;
@@ -187,10 +187,10 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
 /// Of this one refusal etcdctl tells only the status.
 fn list_failed(session: &Session, error: MembersError) -> Failure {
     match (session.style(), error) {
-        (Style::Etcdctl, MembersError::Refused { status, .. }) => {
+        (CliStyle::Etcdctl, MembersError::Refused { status, .. }) => {
             Failure::usage(format!("unexpected status code {status}"))
         }
-        (Style::Berth | Style::Etcdctl, error) => session.members_failed(error),
+        (CliStyle::Berth | CliStyle::Etcdctl, error) => session.members_failed(error),
     }
 }
 
@@ -266,7 +266,7 @@ pub(crate) async fn auth(session: &Session, command: AuthCommand) -> Outcome {
     Ok(0)
 }
 
-fn document(value: &impl Serialize) -> Outcome {
+fn print_json(value: &impl Serialize) -> Outcome {
     let text = serde_json::to_string(value)?;
     print_line(&text)?;
     Ok(0)

@@ -5,23 +5,23 @@ use std::process::{Child, Command};
 
 use berth_sdk::{KeyAnswer, KeysCall};
 
-use super::{Session, Style};
+use super::{CliStyle, Session};
 use crate::args::WatchArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{StopSignals, note, print_line, report};
-use berth_discovery::follow::{EventOrGap, Events, Patience};
+use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
 /// Commands of `exec-watch` that may run at the same time. At the bound the watch waits for the oldest one; the store
 /// keeps the changes of that time as long as its history reaches.
-const MOST_COMMANDS: usize = 32;
+const MAX_CONCURRENT_COMMANDS: usize = 32;
 
 /// One change after the other.
-pub(crate) struct Changes<'a> {
+pub(crate) struct ChangeStream<'a> {
     session: &'a Session,
-    source: Source<'a>,
+    source: WatchMode<'a>,
 }
 
-enum Source<'a> {
+enum WatchMode<'a> {
     /// The next one, as etcdctl asks for it. Any failure is the end.
     Once {
         key: &'a str,
@@ -29,30 +29,33 @@ enum Source<'a> {
         next: Option<u64>,
     },
     /// Goes on after every failure and says which changes were missed.
-    Forever { events: Box<Events>, patience: Patience },
+    Forever {
+        events: Box<ResumableWatch>,
+        retry: StoreBackoff,
+    },
 }
 
-impl<'a> Changes<'a> {
+impl<'a> ChangeStream<'a> {
     /// Those of a key after an index, for `exec-watch`.
     pub(crate) fn new(session: &'a Session, key: &'a str, recursive: bool, after_index: Option<u64>) -> Self {
-        Self::with(session, key, recursive, after_index, true)
+        Self::with_mode(session, key, recursive, after_index, true)
     }
 
-    fn with(
+    fn with_mode(
         session: &'a Session,
         key: &'a str,
         recursive: bool,
         after_index: Option<u64>,
         forever: bool,
     ) -> Self {
-        let next = after(after_index);
-        let source = if forever && session.style() == Style::Berth {
-            Source::Forever {
-                events: Box::new(Events::new(session.client(), key, recursive, next)),
-                patience: Patience::saying(report),
+        let next = wait_index(after_index);
+        let source = if forever && session.style() == CliStyle::Berth {
+            WatchMode::Forever {
+                events: Box::new(ResumableWatch::new(session.client(), key, recursive, next)),
+                retry: StoreBackoff::with_logger(report),
             }
         } else {
-            Source::Once { key, recursive, next }
+            WatchMode::Once { key, recursive, next }
         };
         Self { session, source }
     }
@@ -60,23 +63,23 @@ impl<'a> Changes<'a> {
     async fn next(&mut self) -> Result<KeyAnswer, Failure> {
         let failed = |failures| self.session.failed(failures, false);
         match &mut self.source {
-            Source::Once { key, recursive, next } => {
+            WatchMode::Once { key, recursive, next } => {
                 let call = KeysCall::watch(key, *recursive, *next);
-                let answer = self.session.wait(&call).await.map_err(failed)?;
-                *next = Some(answer.event.node.modified_index + 1);
-                Ok(answer)
+                let response = self.session.wait(&call).await.map_err(failed)?;
+                *next = Some(response.event.node.modified_index + 1);
+                Ok(response)
             }
-            Source::Forever { events, patience } => loop {
+            WatchMode::Forever { events, retry } => loop {
                 match events.next().await {
-                    Ok(EventOrGap::Event(answer)) => return Ok(*answer),
-                    Ok(EventOrGap::Resumed) => patience.answered(),
+                    Ok(EventOrGap::Event(response)) => return Ok(*response),
+                    Ok(EventOrGap::Resumed) => retry.reset(),
                     Ok(EventOrGap::Gap(why)) => {
-                        patience.answered();
+                        retry.reset();
                         report(&format!("changes were missed: {why}"));
                     }
                     Err(failures) => {
-                        let borne = patience.bear("no change is seen", failures).await;
-                        borne.map_err(failed)?;
+                        let retry_result = retry.wait_if_retryable("no change is seen", failures).await;
+                        retry_result.map_err(failed)?;
                     }
                 }
             },
@@ -85,29 +88,32 @@ impl<'a> Changes<'a> {
 }
 
 /// The index to wait for after one that was seen; 0 is none, as etcdctl has it.
-fn after(index: Option<u64>) -> Option<u64> {
+fn wait_index(index: Option<u64>) -> Option<u64> {
     index
         .filter(|index| *index > 0)
         .map(|index| index.saturating_add(1))
 }
 
 pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
-    let mut end = StopSignals::new()?;
+    let mut stop_signals = StopSignals::new()?;
     let (recursive, after) = (args.recursive, args.after_index);
-    let mut changes = Changes::with(session, &args.key, recursive, after, args.forever);
+    let mut changes = ChangeStream::with_mode(session, &args.key, recursive, after, args.forever);
     loop {
-        let answer = tokio::select! {
-            answer = changes.next() => answer?,
-            signal = end.next() => return Ok(ended_by(session, signal)),
+        let response = tokio::select! {
+            response = changes.next() => response?,
+            signal = stop_signals.next() => return Ok(signal_exit_code(session, signal)),
         };
         // etcdctl is silent about directories, whatever the shape.
-        if answer.event.node.dir {
+        if response.event.node.dir {
             continue;
         }
         if args.recursive {
-            print_line(&format!("[{}] {}", answer.event.action, answer.event.node.key))?;
+            print_line(&format!(
+                "[{}] {}",
+                response.event.action, response.event.node.key
+            ))?;
         }
-        session.show(&answer)?;
+        session.show(&response)?;
         if !args.forever {
             return Ok(0);
         }
@@ -115,31 +121,35 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
 }
 
 /// The exit code of a watch that a signal ended: 0 as etcdctl has it on Ctrl-C.
-pub(super) fn ended_by(session: &Session, signal: &str) -> u8 {
+pub(super) fn signal_exit_code(session: &Session, signal: &str) -> u8 {
     match (session.style(), signal) {
         (_, "SIGINT") => 0,
-        (Style::Etcdctl | Style::Berth, _) => 143,
+        (CliStyle::Etcdctl | CliStyle::Berth, _) => 143,
     }
 }
 
-pub(crate) async fn exec_watch(session: &Session, mut changes: Changes<'_>, command: &[OsString]) -> Outcome {
-    let mut end = StopSignals::new()?;
-    let Some((program, words)) = command.split_first() else {
+pub(crate) async fn exec_watch(
+    session: &Session,
+    mut changes: ChangeStream<'_>,
+    command: &[OsString],
+) -> Outcome {
+    let mut stop_signals = StopSignals::new()?;
+    let Some((program, args)) = command.split_first() else {
         return Err(session.usage("key and command to exec required"));
     };
     let mut running: Vec<Child> = Vec::new();
     loop {
-        let answer = tokio::select! {
-            answer = changes.next() => answer?,
-            signal = end.next() => return Ok(ended_by(session, signal)),
+        let response = tokio::select! {
+            response = changes.next() => response?,
+            signal = stop_signals.next() => return Ok(signal_exit_code(session, signal)),
         };
-        if answer.event.node.dir {
-            note(&format!("Ignored dir {} change", answer.event.node.key));
+        if response.event.node.dir {
+            note(&format!("Ignored dir {} change", response.event.node.key));
             continue;
         }
-        make_room(&mut running).await?;
+        wait_for_free_slot(&mut running).await?;
         let mut command = Command::new(program);
-        command.args(words).envs(environment(&answer));
+        command.args(args).envs(environment(&response));
         match command.spawn() {
             Ok(child) => running.push(child),
             Err(error) => return Err(cannot_run(session, program, &error)),
@@ -150,13 +160,13 @@ pub(crate) async fn exec_watch(session: &Session, mut changes: Changes<'_>, comm
 fn cannot_run(session: &Session, program: &OsString, error: &std::io::Error) -> Failure {
     let program = program.to_string_lossy();
     match session.style() {
-        Style::Berth => Failure::usage(format!("{program}: {error}")),
-        Style::Etcdctl => session.usage(&format!("exec: {program:?}: {error}")),
+        CliStyle::Berth => Failure::usage(format!("{program}: {error}")),
+        CliStyle::Etcdctl => session.usage(&format!("exec: {program:?}: {error}")),
     }
 }
 
 /// Reaps what has ended, and waits for the oldest command when too many run.
-async fn make_room(running: &mut Vec<Child>) -> Result<(), Failure> {
+async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
     let mut still = Vec::new();
     for mut child in running.drain(..) {
         if child.try_wait()?.is_none() {
@@ -164,7 +174,7 @@ async fn make_room(running: &mut Vec<Child>) -> Result<(), Failure> {
         }
     }
     *running = still;
-    if running.len() >= MOST_COMMANDS {
+    if running.len() >= MAX_CONCURRENT_COMMANDS {
         let mut oldest = running.remove(0);
         tokio::task::spawn_blocking(move || oldest.wait()).await??;
     }
@@ -172,10 +182,10 @@ async fn make_room(running: &mut Vec<Child>) -> Result<(), Failure> {
 }
 
 /// What a command of `exec-watch` finds in its environment.
-fn environment(answer: &KeyAnswer) -> [(&'static str, String); 4] {
-    let node = &answer.event.node;
+fn environment(response: &KeyAnswer) -> [(&'static str, String); 4] {
+    let node = &response.event.node;
     [
-        ("ETCD_WATCH_ACTION", answer.event.action.clone()),
+        ("ETCD_WATCH_ACTION", response.event.action.clone()),
         ("ETCD_WATCH_MODIFIED_INDEX", node.modified_index.to_string()),
         ("ETCD_WATCH_KEY", node.key.clone()),
         // The environment cannot hold a NUL; a value with one is cut there, as C strings are.
@@ -197,10 +207,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_goes_on_after_an_index() {
-        assert_eq!(after(None), None);
-        assert_eq!(after(Some(0)), None);
-        assert_eq!(after(Some(4)), Some(5));
-        assert_eq!(after(Some(u64::MAX)), Some(u64::MAX));
+    fn watch_resumes_after_given_index() {
+        assert_eq!(wait_index(None), None);
+        assert_eq!(wait_index(Some(0)), None);
+        assert_eq!(wait_index(Some(4)), Some(5));
+        assert_eq!(wait_index(Some(u64::MAX)), Some(u64::MAX));
     }
 }

@@ -3,24 +3,24 @@
 
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
-use super::{Line, LineResult, file};
+use super::{ExportLine, LineResult, write_key};
 use crate::keys::kv::Session;
 
 /// The most writes that a store takes in one transaction; the next line begins another batch.
-const MOST_KEYS: usize = 100;
+const MAX_BATCH_KEYS: usize = 100;
 
 /// With so many bytes of keys and values a batch is sent too: other clients wait while it is applied.
-const MOST_BYTES: usize = 64 * 1024;
+const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Lines of keys, each with its number.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    lines: Vec<(u64, Line)>,
+    lines: Vec<(u64, ExportLine)>,
     bytes: usize,
 }
 
 impl Batch {
-    pub(super) fn push(&mut self, number: u64, line: Line) {
+    pub(super) fn push(&mut self, number: u64, line: ExportLine) {
         self.bytes += line.key.len() + line.value.as_ref().map_or(0, String::len);
         self.lines.push((number, line));
     }
@@ -30,7 +30,7 @@ impl Batch {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.lines.len() >= MOST_KEYS || self.bytes >= MOST_BYTES
+        self.lines.len() >= MAX_BATCH_KEYS || self.bytes >= MAX_BATCH_BYTES
     }
 
     /// Writes the keys, and tells what became of each line up to the first whose fate is unknown.
@@ -44,11 +44,15 @@ impl Batch {
                 Ok(_) => {
                     let lines = self.lines.into_iter();
                     return lines
-                        .map(|(number, line)| (number, line.key, LineResult::Yes))
+                        .map(|(number, line)| (number, line.key, LineResult::Written))
                         .collect();
                 }
                 Err(error) if error.may_pass() && !error.knows_no_transactions() => {
-                    return vec![(*number, first.key.clone(), LineResult::Broken(error.into()))];
+                    return vec![(
+                        *number,
+                        first.key.clone(),
+                        LineResult::Indeterminate(error.into()),
+                    )];
                 }
                 // The store knows no transactions, or refuses one of the keys: single writes tell which.
                 Err(_) => {}
@@ -56,10 +60,10 @@ impl Batch {
         }
         let mut results = Vec::new();
         for (number, line) in self.lines {
-            let written = file(&session, &line, skip_existing).await;
-            let is_broken = matches!(written, LineResult::Broken(_));
+            let written = write_key(&session, &line, skip_existing).await;
+            let is_indeterminate = matches!(written, LineResult::Indeterminate(_));
             results.push((number, line.key, written));
-            if is_broken {
+            if is_indeterminate {
                 break;
             }
         }

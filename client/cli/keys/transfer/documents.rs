@@ -4,13 +4,13 @@ use berth_wire::etcd::Node;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{READABLE, words};
+use super::{INPUT_FORMAT_HINT, describe_json_error};
 
 /// The longest text that is read: all of it is in memory at once. `berth export` has no such limit.
-pub(super) const LONGEST: u64 = 256 << 20;
+pub(super) const MAX_DOCUMENT_BYTES: u64 = 256 << 20;
 
 /// What an answer has, and no line of an export.
-const NAMES: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
+const RESPONSE_FIELDS: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
 
 /// An answer of a v2 endpoint, or a key with what is below it.
 #[derive(Debug, Deserialize)]
@@ -19,7 +19,7 @@ const NAMES: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
     deny_unknown_fields,
     expecting = "a key, or an answer of /v2/keys"
 )]
-struct Object {
+struct ResponseOrNode {
     #[serde(rename = "action")]
     _action: Option<IgnoredAny>,
     #[serde(rename = "prevNode")]
@@ -41,8 +41,8 @@ struct Object {
     modified_index: u64,
 }
 
-impl From<Object> for Node {
-    fn from(object: Object) -> Self {
+impl From<ResponseOrNode> for Node {
+    fn from(object: ResponseOrNode) -> Self {
         object.node.unwrap_or(Self {
             key: object.key,
             value: object.value,
@@ -57,31 +57,31 @@ impl From<Object> for Node {
 }
 
 /// Whether a text with this beginning has to be read as a whole, since its lines are no keys.
-pub(super) fn is_whole(begins: &[u8]) -> bool {
+pub(super) fn is_document(first_bytes: &[u8]) -> bool {
     // Editors on Windows begin a file with a mark.
-    let text = begins
+    let text = first_bytes
         .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(begins)
+        .unwrap_or(first_bytes)
         .trim_ascii_start();
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let has = |name: &&[u8]| line.windows(name.len()).any(|part| part == *name);
     match text.first() {
         Some(b'[') => true,
-        Some(b'{') => line.trim_ascii_end() == b"{" || NAMES.iter().any(has),
+        Some(b'{') => line.trim_ascii_end() == b"{" || RESPONSE_FIELDS.iter().any(has),
         Some(_) | None => false,
     }
 }
 
 /// The keys of a text, parents in front of their children.
 pub(super) fn nodes(text: &[u8]) -> Result<Vec<Node>, String> {
-    let objects: Result<Vec<Object>, _> = if text.trim_ascii_start().starts_with(b"[") {
+    let objects: Result<Vec<ResponseOrNode>, _> = if text.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice(text)
     } else {
         serde_json::Deserializer::from_slice(text).into_iter().collect()
     };
     let objects = objects.map_err(|error| {
-        let (line, why) = (error.line(), words(&error));
-        format!("line {line}: {why}; {READABLE}")
+        let (line, why) = (error.line(), describe_json_error(&error));
+        format!("line {line}: {why}; {INPUT_FORMAT_HINT}")
     })?;
     let mut waiting: Vec<Node> = objects.into_iter().map(Node::from).rev().collect();
     let mut found = Vec::new();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_told_from_other_json() {
+    fn distinguishes_json_lines_from_documents() {
         for (text, whole) in [
             ("{\"key\":\"/a\",\"value\":\"\\\"node\\\":\"}\n", false),
             ("{\"key\":\"/a\",\"dir\":true}\n{\n", false),
@@ -118,15 +118,15 @@ mod tests {
             ("\n{\r\n    \"key\": \"/a\"", true),
             ("[{\"key\":\"/a\"", true),
         ] {
-            assert_eq!(is_whole(text.as_bytes()), whole, "{text}");
+            assert_eq!(is_document(text.as_bytes()), whole, "{text}");
         }
     }
 
     #[test]
-    fn answers_and_formatted_keys() {
-        let answer = r#"{"action":"get","node":{"dir":true,"nodes":[
+    fn parses_responses_and_pretty_printed_exports() {
+        let response = r#"{"action":"get","node":{"dir":true,"nodes":[
             {"key":"/d","dir":true,"nodes":[{"key":"/d/a","value":"1"}],"ttl":5,"expiration":"x"},{"key":"/e","value":""}]}}"#;
-        assert_eq!(keys(answer), "/d /d/a /e ");
+        assert_eq!(keys(response), "/d /d/a /e ");
         assert_eq!(
             keys("{\n \"key\": \"/a\",\n \"value\": \"1\"\n}\n{\"key\":\"/b\"}"),
             "/a /b "
@@ -138,6 +138,6 @@ mod tests {
         let v3 = keys("{\n \"header\": {},\n \"kvs\": []\n}");
         assert!(v3.starts_with("line 2: unknown field `header`"), "{v3}");
         let cut = keys("{\n \"key\": \"/a\"");
-        assert_eq!(cut, format!("line 2: it ends in the middle; {READABLE}"));
+        assert_eq!(cut, format!("line 2: it ends in the middle; {INPUT_FORMAT_HINT}"));
     }
 }

@@ -16,15 +16,15 @@ use berth_sdk::{EtcdClient, SdkError, V3Error};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
-use crate::args::ImportWords;
+use crate::args::ImportCommandArgs;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::note;
-use leases::Leases;
-use source::Source;
+use leases::LeaseMirror;
+use source::SourceEtcd;
 
 /// As a key the first of all, and as the end of a range none.
-const ALL: &[u8] = b"\0";
+const ALL_KEYS: &[u8] = b"\0";
 
 /// Keys that are asked for at first, and at most. etcd counts the rest of the range for each page, so pages double while they are
 /// smaller than [`PAGE_BYTES`].
@@ -32,20 +32,20 @@ const PAGE_KEYS: std::ops::RangeInclusive<i64> = 64..=16_384;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Operations and bytes of one transaction, but for one with a single key: below what a store takes by default.
-const MOST_WRITES: usize = 128;
-const MOST_BYTES: usize = 1 << 20;
+const MAX_TXN_OPS: usize = 128;
+const MAX_TXN_BYTES: usize = 1 << 20;
 
 /// A watch that breaks is opened again after this pause, so many times without a change in between; then the import fails.
-const WATCH_PAUSE: Duration = Duration::from_secs(1);
-const WATCH_TRIES: u32 = 30;
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_WATCH_RETRIES: u32 = 30;
 
 /// Keys with what is to become of them; none stands for a delete.
 type Changes = BTreeMap<Bytes, Option<KeyValue>>;
 
-pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
-    let source = Source::new(&args)?;
-    let target = session.keeping_connections().client().clone();
-    let leases = Leases::new(source.clone(), target.clone());
+pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcome {
+    let source = SourceEtcd::new(&args)?;
+    let target = session.with_keep_alive().client().clone();
+    let leases = LeaseMirror::new(source.clone(), target.clone());
     let mut mirror = Mirror {
         source,
         target,
@@ -60,17 +60,17 @@ pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
 }
 
 struct Mirror {
-    source: Source,
+    source: SourceEtcd,
     target: EtcdClient,
-    leases: Leases,
+    leases: LeaseMirror,
     /// The revision of etcd that the store has, or is getting with the first copy.
     revision: i64,
 }
 
 impl Mirror {
     async fn run(&mut self, follow: bool) -> anyhow::Result<()> {
-        self.check().await?;
-        let keys = self.all_keys().await?;
+        self.preflight_check().await?;
+        let keys = self.copy_all_keys().await?;
         self.leases.copy_all().await?;
         if !follow {
             note(&format!(
@@ -79,7 +79,7 @@ impl Mirror {
             ));
             return Ok(());
         }
-        let mut stop = Stop::new()?;
+        let mut stop = ShutdownSignals::new()?;
         note(&format!(
             "berth: copied {keys} keys at etcd's revision {}, following its changes; stop its writers, then press Ctrl-C",
             self.revision
@@ -96,33 +96,33 @@ impl Mirror {
     }
 
     /// Refuses what would do harm, before the first write.
-    async fn check(&mut self) -> anyhow::Result<()> {
-        let is_guarded = self.source.log_in().await.context("cannot log in to etcd")?;
-        let theirs = self.source.header().await?;
+    async fn preflight_check(&mut self) -> anyhow::Result<()> {
+        let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
+        let source_header = self.source.header().await?;
         let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe()).await;
         let own = own
             .context("the store does not answer in v3")?
             .header
             .unwrap_or_default();
         ensure!(
-            own.cluster_id != theirs.cluster_id,
+            own.cluster_id != source_header.cluster_id,
             "both addresses lead to the same cluster"
         );
         ensure!(
-            !is_guarded || self.target.auth_enabled().await?,
+            !source_has_auth || self.target.auth_enabled().await?,
             "etcd has its users switched on and this store has not, so everybody could read the keys here: run `berth auth \
              enable` first, or restore a snapshot, which has the users too"
         );
-        self.revision = theirs.revision;
+        self.revision = source_header.revision;
         Ok(())
     }
 
     /// Copies the keys as they are at one revision, and counts them.
-    async fn all_keys(&self) -> anyhow::Result<u64> {
+    async fn copy_all_keys(&self) -> anyhow::Result<u64> {
         let bar = super::bar("keys");
         let mut request = RangeRequest {
-            key: Bytes::from_static(ALL),
-            range_end: Bytes::from_static(ALL),
+            key: Bytes::from_static(ALL_KEYS),
+            range_end: Bytes::from_static(ALL_KEYS),
             revision: self.revision,
             limit: *PAGE_KEYS.start(),
             ..Default::default()
@@ -140,7 +140,7 @@ impl Mirror {
                 request.limit = (request.limit * 2).min(*PAGE_KEYS.end());
             }
             let last = page.kvs.last().filter(|_| page.more);
-            let next = last.map(|last| [&last.key[..], ALL].concat());
+            let next = last.map(|last| [&last.key[..], ALL_KEYS].concat());
             bar.inc(page.kvs.len() as u64);
             let changes = page.kvs.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
             self.write(changes.collect()).await?;
@@ -153,28 +153,28 @@ impl Mirror {
     }
 
     /// Copies changes until a signal comes, and then up to the revision that etcd has at that moment.
-    async fn follow(&mut self, stop: &mut Stop) -> anyhow::Result<()> {
+    async fn follow(&mut self, stop: &mut ShutdownSignals) -> anyhow::Result<()> {
         let (mut last, mut failures) = (i64::MAX, 0);
         let mut watch = None;
         while self.revision < last {
-            let heard = tokio::select! {
-                heard = self.source.changes(&mut watch, self.revision + 1) => heard,
-                () = stop.asked() => {
+            let received = tokio::select! {
+                received = self.source.changes(&mut watch, self.revision + 1) => received,
+                () = stop.recv() => {
                     ensure!(last == i64::MAX, "interrupted");
                     last = self.source.header().await?.revision;
                     continue;
                 }
             };
-            match heard {
-                Ok(answer) => {
-                    if !answer.events.is_empty() {
+            match received {
+                Ok(response) => {
+                    if !response.events.is_empty() {
                         failures = 0;
                     }
-                    self.apply(answer).await?;
+                    self.apply(response).await?;
                 }
-                Err(error) if error.may_pass() && failures < WATCH_TRIES => {
+                Err(error) if error.may_pass() && failures < MAX_WATCH_RETRIES => {
                     failures += 1;
-                    sleep(WATCH_PAUSE).await;
+                    sleep(WATCH_RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error).context("cannot watch etcd"),
             }
@@ -182,39 +182,39 @@ impl Mirror {
         Ok(())
     }
 
-    async fn apply(&mut self, answer: WatchResponse) -> anyhow::Result<()> {
-        if answer.compact_revision > 0 {
+    async fn apply(&mut self, response: WatchResponse) -> anyhow::Result<()> {
+        if response.compact_revision > 0 {
             bail!("etcd has compacted them");
         }
         ensure!(
-            !answer.canceled,
+            !response.canceled,
             "etcd has ended the watch: {}",
-            answer.cancel_reason
+            response.cancel_reason
         );
         let mut changes = Changes::new();
         let mut revision = self.revision;
-        for event in answer.events {
+        for event in response.events {
             let is_put = event.kind == EventType::Put as i32;
             let kv = event.kv.unwrap_or_default();
             revision = kv.mod_revision;
             changes.insert(kv.key.clone(), is_put.then_some(kv));
         }
         self.write(changes).await?;
-        if !answer.fragment {
+        if !response.fragment {
             self.revision = revision;
         }
         Ok(())
     }
 
     async fn write(&self, changes: Changes) -> anyhow::Result<()> {
-        let named = changes.values().flatten().map(|kv| kv.lease);
-        let ended = self.leases.copy(named).await?;
+        let lease_ids = changes.values().flatten().map(|kv| kv.lease);
+        let expired = self.leases.copy(lease_ids).await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (key, kv) in changes {
             // etcd has removed such a key by now.
-            let kv = kv.filter(|kv| !ended.contains(&kv.lease));
+            let kv = kv.filter(|kv| !expired.contains(&kv.lease));
             let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
-            if batch.len() == MOST_WRITES || bytes + size > MOST_BYTES {
+            if batch.len() == MAX_TXN_OPS || bytes + size > MAX_TXN_BYTES {
                 self.transact(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
@@ -257,16 +257,16 @@ fn operation(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
 /// A read that costs nothing, for the header of its answer.
 fn probe() -> RangeRequest {
     RangeRequest {
-        key: Bytes::from_static(ALL),
+        key: Bytes::from_static(ALL_KEYS),
         count_only: true,
         ..Default::default()
     }
 }
 
 /// Ctrl-C, or the signal of a service manager.
-struct Stop([Signal; 2]);
+struct ShutdownSignals([Signal; 2]);
 
-impl Stop {
+impl ShutdownSignals {
     fn new() -> std::io::Result<Self> {
         Ok(Self([
             signal(SignalKind::interrupt())?,
@@ -274,7 +274,7 @@ impl Stop {
         ]))
     }
 
-    async fn asked(&mut self) {
+    async fn recv(&mut self) {
         let [interrupt, terminate] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}

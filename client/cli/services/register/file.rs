@@ -17,11 +17,11 @@ const NOT_A_SERVICE: &str = "services are names, with lines of FLAG: VALUE below
 struct Entry {
     name: String,
     line: usize,
-    words: Vec<Word>,
+    settings: Vec<Setting>,
 }
 
 #[derive(Debug)]
-struct Word {
+struct Setting {
     flag: String,
     value: String,
     line: usize,
@@ -50,33 +50,33 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
     };
     let mut found: Vec<ServiceFlags> = Vec::new();
     for entry in entries {
-        let wrong =
+        let error_at =
             |line: usize, what: &str| format!("{} line {line}: {}: {what}", file.display(), entry.name);
-        let mut words = Vec::new();
-        for Word { flag, value, line } in &entry.words {
+        let mut args = Vec::new();
+        for Setting { flag, value, line } in &entry.settings {
             let arg = flag_of(&command, flag)
-                .ok_or_else(|| wrong(*line, &format!("there is no setting {flag}")))?;
-            config_file::check(arg, value).map_err(|why| wrong(*line, &why))?;
-            words.push(format!("--{flag}={value}"));
+                .ok_or_else(|| error_at(*line, &format!("there is no setting {flag}")))?;
+            config_file::validate_value(arg, value).map_err(|why| error_at(*line, &why))?;
+            args.push(format!("--{flag}={value}"));
         }
-        if !entry.words.iter().any(|word| word.flag == "name") {
-            let arg = flag_of(&command, "name").ok_or_else(|| wrong(entry.line, "it has no name"))?;
-            config_file::check(arg, &entry.name).map_err(|why| wrong(entry.line, &why))?;
-            words.push(format!("--name={}", entry.name));
+        if !entry.settings.iter().any(|setting| setting.flag == "name") {
+            let arg = flag_of(&command, "name").ok_or_else(|| error_at(entry.line, "it has no name"))?;
+            config_file::validate_value(arg, &entry.name).map_err(|why| error_at(entry.line, &why))?;
+            args.push(format!("--name={}", entry.name));
         }
-        if !entry.words.iter().any(|word| word.flag == "addr") {
-            return Err(wrong(entry.line, "addr is missing"));
+        if !entry.settings.iter().any(|setting| setting.flag == "addr") {
+            return Err(error_at(entry.line, "addr is missing"));
         }
-        let matches = command.clone().try_get_matches_from(&words);
+        let matches = command.clone().try_get_matches_from(&args);
         let flags = matches.and_then(|matches| ServiceFlags::from_arg_matches(&matches));
-        let flags = flags.map_err(|error| wrong(entry.line, error.render().to_string().trim()))?;
-        let is_twice = |address| {
+        let flags = flags.map_err(|error| error_at(entry.line, error.render().to_string().trim()))?;
+        let is_duplicate = |address| {
             found
                 .iter()
                 .any(|other| other.name == flags.name && other.addr.contains(address))
         };
-        if let Some(address) = flags.addr.iter().find(|address| is_twice(address)) {
-            return Err(wrong(entry.line, &format!("it is there twice at {address}")));
+        if let Some(address) = flags.addr.iter().find(|address| is_duplicate(address)) {
+            return Err(error_at(entry.line, &format!("it is there twice at {address}")));
         }
         found.push(flags);
     }
@@ -92,37 +92,37 @@ where
     E: Iterator<Item = Result<(Event<'i>, Span), ScanError>>,
 {
     let mut entries: Vec<Entry> = Vec::new();
-    if !tokens.begin(NOT_A_SERVICE)? {
+    if !tokens.enter_document(NOT_A_SERVICE)? {
         return Ok(entries);
     }
     while let Some(name) = name(&mut tokens)? {
         let line = tokens.line;
         if entries.iter().any(|entry| entry.name == name) {
-            return tokens.wrong(&format!("{name}: it is there twice"));
+            return tokens.error(&format!("{name}: it is there twice"));
         }
         let Token::Mapping = tokens.next()? else {
-            return tokens.wrong(NOT_A_SERVICE);
+            return tokens.error(NOT_A_SERVICE);
         };
-        let mut words: Vec<Word> = Vec::new();
+        let mut settings: Vec<Setting> = Vec::new();
         while let Some(flag) = self::name(&mut tokens)? {
             let line = tokens.line;
-            if words.iter().any(|word| word.flag == flag) {
-                return tokens.wrong(&format!("{name}: {flag} is there twice"));
+            if settings.iter().any(|setting| setting.flag == flag) {
+                return tokens.error(&format!("{name}: {flag} is there twice"));
             }
             let value = match tokens.next()? {
                 Token::Text(value) => value,
                 Token::List => Some(tokens.list(&flag)?),
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
-                    return tokens.wrong(&format!(
+                    return tokens.error(&format!(
                         "{name}: {flag}: a text, a number or a list belongs there"
                     ));
                 }
             };
-            words.extend(value.map(|value| Word { flag, value, line }));
+            settings.extend(value.map(|value| Setting { flag, value, line }));
         }
-        entries.push(Entry { name, line, words });
+        entries.push(Entry { name, line, settings });
     }
-    tokens.end()?;
+    tokens.expect_end()?;
     Ok(entries)
 }
 
@@ -135,37 +135,37 @@ where
         Token::Close => Ok(None),
         Token::Text(Some(name)) => Ok(Some(name)),
         Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-            tokens.wrong("a name belongs there")
+            tokens.error("a name belongs there")
         }
     }
 }
 
 fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, String> {
     let line = |at: usize| text.get(..at).unwrap_or(text).matches('\n').count() + 1;
-    let wrong = |at: usize, what: &str| format!("{} line {}: {what}", file.display(), line(at));
+    let error_at = |at: usize, what: &str| format!("{} line {}: {what}", file.display(), line(at));
     let table = DeTable::parse(text);
-    let table = table.map_err(|error| wrong(error.span().unwrap_or_default().start, error.message()))?;
+    let table = table.map_err(|error| error_at(error.span().unwrap_or_default().start, error.message()))?;
     let services = table.get_ref().iter().map(|(name, service)| {
         let DeValue::Table(settings) = service.get_ref() else {
-            return Err(wrong(name.span().start, NOT_A_SERVICE));
+            return Err(error_at(name.span().start, NOT_A_SERVICE));
         };
-        let words = settings.iter().map(|(flag, value)| {
+        let parsed_settings = settings.iter().map(|(flag, value)| {
             let at = value.span().start;
             let flag: &str = flag.get_ref();
             let arg = flag_of(command, flag);
             let arg =
-                arg.ok_or_else(|| wrong(at, &format!("{}: there is no setting {flag}", name.get_ref())))?;
-            let value = config_file::word(value.get_ref(), arg);
-            Ok(Word {
+                arg.ok_or_else(|| error_at(at, &format!("{}: there is no setting {flag}", name.get_ref())))?;
+            let value = config_file::to_flag_value(value.get_ref(), arg);
+            Ok(Setting {
                 flag: flag.to_owned(),
-                value: value.map_err(|why| wrong(at, &format!("{}: {flag}: {why}", name.get_ref())))?,
+                value: value.map_err(|why| error_at(at, &format!("{}: {flag}: {why}", name.get_ref())))?,
                 line: line(at),
             })
         });
         Ok(Entry {
             name: name.get_ref().to_string(),
             line: line(name.span().start),
-            words: words.collect::<Result<_, String>>()?,
+            settings: parsed_settings.collect::<Result<_, String>>()?,
         })
     });
     let mut services: Vec<Entry> = services.collect::<Result<_, String>>()?;
@@ -177,7 +177,7 @@ fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, S
 mod tests {
     use super::*;
 
-    fn told(text: &str, is_toml: bool) -> String {
+    fn parse_summary(text: &str, is_toml: bool) -> String {
         match read(Path::new("f"), text, is_toml) {
             Err(error) => error,
             Ok(found) => {
@@ -198,23 +198,26 @@ mod tests {
     }
 
     #[test]
-    fn one_list_in_three_formats() {
-        let wanted = "db=10.0.0.5:5432/tcp+h:1/udp Some(Tcp) 5s 2; web=:80/tcp None 2s 3";
+    fn yaml_json_and_toml_parse_identically() {
+        let expected = "db=10.0.0.5:5432/tcp+h:1/udp Some(Tcp) 5s 2; web=:80/tcp None 2s 3";
         let yaml = "# ours\ndb:\n  addr: [10.0.0.5:5432, h:1/udp]\n  check: tcp\n  interval: 5s\n  retries: 2\n\
                     second:\n  name: web\n  addr: ':80'\n";
-        assert_eq!(told(yaml, false), wanted);
+        assert_eq!(parse_summary(yaml, false), expected);
         let json = r#"{"db": {"addr": ["10.0.0.5:5432", "h:1/udp"], "check": "tcp", "interval": "5s", "retries": 2},
                        "web": {"addr": ":80"}}"#;
-        assert_eq!(told(json, false), wanted);
+        assert_eq!(parse_summary(json, false), expected);
         let toml = "[db]\naddr = [\"10.0.0.5:5432\", \"h:1/udp\"]\ncheck = \"tcp\"\ninterval = \"5s\"\nretries = 2\n\
                     [web]\naddr = \":80\"\n";
-        assert_eq!(told(toml, true), wanted);
-        assert_eq!((told("", false), told("", true)), (String::new(), String::new()));
+        assert_eq!(parse_summary(toml, true), expected);
+        assert_eq!(
+            (parse_summary("", false), parse_summary("", true)),
+            (String::new(), String::new())
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (text, wanted) in [
+    fn errors_include_line_number() {
+        for (text, expected) in [
             (
                 "db:\n  addr: x:1\n  port: 1",
                 "f line 3: db: there is no setting port",
@@ -238,12 +241,12 @@ mod tests {
             ("db: x:1", "f line 1: services are names"),
         ] {
             assert!(
-                told(text, false).starts_with(wanted),
+                parse_summary(text, false).starts_with(expected),
                 "{text}: {}",
-                told(text, false)
+                parse_summary(text, false)
             );
         }
-        for (text, wanted) in [
+        for (text, expected) in [
             (
                 "[db]\naddr = \"x:1\"\nport = 1",
                 "f line 3: db: there is no setting port",
@@ -253,9 +256,9 @@ mod tests {
             ("[db\n", "f line "),
         ] {
             assert!(
-                told(text, true).starts_with(wanted),
+                parse_summary(text, true).starts_with(expected),
                 "{text}: {}",
-                told(text, true)
+                parse_summary(text, true)
             );
         }
     }

@@ -9,11 +9,11 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::args::{Address, Check, ServiceFlags};
+use crate::args::{ServiceAddress, ServiceCheck, ServiceFlags};
 use crate::shell;
 
 /// Time between the first two checks, which doubles until one works: what has just started is found at once.
-const FIRST_INTERVAL: Duration = Duration::from_millis(250);
+const INITIAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the checks of a service have come to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,14 +33,19 @@ impl Health {
 }
 
 /// Checks one address for ever, and notes when it begins or ceases to work. It does not until a check has worked.
-pub(super) async fn keep(check: Check, address: Address, flags: ServiceFlags, health: watch::Sender<Health>) {
+pub(super) async fn monitor(
+    check: ServiceCheck,
+    address: ServiceAddress,
+    flags: ServiceFlags,
+    health: watch::Sender<Health>,
+) {
     let name = flags.name.clone().unwrap_or_default();
-    let mut between = flags.interval.min(FIRST_INTERVAL);
+    let mut interval = flags.interval.min(INITIAL_CHECK_INTERVAL);
     let mut failures = 0;
     loop {
-        match once(&check, &address, flags.timeout).await {
+        match check_once(&check, &address, flags.timeout).await {
             Ok(()) => {
-                (failures, between) = (0, flags.interval);
+                (failures, interval) = (0, flags.interval);
                 if health.borrow().state != InstanceState::Healthy {
                     health.send_replace(Health::new(InstanceState::Healthy, String::new()));
                     tracing::info!(service = name, %address, "it works");
@@ -60,45 +65,45 @@ pub(super) async fn keep(check: Check, address: Address, flags: ServiceFlags, he
                 }
             }
         }
-        sleep(between).await;
-        between = (between * 2).min(flags.interval);
+        sleep(interval).await;
+        interval = (interval * 2).min(flags.interval);
     }
 }
 
-async fn once(check: &Check, address: &Address, limit: Duration) -> Result<(), String> {
+async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Duration) -> Result<(), String> {
     // A service on all addresses answers here too.
     let host = address.host.as_deref().unwrap_or("127.0.0.1");
-    let place = format!("{host}:{}", address.port);
-    let late = |_| format!("{place} did not answer within {limit:?}");
+    let target = format!("{host}:{}", address.port);
+    let timed_out = |_| format!("{target} did not answer within {limit:?}");
     match check {
-        Check::Tcp => {
-            let connected = timeout(limit, TcpStream::connect(&place)).await;
+        ServiceCheck::Tcp => {
+            let connected = timeout(limit, TcpStream::connect(&target)).await;
             connected
-                .map_err(late)?
+                .map_err(timed_out)?
                 .map(drop)
                 .map_err(|error| error.to_string())
         }
-        Check::Http(path) => {
-            let server = Endpoint::parse(&place, None).map_err(|error| error.to_string())?;
-            timeout(limit, get(server, path)).await.map_err(late)?
+        ServiceCheck::Http(path) => {
+            let server = Endpoint::parse(&target, None).map_err(|error| error.to_string())?;
+            timeout(limit, get(server, path)).await.map_err(timed_out)?
         }
-        Check::Url(server, path) => {
-            let asked = timeout(limit, get(server.clone(), path)).await;
-            asked.map_err(|_| format!("{server} did not answer within {limit:?}"))?
+        ServiceCheck::Url(server, path) => {
+            let result = timeout(limit, get(server.clone(), path)).await;
+            result.map_err(|_| format!("{server} did not answer within {limit:?}"))?
         }
-        Check::Script(line) => shell::ask(line, Vec::new(), limit).await,
+        ServiceCheck::Script(line) => shell::run_captured(line, Vec::new(), limit).await,
     }
 }
 
 async fn get(server: Endpoint, path: &str) -> Result<(), String> {
-    let place = format!("{server}{path}");
+    let url = format!("{server}{path}");
     let call = Call::new(Method::GET, path.to_owned());
-    let answer = Transport::new(server).send(call).await;
-    let status = answer.map_err(|error| error.chain())?.status;
+    let response = Transport::new(server).send(call).await;
+    let status = response.map_err(|error| error.chain())?.status;
     if status.as_u16() < 400 {
         Ok(())
     } else {
-        Err(format!("{place}: {status}"))
+        Err(format!("{url}: {status}"))
     }
 }
 
@@ -110,9 +115,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn servers_are_asked() {
+    async fn tcp_and_http_checks_probe_the_server() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = Address {
+        let address = ServiceAddress {
             host: None,
             port: listener.local_addr().expect("an address").port(),
             protocol: "tcp".to_owned(),
@@ -120,30 +125,30 @@ mod tests {
         let server = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
-                let mut head = [0; 1024];
-                let length = stream.read(&mut head).await.unwrap_or_default();
-                let is_up = head[..length].starts_with(b"GET /up ");
+                let mut request = [0; 1024];
+                let length = stream.read(&mut request).await.unwrap_or_default();
+                let is_up = request[..length].starts_with(b"GET /up ");
                 let status = if is_up { "200 Yes" } else { "503 No" };
-                let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
-                drop(stream.write_all(answer.as_bytes()).await);
+                let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
+                drop(stream.write_all(response.as_bytes()).await);
             }
         });
         let limit = Duration::from_secs(10);
-        let http = |path: &str| Check::Http(path.to_owned());
-        assert_eq!(once(&Check::Tcp, &address, limit).await, Ok(()));
-        assert_eq!(once(&http("/up"), &address, limit).await, Ok(()));
-        let down = once(&http("/down"), &address, limit).await;
-        let asked = format!("http://127.0.0.1:{}", address.port);
-        let asked = Endpoint::parse(&asked, None).expect("a server");
-        let elsewhere = Address {
+        let http = |path: &str| ServiceCheck::Http(path.to_owned());
+        assert_eq!(check_once(&ServiceCheck::Tcp, &address, limit).await, Ok(()));
+        assert_eq!(check_once(&http("/up"), &address, limit).await, Ok(()));
+        let down = check_once(&http("/down"), &address, limit).await;
+        let endpoint = format!("http://127.0.0.1:{}", address.port);
+        let endpoint = Endpoint::parse(&endpoint, None).expect("a server");
+        let elsewhere = ServiceAddress {
             port: 1,
             ..address.clone()
         };
-        let url = Check::Url(asked, "/up".to_owned());
-        assert_eq!(once(&url, &elsewhere, limit).await, Ok(()));
+        let url = ServiceCheck::Url(endpoint, "/up".to_owned());
+        assert_eq!(check_once(&url, &elsewhere, limit).await, Ok(()));
         assert!(down.is_err_and(|why| why.contains("503")));
         server.abort();
         drop(server.await);
-        assert!(once(&Check::Tcp, &address, limit).await.is_err());
+        assert!(check_once(&ServiceCheck::Tcp, &address, limit).await.is_err());
     }
 }

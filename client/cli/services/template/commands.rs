@@ -9,7 +9,7 @@ pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, Str
     while let Some((before, after)) = rest.split_once("{{") {
         line.push_str(before);
         let end = after.split_once("}}");
-        let word = end.and_then(|(inside, _)| {
+        let placeholder = end.and_then(|(inside, _)| {
             let inside = inside.strip_prefix('-').unwrap_or(inside);
             inside
                 .strip_suffix('-')
@@ -17,7 +17,7 @@ pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, Str
                 .trim()
                 .strip_prefix('.')
         });
-        let path = match word {
+        let path = match placeholder {
             Some("src") => src,
             Some("dest") => dest,
             Some(other) if !other.is_empty() && other.bytes().all(|letter| letter.is_ascii_lowercase()) => {
@@ -54,9 +54,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_have_the_paths() {
+    fn substitutes_paths_into_commands() {
         let odd = |command| line(command, Path::new("/a b/.x'y.berth"), Path::new("/x"));
-        for (command, wanted) in [
+        for (command, expected) in [
             ("haproxy -c -f {{ .src }}", r"haproxy -c -f '/a b/.x'\''y.berth'"),
             ("cp {{.src}} {{- .dest -}}.old", r"cp '/a b/.x'\''y.berth' /x.old"),
             (
@@ -65,7 +65,7 @@ mod tests {
             ),
             ("echo {{ }} {{", "echo {{ }} {{"),
         ] {
-            assert_eq!(odd(command), Ok(wanted.to_owned()), "{command}");
+            assert_eq!(odd(command), Ok(expected.to_owned()), "{command}");
         }
         let plain = line(
             "nginx -t -c \"{{.src}}\"",

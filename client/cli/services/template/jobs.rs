@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::de::Error;
 
+use super::atomic_file::Ownership;
 use super::commands::line;
 use super::scope::Scope;
-use super::swap::Ownership;
 use crate::args::{Owner, TemplateArgs, TemplatePair};
 use crate::config_file;
 
@@ -19,7 +19,7 @@ pub(super) struct Job {
     /// None for a text that is printed.
     pub(super) target: Option<PathBuf>,
     pub(super) scope: Scope,
-    pub(super) wanted: Ownership,
+    pub(super) ownership: Ownership,
     pub(super) check: Option<String>,
     pub(super) reload: Option<String>,
 }
@@ -49,7 +49,7 @@ struct Resource {
 
 /// What the settings of confd itself say of its resources; the rest of them is about its store.
 #[derive(Debug, Default, Deserialize)]
-struct Settings {
+struct ConfdSettings {
     #[serde(default)]
     prefix: String,
 }
@@ -60,16 +60,16 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     for TemplatePair { file, target } in &args.templates {
         if target.is_none() && file.is_dir() {
             for resource in resources_in(file)? {
-                jobs.push(of_resource(&resource, args)?);
+                jobs.push(job_from_resource(&resource, args)?);
             }
         } else if target.is_none() && is_resource(file) {
-            jobs.push(of_resource(file, args)?);
+            jobs.push(job_from_resource(file, args)?);
         } else {
             jobs.push(Job {
                 file: file.clone(),
                 target: target.clone(),
                 scope: Scope::default(),
-                wanted: Ownership {
+                ownership: Ownership {
                     mode: args.mode,
                     owner: args.owner,
                 },
@@ -91,13 +91,17 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
 }
 
 /// The resources of a folder, or of the one of confd that it is.
-fn resources_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
-    let below = folder.join("conf.d");
-    let folder = if below.is_dir() { below.as_path() } else { folder };
-    let wrong = |error: std::io::Error| format!("{}: {error}", folder.display());
+fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    let below = directory.join("conf.d");
+    let directory = if below.is_dir() {
+        below.as_path()
+    } else {
+        directory
+    };
+    let path_error = |error: std::io::Error| format!("{}: {error}", directory.display());
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).map_err(wrong)? {
-        let path = entry.map_err(wrong)?.path();
+    for entry in fs::read_dir(directory).map_err(path_error)? {
+        let path = entry.map_err(path_error)?.path();
         if path.extension().is_some_and(|end| end == "toml") {
             found.push(path);
         }
@@ -106,7 +110,7 @@ fn resources_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
     if found.is_empty() {
         return Err(format!(
             "{}: there are no resources (*.toml) in it",
-            folder.display()
+            directory.display()
         ));
     }
     Ok(found)
@@ -122,17 +126,17 @@ fn is_resource(file: &Path) -> bool {
     })
 }
 
-fn of_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
+fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
     let ResourceFile { template } = read(file)?;
-    let wrong = |what: &str| format!("{}: {what}", file.display());
+    let path_error = |what: &str| format!("{}: {what}", file.display());
     // The folder of confd has the resources and the templates side by side.
     let beside = file.parent().filter(|beside| beside.file_name().is_some());
-    let folder = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
-    let settings = folder.join("confd.toml");
-    let settings: Settings = if settings.is_file() {
+    let directory = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
+    let settings = directory.join("confd.toml");
+    let settings: ConfdSettings = if settings.is_file() {
         read(&settings)?
     } else {
-        Settings::default()
+        ConfdSettings::default()
     };
     let prefix = Some(settings.prefix).filter(|prefix| !prefix.is_empty());
     let mode = template.mode.as_deref().filter(|mode| !mode.is_empty());
@@ -141,7 +145,7 @@ fn of_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
         .transpose()
         .ok()
         .filter(|mode| mode.is_none_or(|mode| mode <= 0o7777));
-    let mode = mode.ok_or_else(|| wrong("mode must be an octal number such as \"0640\""))?;
+    let mode = mode.ok_or_else(|| path_error("mode must be an octal number such as \"0640\""))?;
     // confd writes -1 for none.
     let id = |id: Option<i64>| id.and_then(|id| u32::try_from(id).ok());
     let owner = Owner {
@@ -153,10 +157,10 @@ fn of_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
         own.or_else(|| flag.clone())
     };
     Ok(Job {
-        file: folder.join("templates").join(&template.src),
+        file: directory.join("templates").join(&template.src),
         target: Some(template.dest),
         scope: Scope::new(&prefix.unwrap_or(template.prefix), &template.keys),
-        wanted: Ownership {
+        ownership: Ownership {
             mode: mode.or(args.mode),
             owner: Some(owner)
                 .filter(|owner| *owner != Owner::default())

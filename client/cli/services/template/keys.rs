@@ -6,59 +6,59 @@ use std::sync::Arc;
 use gotmpl::{FuncMap, Value};
 
 use super::pattern::matches;
-use super::reader::{Reader, clean};
+use super::reader::{StoreReader, normalize_key};
 use super::scope::{Files, Scope};
-use super::values::{Arguments, base, put, text};
+use super::values::{Arguments, base, register, text};
 
 /// Adds the functions, for a template that sees so much of the store.
-pub(super) fn add(functions: &mut FuncMap, reader: &Arc<Reader>, scope: &Scope) {
-    let ask = |reader: &Arc<Reader>| {
+pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Scope) {
+    let scoped_reader = |reader: &Arc<StoreReader>| {
         let (reader, scope) = (Arc::clone(reader), scope.clone());
-        move |given: Arguments<'_>, key: &str| scope.files(&reader, given, key)
+        move |args: Arguments<'_>, key: &str| scope.files(&reader, args, key)
     };
     for name in ["getv", "key", "keyOrDefault"] {
-        let (files, scope) = (ask(reader), scope.clone());
-        put(functions, name, move |given| {
-            let key = clean(&given.text(0)?);
-            match value(files(given, &key)?, &key) {
+        let (files, scope) = (scoped_reader(reader), scope.clone());
+        register(functions, name, move |args| {
+            let key = normalize_key(&args.text(0)?);
+            match value(files(args, &key)?, &key) {
                 Some(value) => Ok(text(value)),
-                None if given.values.len() > 1 => Ok(text(given.text(1)?)),
-                None => Err(given.wrong(&format!("there is no key {}", scope.whole(&key)))),
+                None if args.values.len() > 1 => Ok(text(args.text(1)?)),
+                None => Err(args.error(&format!("there is no key {}", scope.full_key(&key)))),
             }
         });
     }
-    let (files, scope) = (ask(reader), scope.clone());
-    put(functions, "get", move |given| {
-        let key = clean(&given.text(0)?);
-        let found = value(files(given, &key)?, &key);
-        let found = found.ok_or_else(|| given.wrong(&format!("there is no key {}", scope.whole(&key))))?;
+    let (files, scope) = (scoped_reader(reader), scope.clone());
+    register(functions, "get", move |args| {
+        let key = normalize_key(&args.text(0)?);
+        let found = value(files(args, &key)?, &key);
+        let found = found.ok_or_else(|| args.error(&format!("there is no key {}", scope.full_key(&key))))?;
         Ok(pair(&key, &found))
     });
     for name in ["exists", "keyExists"] {
-        let files = ask(reader);
-        put(functions, name, move |given| {
-            let key = clean(&given.text(0)?);
-            Ok(Value::Bool(value(files(given, &key)?, &key).is_some()))
+        let files = scoped_reader(reader);
+        register(functions, name, move |args| {
+            let key = normalize_key(&args.text(0)?);
+            Ok(Value::Bool(value(files(args, &key)?, &key).is_some()))
         });
     }
-    let files = ask(reader);
-    put(functions, "gets", move |given| {
-        let found = chosen(given, &files)?;
+    let files = scoped_reader(reader);
+    register(functions, "gets", move |args| {
+        let found = matching_keys(args, &files)?;
         let pairs = found.iter().map(|(key, value)| pair(key, value));
         Ok(pairs.collect::<Vec<_>>().into())
     });
-    let files = ask(reader);
-    put(functions, "getvs", move |given| {
-        let found = chosen(given, &files)?;
+    let files = scoped_reader(reader);
+    register(functions, "getvs", move |args| {
+        let found = matching_keys(args, &files)?;
         let mut values: Vec<String> = found.into_iter().map(|(_, value)| value).collect();
         values.sort();
         Ok(values.iter().map(text).collect::<Vec<_>>().into())
     });
     for (name, only_directories) in [("ls", false), ("lsdir", true)] {
-        let files = ask(reader);
-        put(functions, name, move |given| {
-            let key = clean(&given.text(0)?);
-            let names = names(&files(given, &key)?, &key, only_directories);
+        let files = scoped_reader(reader);
+        register(functions, name, move |args| {
+            let key = normalize_key(&args.text(0)?);
+            let names = names(&files(args, &key)?, &key, only_directories);
             Ok(names.iter().map(text).collect::<Vec<_>>().into())
         });
     }
@@ -77,16 +77,16 @@ fn pair(key: &str, value: &str) -> Value {
 }
 
 /// The files that a pattern such as `/app/*/port` means.
-fn chosen(
-    given: Arguments<'_>,
+fn matching_keys(
+    args: Arguments<'_>,
     files: impl Fn(Arguments<'_>, &str) -> Result<Files, gotmpl::TemplateError>,
 ) -> Result<Files, gotmpl::TemplateError> {
-    let pattern = clean(&given.text(0)?);
+    let pattern = normalize_key(&args.text(0)?);
     let fixed = pattern
         .split('/')
         .take_while(|part| !part.contains(['*', '?', '[', '\\']));
     let fixed: Vec<&str> = fixed.collect();
-    let mut found = files(given, &clean(&fixed.join("/")))?;
+    let mut found = files(args, &normalize_key(&fixed.join("/")))?;
     found.retain(|(key, _)| matches(&pattern, key));
     Ok(found)
 }

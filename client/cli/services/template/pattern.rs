@@ -6,12 +6,12 @@ pub(super) fn matches(pattern: &str, key: &str) -> bool {
     parts == key.split('/').count()
         && pattern.split('/').zip(key.split('/')).all(|(pattern, name)| {
             let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
-            fits(&pattern, &name)
+            matches_segment(&pattern, &name)
         })
 }
 
 /// One part of a path. Only the last star is tried again, so that it takes no longer than both lengths multiplied.
-fn fits(pattern: &[char], name: &[char]) -> bool {
+fn matches_segment(pattern: &[char], name: &[char]) -> bool {
     let (mut at, mut read) = (0, 0);
     let mut star = None;
     while read < name.len() {
@@ -38,21 +38,21 @@ fn letter(pattern: &[char], letter: char) -> Option<usize> {
         ['\\', wanted, ..] => (*wanted == letter).then_some(2),
         ['[', class @ ..] => {
             let end = class.iter().skip(1).position(|end| *end == ']')? + 1;
-            let (is_not, class) = match &class[..end] {
+            let (is_negated, class) = match &class[..end] {
                 ['^', rest @ ..] => (true, rest),
                 class => (false, class),
             };
-            (has(class, letter) != is_not).then_some(end + 2)
+            (class_contains(class, letter) != is_negated).then_some(end + 2)
         }
         [wanted, ..] => (*wanted == letter).then_some(1),
         [] => None,
     }
 }
 
-fn has(class: &[char], letter: char) -> bool {
+fn class_contains(class: &[char], letter: char) -> bool {
     match class {
-        [first, '-', last, rest @ ..] => (*first..=*last).contains(&letter) || has(rest, letter),
-        [one, rest @ ..] => *one == letter || has(rest, letter),
+        [first, '-', last, rest @ ..] => (*first..=*last).contains(&letter) || class_contains(rest, letter),
+        [one, rest @ ..] => *one == letter || class_contains(rest, letter),
         [] => false,
     }
 }
@@ -62,8 +62,8 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn patterns() {
-        for (pattern, key, wanted) in [
+    fn globs_match_like_go() {
+        for (pattern, key, expected) in [
             ("/a/*", "/a/b", true),
             ("/a/*", "/a/b/c", false),
             ("/a/*", "/a", false),
@@ -79,7 +79,7 @@ mod tests {
             (r"/a/\*", "/a/b", false),
             ("/a/größe", "/a/größe", true),
         ] {
-            assert_eq!(matches(pattern, key), wanted, "{pattern} {key}");
+            assert_eq!(matches(pattern, key), expected, "{pattern} {key}");
         }
         let long = "a".repeat(3000);
         assert!(!matches(&"*a".repeat(1000), &format!("{long}b")));

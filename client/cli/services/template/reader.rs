@@ -6,52 +6,52 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use berth_sdk::{EtcdClient, SdkError};
 use tokio::runtime::Handle;
 
-use berth_discovery::follow::{Files, list};
+use berth_discovery::follow::{KeyValueMap, list};
 
 /// Reads while a template runs, in a thread that may wait.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct StoreReader {
     store: EtcdClient,
     runtime: Handle,
-    seen: Mutex<Seen>,
+    cache: Mutex<ReadCache>,
 }
 
 /// What was read.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ReadCache {
     /// The values of all files.
-    files: Files,
+    files: KeyValueMap,
     /// What was asked for, and the index of the store at which it was so.
-    pub(super) asked: BTreeMap<String, u64>,
+    pub(super) read_indexes: BTreeMap<String, u64>,
     /// Why the store did not answer.
     pub(super) failure: Option<SdkError>,
 }
 
-impl Reader {
+impl StoreReader {
     /// A reader for a template that runs outside of the runtime's own threads.
     pub(super) fn new(store: EtcdClient, runtime: Handle) -> Self {
         Self {
             store,
             runtime,
-            seen: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
     /// What was read so far.
-    pub(super) fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn cache(&self) -> MutexGuard<'_, ReadCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The files that are `key` or stand below it, in their order.
     pub(super) fn files(&self, key: &str) -> Result<Vec<(String, String)>, String> {
-        let key = clean(key);
-        if !self.seen().knows(&key) {
+        let key = normalize_key(key);
+        if !self.cache().covers(&key) {
             self.fetch(&key)?;
         }
         let below = format!("{}/", key.trim_end_matches('/'));
-        let seen = self.seen();
-        let itself = seen.files.get_key_value(&key).into_iter();
-        let others = seen.files.range(below.clone()..);
+        let cache = self.cache();
+        let itself = cache.files.get_key_value(&key).into_iter();
+        let others = cache.files.range(below.clone()..);
         let others = others.take_while(|(name, _)| name.starts_with(&below));
         let found = itself.chain(others);
         Ok(found
@@ -62,11 +62,11 @@ impl Reader {
 
     fn fetch(&self, key: &str) -> Result<(), String> {
         let listed = self.runtime.block_on(list(&self.store, key));
-        let mut seen = self.seen();
+        let mut cache = self.cache();
         match listed {
             Ok((files, index)) => {
-                seen.asked.insert(key.to_owned(), index);
-                seen.files.extend(files);
+                cache.read_indexes.insert(key.to_owned(), index);
+                cache.files.extend(files);
                 Ok(())
             }
             Err(failures) => {
@@ -74,7 +74,7 @@ impl Reader {
                 let text = error.chain();
                 // A store that refuses is there: only this template fails, and no other one waits for it.
                 if !error.is_store_refusal() {
-                    seen.failure = Some(error);
+                    cache.failure = Some(error);
                 }
                 Err(text)
             }
@@ -82,10 +82,10 @@ impl Reader {
     }
 }
 
-impl Seen {
+impl ReadCache {
     /// Whether a key was read, or a directory above it. What is hidden is in no listing.
-    fn knows(&self, key: &str) -> bool {
-        let read = |above: &str| self.asked.contains_key(above) && !is_hidden_below(above, key);
+    fn covers(&self, key: &str) -> bool {
+        let read = |above: &str| self.read_indexes.contains_key(above) && !is_hidden_below(above, key);
         let ends = key.match_indices('/').map(|(at, _)| at).skip(1);
         read("/") || read(key) || ends.into_iter().any(|end| read(&key[..end]))
     }
@@ -99,7 +99,7 @@ fn is_hidden_below(directory: &str, key: &str) -> bool {
 }
 
 /// A key as the store has it: a slash in front, none at the end, none twice.
-pub(super) fn clean(key: &str) -> String {
+pub(super) fn normalize_key(key: &str) -> String {
     let parts: Vec<&str> = key
         .split('/')
         .filter(|part| !part.is_empty() && *part != ".")
@@ -112,10 +112,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_below_a_directory_is_known_with_it() {
-        let mut seen = Seen::default();
-        assert!(!seen.knows("/a"));
-        seen.asked.insert("/a/b".to_owned(), 1);
+    fn cached_directory_covers_its_visible_descendants() {
+        let mut cache = ReadCache::default();
+        assert!(!cache.covers("/a"));
+        cache.read_indexes.insert("/a/b".to_owned(), 1);
         for (key, known) in [
             ("/a/b", true),
             ("/a/b/c/d", true),
@@ -125,17 +125,17 @@ mod tests {
             ("/a", false),
             ("/", false),
         ] {
-            assert_eq!(seen.knows(key), known, "{key}");
+            assert_eq!(cache.covers(key), known, "{key}");
         }
-        seen.asked.insert("/".to_owned(), 1);
-        assert!(seen.knows("/x") && seen.knows("/") && !seen.knows("/_x"));
+        cache.read_indexes.insert("/".to_owned(), 1);
+        assert!(cache.covers("/x") && cache.covers("/") && !cache.covers("/_x"));
     }
 
     #[test]
-    fn keys_are_written_in_many_ways() {
+    fn normalizes_keys() {
         for key in ["/a/b", "a/b", "/a//b/", "/a/./b"] {
-            assert_eq!(clean(key), "/a/b");
+            assert_eq!(normalize_key(key), "/a/b");
         }
-        assert_eq!(clean(""), "/");
+        assert_eq!(normalize_key(""), "/");
     }
 }

@@ -2,7 +2,7 @@
 
 use gotmpl::TemplateError;
 
-use super::reader::{Reader, clean};
+use super::reader::{StoreReader, normalize_key};
 use super::values::Arguments;
 
 /// Keys with their values.
@@ -20,33 +20,33 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn new(prefix: &str, keys: &[String]) -> Self {
         Self {
-            prefix: clean(prefix).trim_end_matches('/').to_owned(),
-            keys: keys.iter().map(|key| clean(key)).collect(),
+            prefix: normalize_key(prefix).trim_end_matches('/').to_owned(),
+            keys: keys.iter().map(|key| normalize_key(key)).collect(),
         }
     }
 
     /// A key as the store has it.
-    pub(super) fn whole(&self, key: &str) -> String {
-        clean(&format!("{}{key}", self.prefix))
+    pub(super) fn full_key(&self, key: &str) -> String {
+        normalize_key(&format!("{}{key}", self.prefix))
     }
 
     /// The files that are `key` or stand below it, by their names in the template.
     pub(super) fn files(
         &self,
-        reader: &Reader,
-        given: Arguments<'_>,
+        reader: &StoreReader,
+        args: Arguments<'_>,
         key: &str,
     ) -> Result<Files, TemplateError> {
-        let found = reader.files(&self.whole(key));
-        let mut found = found.map_err(|why| given.wrong(&why))?;
+        let found = reader.files(&self.full_key(key));
+        let mut found = found.map_err(|why| args.error(&why))?;
         for (name, _) in &mut found {
-            *name = clean(name.strip_prefix(&self.prefix).unwrap_or(name));
+            *name = normalize_key(name.strip_prefix(&self.prefix).unwrap_or(name));
         }
-        found.retain(|(name, _)| self.sees(name));
+        found.retain(|(name, _)| self.is_visible(name));
         Ok(found)
     }
 
-    fn sees(&self, name: &str) -> bool {
+    fn is_visible(&self, name: &str) -> bool {
         let is_below = |key: &String| {
             let rest = name.strip_prefix(key.trim_end_matches('/'));
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -60,8 +60,8 @@ mod tests {
     use super::Scope;
 
     #[test]
-    fn keys_stand_below_a_prefix() {
-        let whole = |prefix: &str, key: &str| Scope::new(prefix, &[]).whole(key);
+    fn scope_prefixes_and_filters_keys() {
+        let whole = |prefix: &str, key: &str| Scope::new(prefix, &[]).full_key(key);
         assert_eq!(whole("/prod", "/db/url"), "/prod/db/url");
         assert_eq!(whole("prod/", "/"), "/prod");
         assert_eq!(
@@ -69,8 +69,8 @@ mod tests {
             ("/a".to_owned(), "/".to_owned())
         );
         let scope = Scope::new("", &["/web".to_owned(), "db/".to_owned()]);
-        let seen = ["/web", "/web/a", "/webs", "/db/url", "/x"].map(|name| scope.sees(name));
+        let seen = ["/web", "/web/a", "/webs", "/db/url", "/x"].map(|name| scope.is_visible(name));
         assert_eq!(seen, [true, true, false, true, false]);
-        assert!(Scope::new("", &["/".to_owned()]).sees("/x"));
+        assert!(Scope::new("", &["/".to_owned()]).is_visible("/x"));
     }
 }

@@ -9,7 +9,7 @@ use gotmpl::parse::Parser;
 use gotmpl::{FuncMap, Template, TemplateError, Value};
 
 use super::fields;
-use super::marker::{MARK, Marker, OF_A_PIPE, behind_pipe};
+use super::instrument::{Instrumenter, LINE_MARKER_FUNCTION, PIPE_FIRST_FUNCTIONS, piped_function_name};
 use crate::format::blocks;
 
 /// The functions of every template.
@@ -19,46 +19,46 @@ const BUILT_IN: [&str; 19] = [
 ];
 
 /// A template that was read.
-pub(super) struct Source {
+pub(super) struct ParsedTemplate {
     template: Template,
     file: String,
     /// The line of what runs.
     line: Arc<AtomicUsize>,
 }
 
-impl Source {
+impl ParsedTemplate {
     /// Reads a template that may use these functions. The error names file and line.
     pub(super) fn parse(file: &Path, text: &str, mut functions: FuncMap) -> Result<Self, String> {
         let file = file.display().to_string();
-        let wrong = |(line, why): (usize, String)| format!("{file} line {line}: {why}");
-        blocks::check(text).map_err(wrong)?;
+        let error_at = |(line, why): (usize, String)| format!("{file} line {line}: {why}");
+        blocks::check(text).map_err(error_at)?;
         let parsed = Parser::new(text, "{{", "}}").and_then(Parser::parse);
-        let (mut body, mut defined) = parsed.map_err(|error| said(&file, None, &error))?;
+        let (mut body, mut defined) = parsed.map_err(|error| format_error(&file, None, &error))?;
         let mut names: BTreeSet<&str> = functions.keys().map(String::as_str).collect();
         names.extend(BUILT_IN);
-        let mut marker = Marker::new(text, &names, &defined);
-        marker.template(&mut body, false).map_err(wrong)?;
+        let mut marker = Instrumenter::new(text, &names, &defined);
+        marker.template(&mut body, false).map_err(error_at)?;
         for part in &mut defined {
-            marker.template(&mut part.body, true).map_err(wrong)?;
+            marker.template(&mut part.body, true).map_err(error_at)?;
         }
         fields::add(&mut functions);
-        for name in OF_A_PIPE {
+        for name in PIPE_FIRST_FUNCTIONS {
             if let Some(function) = functions.get(name).cloned() {
-                let turned = move |values: &[Value]| {
+                let rotated = move |values: &[Value]| {
                     let mut values = values.to_vec();
                     values.rotate_right(1);
                     function(&values)
                 };
-                functions.insert(behind_pipe(name), Arc::new(turned));
+                functions.insert(piped_function_name(name), Arc::new(rotated));
             }
         }
         let line = Arc::new(AtomicUsize::new(1));
-        let noted = Arc::clone(&line);
+        let current_line = Arc::clone(&line);
         functions.insert(
-            MARK.to_owned(),
+            LINE_MARKER_FUNCTION.to_owned(),
             Arc::new(move |values| {
                 if let Some(Value::Int(line)) = values.first() {
-                    noted.store(usize::try_from(*line).unwrap_or_default(), Ordering::Relaxed);
+                    current_line.store(usize::try_from(*line).unwrap_or_default(), Ordering::Relaxed);
                 }
                 Ok(Value::String("".into()))
             }),
@@ -77,11 +77,11 @@ impl Source {
     /// The text that it makes now. The error names file and line.
     pub(super) fn render(&self) -> Result<String, String> {
         let text = self.template.execute_template_to_string(&self.file, &Value::Nil);
-        text.map_err(|error| said(&self.file, Some(self.line.load(Ordering::Relaxed)), &error))
+        text.map_err(|error| format_error(&self.file, Some(self.line.load(Ordering::Relaxed)), &error))
     }
 }
 
-fn said(file: &str, line: Option<usize>, error: &TemplateError) -> String {
+fn format_error(file: &str, line: Option<usize>, error: &TemplateError) -> String {
     if let TemplateError::Parse { line, message, .. } | TemplateError::Lex { line, message, .. } = error {
         return format!("{file} line {line}: {message}");
     }
@@ -103,15 +103,15 @@ mod tests {
             "fail".to_owned(),
             Arc::new(|_| Err(TemplateError::Exec("no such key".to_owned()))),
         );
-        let source = Source::parse(Path::new("f"), text, functions);
+        let source = ParsedTemplate::parse(Path::new("f"), text, functions);
         source
             .and_then(|source| source.render())
             .unwrap_or_else(|error| error)
     }
 
     #[test]
-    fn what_fails_is_named_with_its_line() {
-        for (text, wanted) in [
+    fn errors_include_line_number() {
+        for (text, expected) in [
             ("a\n{{fail}}", "f line 2: no such key"),
             (
                 "{{if true}}\n{{range 2}}\n{{fail}}{{end}}{{end}}",
@@ -131,15 +131,15 @@ mod tests {
             ),
             ("\n\n{{template \"y\"}}", "f line 3: there is no template \"y\""),
         ] {
-            assert_eq!(render(text), wanted, "{text}");
+            assert_eq!(render(text), expected, "{text}");
         }
         assert!(render("a\n{{if}}{{end}}").starts_with("f line 2: "));
         assert!(render("a\n\n{{.X").starts_with("f line 3: "));
     }
 
     #[test]
-    fn what_cannot_be_right_is_refused() {
-        for (text, wanted) in [
+    fn invalid_templates_are_rejected() {
+        for (text, expected) in [
             ("a\n{{end}}\nb", "f line 2: {{end}} is one too many"),
             ("{{if true}}\nb", "f line 1: {{if}} has no {{end}}"),
             (
@@ -174,10 +174,10 @@ mod tests {
                 "f line 1: .a has no value",
             ),
         ] {
-            let said = render(text);
-            assert!(said.starts_with(wanted), "{text}: {said}");
+            let output = render(text);
+            assert!(output.starts_with(expected), "{text}: {output}");
         }
-        for (text, wanted) in [
+        for (text, expected) in [
             ("{{$x := 1}}{{if $x}}{{$x = 2}}{{end}}{{$x}}", "2"),
             (
                 "{{define \"x\"}}{{if .a}}{{end}}{{$}}{{end}}{{template \"x\" 5}}",
@@ -185,12 +185,12 @@ mod tests {
             ),
             ("{{define \"x\"}}{{if .a}}{{end}}b{{end}}{{template \"x\"}}", "b"),
         ] {
-            assert_eq!(render(text), wanted, "{text}");
+            assert_eq!(render(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn marks_leave_no_trace() {
+    fn line_markers_do_not_affect_output() {
         let text =
             "a {{- range $at := len \"abc\"}}{{$at}}{{if eq $at 1}}{{break}}{{end}}{{end}}\n{{/* x */ -}}\nb";
         assert_eq!(render(text), "a01\nb");

@@ -9,23 +9,23 @@ use base64::engine::general_purpose::STANDARD;
 use gotmpl::{FuncMap, TemplateError, Value};
 
 /// Most numbers of a sequence, and most repetitions of whatever a template counts out.
-const LONGEST_SEQUENCE: i64 = 100_000;
+const MAX_SEQUENCE_LEN: i64 = 100_000;
 
-pub(super) type Answer = gotmpl::Result<Value>;
+pub(super) type FunctionResult = gotmpl::Result<Value>;
 
 /// Adds the functions.
 pub(super) fn add(functions: &mut FuncMap) {
-    texts(functions);
-    lists(functions);
-    numbers(functions);
-    surroundings(functions);
+    add_string_functions(functions);
+    add_list_functions(functions);
+    add_number_functions(functions);
+    add_environment_functions(functions);
 }
 
 /// Adds one.
-pub(super) fn put(
+pub(super) fn register(
     functions: &mut FuncMap,
     name: &'static str,
-    function: impl Fn(Arguments<'_>) -> Answer + Send + Sync + 'static,
+    function: impl Fn(Arguments<'_>) -> FunctionResult + Send + Sync + 'static,
 ) {
     let function = move |values: &[Value]| function(Arguments { name, values });
     functions.insert(name.to_owned(), Arc::new(function));
@@ -39,12 +39,12 @@ pub(super) struct Arguments<'a> {
 }
 
 impl Arguments<'_> {
-    pub(super) fn wrong(&self, what: &str) -> TemplateError {
-        TemplateError::Exec(format!("{}: {what}", self.name))
+    pub(super) fn error(&self, message: &str) -> TemplateError {
+        TemplateError::Exec(format!("{}: {message}", self.name))
     }
 
     pub(super) fn value(&self, at: usize) -> Result<&Value, TemplateError> {
-        let missing = || self.wrong(&format!("it needs {} arguments", at + 1));
+        let missing = || self.error(&format!("it needs {} arguments", at + 1));
         self.values.get(at).ok_or_else(missing)
     }
 
@@ -59,7 +59,7 @@ impl Arguments<'_> {
             Some(text) => text.trim().parse().ok(),
             None => value.as_int(),
         };
-        number.ok_or_else(|| self.wrong(&format!("argument {} must be a whole number", at + 1)))
+        number.ok_or_else(|| self.error(&format!("argument {} must be a whole number", at + 1)))
     }
 
     pub(super) fn list(&self, at: usize) -> Result<Vec<Value>, TemplateError> {
@@ -72,7 +72,7 @@ impl Arguments<'_> {
             | Value::Float(_)
             | Value::String(_)
             | Value::Map(_)
-            | Value::Function(_) => Err(self.wrong(&format!("argument {} must be a list", at + 1))),
+            | Value::Function(_) => Err(self.error(&format!("argument {} must be a list", at + 1))),
         }
     }
 }
@@ -102,39 +102,39 @@ fn dir(path: &str) -> &str {
     }
 }
 
-fn texts(functions: &mut FuncMap) {
-    put(functions, "base", |given| Ok(text(base(&given.text(0)?))));
-    put(functions, "dir", |given| Ok(text(dir(&given.text(0)?))));
-    put(functions, "toUpper", |given| {
-        Ok(text(given.text(0)?.to_uppercase()))
+fn add_string_functions(functions: &mut FuncMap) {
+    register(functions, "base", |args| Ok(text(base(&args.text(0)?))));
+    register(functions, "dir", |args| Ok(text(dir(&args.text(0)?))));
+    register(functions, "toUpper", |args| {
+        Ok(text(args.text(0)?.to_uppercase()))
     });
-    put(functions, "toLower", |given| {
-        Ok(text(given.text(0)?.to_lowercase()))
+    register(functions, "toLower", |args| {
+        Ok(text(args.text(0)?.to_lowercase()))
     });
-    put(functions, "contains", |given| {
-        let (whole, part) = (given.value(0)?, given.value(1)?);
+    register(functions, "contains", |args| {
+        let (whole, part) = (args.value(0)?, args.value(1)?);
         // consul-template's order, and its lists, as the tags of a service are.
         Ok(Value::Bool(match (whole, part) {
-            (Value::List(list), one) | (one, Value::List(list)) => has(list, one),
+            (Value::List(list), one) | (one, Value::List(list)) => list_contains(list, one),
             _ => whole.to_string().contains(&part.to_string()),
         }))
     });
-    put(functions, "in", |given| {
-        Ok(Value::Bool(has(&given.list(0)?, given.value(1)?)))
+    register(functions, "in", |args| {
+        Ok(Value::Bool(list_contains(&args.list(0)?, args.value(1)?)))
     });
-    put(functions, "trimSpace", |given| Ok(text(given.text(0)?.trim())));
-    put(functions, "replaceAll", |given| {
-        let (old, new, whole) = (given.text(0)?, given.text(1)?, given.text(2)?);
+    register(functions, "trimSpace", |args| Ok(text(args.text(0)?.trim())));
+    register(functions, "replaceAll", |args| {
+        let (old, new, whole) = (args.text(0)?, args.text(1)?, args.text(2)?);
         Ok(text(whole.replace(&old, &new)))
     });
-    put(functions, "trimSuffix", |given| {
-        let (whole, end) = (given.text(0)?, given.text(1)?);
+    register(functions, "trimSuffix", |args| {
+        let (whole, end) = (args.text(0)?, args.text(1)?);
         Ok(text(whole.strip_suffix(&end).unwrap_or(&whole)))
     });
-    put(functions, "replace", |given| {
-        let (whole, old, new) = (given.text(0)?, given.text(1)?, given.text(2)?);
-        let times = if given.values.len() > 3 {
-            given.number(3)?
+    register(functions, "replace", |args| {
+        let (whole, old, new) = (args.text(0)?, args.text(1)?, args.text(2)?);
+        let times = if args.values.len() > 3 {
+            args.number(3)?
         } else {
             -1
         };
@@ -142,102 +142,102 @@ fn texts(functions: &mut FuncMap) {
         let times = usize::try_from(times).unwrap_or(usize::MAX);
         Ok(text(whole.replacen(&old, &new, times)))
     });
-    put(functions, "base64Encode", |given| {
-        Ok(text(STANDARD.encode(given.text(0)?)))
+    register(functions, "base64Encode", |args| {
+        Ok(text(STANDARD.encode(args.text(0)?)))
     });
-    put(functions, "base64Decode", |given| {
-        let bytes = STANDARD.decode(given.text(0)?.trim());
-        let bytes = bytes.map_err(|error| given.wrong(&error.to_string()))?;
-        let decoded = String::from_utf8(bytes).map_err(|_| given.wrong("what it decodes is no text"))?;
+    register(functions, "base64Decode", |args| {
+        let bytes = STANDARD.decode(args.text(0)?.trim());
+        let bytes = bytes.map_err(|error| args.error(&error.to_string()))?;
+        let decoded = String::from_utf8(bytes).map_err(|_| args.error("what it decodes is no text"))?;
         Ok(text(decoded))
     });
-    put(functions, "json", json);
-    put(functions, "jsonArray", json);
+    register(functions, "json", json);
+    register(functions, "jsonArray", json);
 }
 
 /// A text becomes what it says in JSON, as confd has it; everything else becomes such a text, as docker-gen has it.
-fn json(given: Arguments<'_>) -> Answer {
-    let wrong = |error: &dyn std::fmt::Display| given.wrong(&error.to_string());
-    if let Value::String(document) = given.value(0)? {
+fn json(args: Arguments<'_>) -> FunctionResult {
+    let wrong = |error: &dyn std::fmt::Display| args.error(&error.to_string());
+    if let Value::String(document) = args.value(0)? {
         let value: serde_json::Value = serde_json::from_str(document).map_err(|error| wrong(&error))?;
         return gotmpl::to_value(&value);
     }
-    Ok(text(crate::format::json(given.values.first()).to_string()))
+    Ok(text(crate::format::json(args.values.first()).to_string()))
 }
 
 /// Whether something is in a list, by what would be written.
-fn has(list: &[Value], wanted: &Value) -> bool {
+fn list_contains(list: &[Value], wanted: &Value) -> bool {
     let wanted = wanted.to_string();
     list.iter().any(|value| value.to_string() == wanted)
 }
 
-fn lists(functions: &mut FuncMap) {
-    let mut compare = |name: &'static str, fits: fn(&[Value], &[Value]) -> bool| {
-        put(functions, name, move |given| {
-            Ok(Value::Bool(fits(&given.list(0)?, &given.list(1)?)))
+fn add_list_functions(functions: &mut FuncMap) {
+    let mut compare = |name: &'static str, predicate: fn(&[Value], &[Value]) -> bool| {
+        register(functions, name, move |args| {
+            Ok(Value::Bool(predicate(&args.list(0)?, &args.list(1)?)))
         });
     };
     compare("containsAll", |wanted, list| {
-        wanted.iter().all(|value| has(list, value))
+        wanted.iter().all(|value| list_contains(list, value))
     });
     compare("containsAny", |wanted, list| {
-        wanted.iter().any(|value| has(list, value))
+        wanted.iter().any(|value| list_contains(list, value))
     });
     compare("containsNone", |wanted, list| {
-        !wanted.iter().any(|value| has(list, value))
+        !wanted.iter().any(|value| list_contains(list, value))
     });
     compare("containsNotAll", |wanted, list| {
-        !wanted.iter().all(|value| has(list, value))
+        !wanted.iter().all(|value| list_contains(list, value))
     });
 
-    put(functions, "split", |given| {
-        let (whole, between) = (given.text(0)?, given.text(1)?);
-        if between.is_empty() {
+    register(functions, "split", |args| {
+        let (whole, separator) = (args.text(0)?, args.text(1)?);
+        if separator.is_empty() {
             return Ok(whole
                 .chars()
                 .map(|letter| text(letter.to_string()))
                 .collect::<Vec<_>>()
                 .into());
         }
-        Ok(whole.split(&between).map(text).collect::<Vec<_>>().into())
+        Ok(whole.split(&separator).map(text).collect::<Vec<_>>().into())
     });
-    put(functions, "join", |given| {
-        let parts: Vec<String> = given.list(0)?.iter().map(ToString::to_string).collect();
-        Ok(text(parts.join(&given.text(1)?)))
+    register(functions, "join", |args| {
+        let parts: Vec<String> = args.list(0)?.iter().map(ToString::to_string).collect();
+        Ok(text(parts.join(&args.text(1)?)))
     });
-    put(functions, "reverse", |given| {
-        let mut list = given.list(0)?;
+    register(functions, "reverse", |args| {
+        let mut list = args.list(0)?;
         list.reverse();
         Ok(list.into())
     });
-    put(functions, "sortByLength", |given| {
-        let mut list = given.list(0)?;
+    register(functions, "sortByLength", |args| {
+        let mut list = args.list(0)?;
         list.sort_by_key(|value| value.to_string().len());
         Ok(list.into())
     });
-    put(functions, "sortKVByLength", |given| {
-        let mut list = given.list(0)?;
+    register(functions, "sortKVByLength", |args| {
+        let mut list = args.list(0)?;
         let key = |pair: &Value| pair.field("Key").map_or(0, |key| key.to_string().len());
         list.sort_by_key(key);
         Ok(list.into())
     });
-    put(functions, "map", |given| {
-        let pairs = given.values.chunks(2).map(|pair| match pair {
+    register(functions, "map", |args| {
+        let pairs = args.values.chunks(2).map(|pair| match pair {
             [name, value] => Ok((name.to_string(), value.clone())),
-            _ => Err(given.wrong("it needs names and values in turn")),
+            _ => Err(args.error("it needs names and values in turn")),
         });
         let pairs: Result<std::collections::BTreeMap<String, Value>, TemplateError> = pairs.collect();
         Ok(pairs?.into())
     });
 }
 
-fn numbers(functions: &mut FuncMap) {
+fn add_number_functions(functions: &mut FuncMap) {
     let mut calculate = |name: &'static str, with: fn(i64, i64) -> Option<i64>| {
-        put(functions, name, move |given| {
-            let number = with(given.number(0)?, given.number(1)?);
+        register(functions, name, move |args| {
+            let number = with(args.number(0)?, args.number(1)?);
             number
                 .map(Value::Int)
-                .ok_or_else(|| given.wrong("there is no such number"))
+                .ok_or_else(|| args.error("there is no such number"))
         });
     };
     calculate("add", i64::checked_add);
@@ -245,45 +245,45 @@ fn numbers(functions: &mut FuncMap) {
     calculate("mul", i64::checked_mul);
     calculate("div", i64::checked_div);
     calculate("mod", i64::checked_rem);
-    put(functions, "atoi", |given| given.number(0).map(Value::Int));
-    put(functions, "seq", |given| {
-        let (first, last) = (given.number(0)?, given.number(1)?);
-        if last.saturating_sub(first) >= LONGEST_SEQUENCE {
-            return Err(given.wrong("the sequence is too long"));
+    register(functions, "atoi", |args| args.number(0).map(Value::Int));
+    register(functions, "seq", |args| {
+        let (first, last) = (args.number(0)?, args.number(1)?);
+        if last.saturating_sub(first) >= MAX_SEQUENCE_LEN {
+            return Err(args.error("the sequence is too long"));
         }
         Ok((first..=last).map(Value::Int).collect::<Vec<_>>().into())
     });
-    put(functions, "parseBool", |given| match given.text(0)?.as_str() {
+    register(functions, "parseBool", |args| match args.text(0)?.as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-        other => Err(given.wrong(&format!("{other:?} is neither true nor false"))),
+        other => Err(args.error(&format!("{other:?} is neither true nor false"))),
     });
 }
 
-fn surroundings(functions: &mut FuncMap) {
+fn add_environment_functions(functions: &mut FuncMap) {
     for name in ["getenv", "env"] {
-        put(functions, name, |given| {
-            let found = std::env::var(given.text(0)?)
+        register(functions, name, |args| {
+            let found = std::env::var(args.text(0)?)
                 .ok()
                 .filter(|value| !value.is_empty());
             match found {
                 Some(value) => Ok(text(value)),
-                None if given.values.len() > 1 => Ok(text(given.text(1)?)),
+                None if args.values.len() > 1 => Ok(text(args.text(1)?)),
                 None => Ok(text("")),
             }
         });
     }
-    put(functions, "fileExists", |given| {
-        Ok(Value::Bool(Path::new(&given.text(0)?).exists()))
+    register(functions, "fileExists", |args| {
+        Ok(Value::Bool(Path::new(&args.text(0)?).exists()))
     });
-    put(functions, "lookupIP", |given| addresses(given, |_| true));
-    put(functions, "lookupIPV4", |given| addresses(given, IpAddr::is_ipv4));
-    put(functions, "lookupIPV6", |given| addresses(given, IpAddr::is_ipv6));
+    register(functions, "lookupIP", |args| addresses(args, |_| true));
+    register(functions, "lookupIPV4", |args| addresses(args, IpAddr::is_ipv4));
+    register(functions, "lookupIPV6", |args| addresses(args, IpAddr::is_ipv6));
 }
 
 /// The addresses of a host, sorted: resolvers shuffle them. A name that is not there has none.
-fn addresses(given: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> Answer {
-    let found = (given.text(0)?.as_str(), 0).to_socket_addrs();
+fn addresses(args: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> FunctionResult {
+    let found = (args.text(0)?.as_str(), 0).to_socket_addrs();
     let mut found: Vec<IpAddr> = found.into_iter().flatten().map(|address| address.ip()).collect();
     found.retain(fits);
     found.sort();
@@ -298,20 +298,20 @@ fn addresses(given: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::template::source::Source;
+    use crate::services::template::source::ParsedTemplate;
 
     fn render(template: &str) -> String {
         let mut functions = FuncMap::new();
         add(&mut functions);
-        let source = Source::parse(Path::new("f"), template, functions);
+        let source = ParsedTemplate::parse(Path::new("f"), template, functions);
         source
             .and_then(|source| source.render())
             .unwrap_or_else(|error| error)
     }
 
     #[test]
-    fn functions_do_what_those_of_confd_do() {
-        for (template, wanted) in [
+    fn functions_match_confd() {
+        for (template, expected) in [
             (
                 r#"{{base "/a/b"}} {{base "/"}} {{dir "/a/b"}} {{dir "/a"}}"#,
                 "b / /a /",
@@ -369,13 +369,13 @@ mod tests {
                 "f line 1: seq: the sequence is too long",
             ),
         ] {
-            assert_eq!(render(template), wanted, "{template}");
+            assert_eq!(render(template), expected, "{template}");
         }
     }
 
     #[test]
-    fn functions_of_consul_template_do_what_they_do_there() {
-        for (template, wanted) in [
+    fn functions_match_consul_template() {
+        for (template, expected) in [
             (
                 r#"{{"a,b" | split "," | join ";"}} {{"a.b" | split ","}}"#,
                 "a;b [a.b]",
@@ -390,7 +390,7 @@ mod tests {
             ),
             (r#"{{" a-b " | trimSpace | replaceAll "-" "+"}}"#, "a+b"),
         ] {
-            assert_eq!(render(template), wanted, "{template}");
+            assert_eq!(render(template), expected, "{template}");
         }
     }
 }

@@ -7,16 +7,16 @@ use berth_wire::docker::ContainerInspect;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::explain::SHORTEST_ID;
-use crate::args::Global;
+use super::explain::MIN_ID_PREFIX_LEN;
+use crate::args::GlobalFlags;
 use crate::docker::containers;
 
 /// Longest wait for an engine: what the store says is told without it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A container as its engine sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct ContainerFact {
+pub(super) struct ContainerDiagnosis {
     pub(super) name: String,
     /// The short id.
     pub(super) id: String,
@@ -26,19 +26,19 @@ pub(super) struct ContainerFact {
 
 /// What the engines say about a name.
 #[derive(Debug, Default)]
-pub(super) enum Search {
+pub(super) enum ContainerLookup {
     /// No engine runs here, or no host has such a container.
     #[default]
     Missing,
     /// A host that may have it did not respond in time.
     Incomplete,
-    Found(ContainerFact),
+    Found(ContainerDiagnosis),
 }
 
 /// This host's own container comes first, unless the cluster has placed one.
-pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Search {
+pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: bool) -> ContainerLookup {
     let (Ok(own), false) = (containers::client(global), name.is_empty() || name.contains('/')) else {
-        return Search::Missing;
+        return ContainerLookup::Missing;
     };
     let cluster = if let Endpoint::Unix(socket) = own.endpoint() {
         Some(EngineClient::unix(
@@ -49,33 +49,37 @@ pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Search 
     };
     let own = (!is_placed || cluster.is_none()).then_some(own);
     for client in own.into_iter().chain(cluster) {
-        match timeout(PATIENCE, client.inspect(name)).await {
+        match timeout(ENGINE_TIMEOUT, client.inspect(name)).await {
             // A short name such as `db` may also begin the id of an unrelated container.
             Ok(Ok(container)) if is_short_id(&container, name) => {}
-            Ok(Ok(container)) => return Search::Found(fact(&container)),
+            Ok(Ok(container)) => return ContainerLookup::Found(diagnose(&container)),
             Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}
-            Ok(Err(_)) | Err(_) => return Search::Incomplete,
+            Ok(Err(_)) | Err(_) => return ContainerLookup::Incomplete,
         }
     }
-    Search::Missing
+    ContainerLookup::Missing
 }
 
 /// The names of the cluster's hosts that do not respond.
-pub(super) async fn silent_hosts(global: &Global) -> Vec<String> {
+pub(super) async fn unresponsive_hosts(global: &GlobalFlags) -> Vec<String> {
     let hosts = async { containers::client(global).ok()?.hosts().await.ok() };
-    let hosts = timeout(PATIENCE, hosts).await.ok().flatten().unwrap_or_default();
+    let hosts = timeout(ENGINE_TIMEOUT, hosts)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let silent = hosts.into_iter().filter(|row| row.silent.is_some());
     silent.map(|row| row.host.name).collect()
 }
 
 fn is_short_id(container: &ContainerInspect, name: &str) -> bool {
-    name.len() < SHORTEST_ID
+    name.len() < MIN_ID_PREFIX_LEN
         && container.id.starts_with(name)
         && container.name.trim_start_matches('/') != name
 }
 
-fn fact(container: &ContainerInspect) -> ContainerFact {
-    ContainerFact {
+fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
+    ContainerDiagnosis {
         name: container.name.trim_start_matches('/').to_owned(),
         id: container.id.chars().take(12).collect(),
         reason: reason(container),
@@ -85,8 +89,8 @@ fn fact(container: &ContainerInspect) -> ContainerFact {
 fn reason(container: &ContainerInspect) -> Option<String> {
     let state = &container.state;
     let config = &container.config;
-    let ignored = |word: &str| {
-        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+    let ignored = |variable: &str| {
+        let (name, value) = variable.split_once('=').unwrap_or((variable, ""));
         name == "SERVICE_IGNORE" && !value.is_empty()
     };
     let health = state.health.as_ref();
@@ -103,10 +107,12 @@ fn reason(container: &ContainerInspect) -> Option<String> {
         Some("it has no ports: publish one with -p, or name one with --expose".to_owned())
     } else if container.host_config.network_mode == "none" {
         Some("it has no network".to_owned())
-    } else if config.env.iter().any(|word| ignored(word)) || config.labels.contains_key("SERVICE_IGNORE") {
+    } else if config.env.iter().any(|variable| ignored(variable))
+        || config.labels.contains_key("SERVICE_IGNORE")
+    {
         Some("SERVICE_IGNORE is set".to_owned())
     } else {
-        let ill = health.filter(|health| health.status == "unhealthy");
-        ill.map(|_| "its health check fails".to_owned())
+        let unhealthy = health.filter(|health| health.status == "unhealthy");
+        unhealthy.map(|_| "its health check fails".to_owned())
     }
 }

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::engine::Search;
+use super::engine::ContainerLookup;
 use berth_discovery::announce::{
-    Change, HEALTHY, InstanceDocument, parse_place, why_no_segment, why_unreachable,
+    Change, HEALTHY, InstanceDocument, key_segment_error, parse_endpoint_key, why_unreachable,
 };
-use berth_discovery::reach::{Leads, why_not};
+use berth_discovery::reachability::{Reachability, unreachable_message};
 
 /// Changes that are shown.
 const SHOWN_CHANGES: usize = 10;
 
 /// Letters of an id that stand for a container; fewer are more often a name.
-pub(super) const SHORTEST_ID: usize = 4;
+pub(super) const MIN_ID_PREFIX_LEN: usize = 4;
 
 /// What was found out.
 #[derive(Debug, Default)]
@@ -25,13 +25,13 @@ pub(super) struct Evidence {
     /// Those that the name may mean.
     pub(super) instances: Vec<InstanceDocument>,
     /// Where their addresses lead from here, by id and address; those that lead to them need not be there.
-    pub(super) leads: BTreeMap<(String, String), Leads>,
+    pub(super) reachability: BTreeMap<(String, String), Reachability>,
     /// All keys of the service, and of those that the instances belong to, with their values.
     pub(super) keys: BTreeMap<String, String>,
     /// The newest first.
     pub(super) changes: Vec<Change>,
     /// The container of that name.
-    pub(super) container: Search,
+    pub(super) container: ContainerLookup,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
     /// RFC 3339.
@@ -66,8 +66,8 @@ struct Verdict {
 }
 
 /// Whether an instance may be meant by a name: that of its service, its own, its id, or one that it could not have.
-pub(super) fn concerns(instance: &InstanceDocument, name: &str) -> bool {
-    let by_id = name.len() >= SHORTEST_ID && instance.id.starts_with(name);
+pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
+    let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
     instance.service == name
         || instance.name == name
         || by_id
@@ -79,18 +79,18 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
     let mut instances: Vec<Verdict> = evidence
         .instances
         .iter()
-        .map(|instance| of_instance(evidence, instance))
+        .map(|instance| instance_verdict(evidence, instance))
         .collect();
-    instances.extend(of_other_keys(evidence));
-    instances.extend(of_container(evidence));
+    instances.extend(other_key_verdicts(evidence));
+    instances.extend(unregistered_container_verdict(evidence));
     if instances.is_empty() {
-        let reason = match why_no_segment(&evidence.name) {
+        let reason = match key_segment_error(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
             None if !evidence.silent_hosts.is_empty() => format!(
                 "no host that responds has a service or a container of this name; silent: {}",
                 evidence.silent_hosts.join(", ")
             ),
-            None if matches!(evidence.container, Search::Incomplete) => {
+            None if matches!(evidence.container, ContainerLookup::Incomplete) => {
                 "no service has this name, and a host that may have such a container does not respond"
                     .to_owned()
             }
@@ -109,7 +109,7 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
     }
 }
 
-fn of_instance(evidence: &Evidence, instance: &InstanceDocument) -> Verdict {
+fn instance_verdict(evidence: &Evidence, instance: &InstanceDocument) -> Verdict {
     let mut verdict = Verdict {
         name: instance.name.clone(),
         id: instance.id.clone(),
@@ -128,20 +128,24 @@ fn of_instance(evidence: &Evidence, instance: &InstanceDocument) -> Verdict {
             "{}/{}/{}-{}",
             evidence.prefix, instance.service, port.port, port.protocol
         );
-        let beside = format!("{key}.{}", instance.id);
-        let (first, own) = (evidence.keys.get(&key), evidence.keys.get(&beside));
+        let instance_key = format!("{key}.{}", instance.id);
+        let (first, own) = (evidence.keys.get(&key), evidence.keys.get(&instance_key));
         if [first, own].contains(&Some(&port.address)) {
-            let leads = evidence.leads.get(&(instance.id.clone(), port.address.clone()));
-            if leads.is_some_and(|leads| *leads != Leads::ToIt) {
-                missing = missing.or(Some(why_not(&instance.host, &port.address)));
+            let reachability = evidence
+                .reachability
+                .get(&(instance.id.clone(), port.address.clone()));
+            if reachability.is_some_and(|reachability| *reachability != Reachability::Reachable) {
+                missing = missing.or(Some(unreachable_message(&instance.host, &port.address)));
             }
-            if leads != Some(&Leads::ToAnother) && !verdict.addresses.contains(&port.address) {
+            if reachability != Some(&Reachability::Shadowed) && !verdict.addresses.contains(&port.address) {
                 verdict.addresses.push(port.address.clone());
             }
         } else {
             missing = missing.or(Some(match (own, first) {
-                (Some(other), _) => format!("somebody else holds its key {beside} with {other:?}"),
-                (None, Some(other)) => format!("the key {key} is that of {other:?}, and {beside} is missing"),
+                (Some(other), _) => format!("somebody else holds its key {instance_key} with {other:?}"),
+                (None, Some(other)) => {
+                    format!("the key {key} is that of {other:?}, and {instance_key} is missing")
+                }
                 (None, None) => format!("the key {key} is missing: does its engine write the layout plain?"),
             }));
         }
@@ -154,18 +158,18 @@ fn of_instance(evidence: &Evidence, instance: &InstanceDocument) -> Verdict {
 }
 
 /// Keys of the service that no instance tells of: of older engines, of other programs, of people.
-fn of_other_keys(evidence: &Evidence) -> Vec<Verdict> {
+fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
     let directory = format!("{}/{}/", evidence.prefix, evidence.name);
-    let told: BTreeSet<&str> = evidence
+    let instance_addresses: BTreeSet<&str> = evidence
         .instances
         .iter()
         .flat_map(|instance| instance.ports.iter().map(|port| port.address.as_str()))
         .collect();
-    let places = evidence.keys.iter().filter(|(key, value)| {
-        let place = key.strip_prefix(&directory).and_then(parse_place);
-        place.is_some() && !told.contains(value.as_str())
+    let endpoints = evidence.keys.iter().filter(|(key, value)| {
+        let endpoint = key.strip_prefix(&directory).and_then(parse_endpoint_key);
+        endpoint.is_some() && !instance_addresses.contains(value.as_str())
     });
-    places
+    endpoints
         .map(|(key, value)| {
             let port = value
                 .rsplit_once(':')
@@ -188,14 +192,14 @@ fn of_other_keys(evidence: &Evidence) -> Vec<Verdict> {
 }
 
 /// A container of this name that the store knows nothing of.
-fn of_container(evidence: &Evidence) -> Option<Verdict> {
-    let Search::Found(container) = &evidence.container else {
+fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
+    let ContainerLookup::Found(container) = &evidence.container else {
         return None;
     };
-    let is_told = |instance: &InstanceDocument| instance.id == container.id;
+    let is_registered = |instance: &InstanceDocument| instance.id == container.id;
     let directory = format!("{}/{}/", evidence.prefix, container.name);
     let own_key = |key: &String| key.starts_with(&directory);
-    if evidence.instances.iter().any(is_told)
+    if evidence.instances.iter().any(is_registered)
         || container.reason.is_none() && evidence.keys.keys().any(own_key)
     {
         return None;
@@ -216,7 +220,7 @@ impl Explanation {
     pub(super) fn text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {
-            text.push_str(&line(&verdict.text(&self.name, now)));
+            text.push_str(&escaped_line(&verdict.text(&self.name, now)));
         }
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
@@ -230,8 +234,8 @@ impl Explanation {
                 ..
             } = change;
             let between = if reason.is_empty() { "" } else { ": " };
-            let time = moment(&change.time, now);
-            text.push_str(&line(&format!(
+            let time = format_time(&change.time, now);
+            text.push_str(&escaped_line(&format!(
                 "  {time} {name} on {host}: {state}{between}{reason}"
             )));
         }
@@ -240,7 +244,7 @@ impl Explanation {
 }
 
 impl Verdict {
-    fn text(&self, asked: &str, now: &str) -> String {
+    fn text(&self, queried_name: &str, now: &str) -> String {
         let Self {
             name,
             host,
@@ -248,27 +252,30 @@ impl Verdict {
             reason,
             ..
         } = self;
-        let who = match (name.is_empty(), host.is_empty()) {
-            (true, _) => format!("{asked:?}"),
+        let subject = match (name.is_empty(), host.is_empty()) {
+            (true, _) => format!("{queried_name:?}"),
             (false, true) => name.clone(),
             (false, false) => format!("{name} on {host}"),
         };
         let between = if reason.is_empty() { "" } else { ", " };
         if self.found {
-            return format!("{who}: found at {}{between}{reason}", self.addresses.join(", "));
+            return format!(
+                "{subject}: found at {}{between}{reason}",
+                self.addresses.join(", ")
+            );
         }
         if state.is_empty() || state == HEALTHY {
-            return format!("{who}: not found: {reason}");
+            return format!("{subject}: not found: {reason}");
         }
         format!(
-            "{who}: not found: {state} since {}{between}{reason}",
-            moment(&self.since, now)
+            "{subject}: not found: {state} since {}{between}{reason}",
+            format_time(&self.since, now)
         )
     }
 }
 
 /// Users write names and reasons: one line stays one line, and nothing steers a terminal.
-pub(super) fn line(text: &str) -> String {
+pub(super) fn escaped_line(text: &str) -> String {
     let shown = text.chars().flat_map(|letter| {
         let escaped = letter.is_control().then(|| letter.escape_default());
         let plain = escaped.is_none().then_some(letter);
@@ -278,7 +285,7 @@ pub(super) fn line(text: &str) -> String {
 }
 
 /// Hours and minutes of a time today, with the date for any other.
-fn moment(time: &str, now: &str) -> String {
+fn format_time(time: &str, now: &str) -> String {
     match (time.get(..10), time.get(11..16)) {
         (Some(date), Some(clock)) if now.starts_with(date) => clock.to_owned(),
         (Some(date), Some(clock)) => format!("{date} {clock}"),

@@ -3,18 +3,18 @@
 use berth_wire::cluster::PlacementRow;
 use tokio::time::timeout;
 
-use super::engine::PATIENCE;
-use super::explain::line;
-use crate::args::Global;
+use super::engine::ENGINE_TIMEOUT;
+use super::explain::escaped_line;
+use crate::args::GlobalFlags;
 use crate::docker::containers;
 
 /// None when no engine answers, or its cluster knows no such container.
-pub(super) async fn ask(global: &Global, name: &str) -> Option<PlacementRow> {
+pub(super) async fn fetch(global: &GlobalFlags, name: &str) -> Option<PlacementRow> {
     if name.is_empty() || name.contains('/') {
         return None;
     }
     let client = containers::client(global).ok()?;
-    timeout(PATIENCE, client.placements(Some(name)))
+    timeout(ENGINE_TIMEOUT, client.placements(Some(name)))
         .await
         .ok()?
         .ok()?
@@ -25,14 +25,14 @@ pub(super) async fn ask(global: &Global, name: &str) -> Option<PlacementRow> {
 pub(super) fn text(row: &PlacementRow) -> String {
     let name = &row.name;
     if !row.refusal.is_empty() {
-        return line(&format!("{name} was refused: {}", row.refusal));
+        return escaped_line(&format!("{name} was refused: {}", row.refusal));
     }
-    let place = if row.host.is_empty() {
+    let placement = if row.host.is_empty() {
         "has no host yet".to_owned()
     } else {
         format!("is placed on {}", row.host)
     };
-    let mut lines = vec![format!("{name} {place}")];
+    let mut lines = vec![format!("{name} {placement}")];
     lines.extend(row.reasons.iter().map(|reason| format!("  {reason}")));
     let more = [
         ("it ", &row.waits),
@@ -41,8 +41,8 @@ pub(super) fn text(row: &PlacementRow) -> String {
     ];
     lines.extend(
         more.iter()
-            .filter(|(_, words)| !words.is_empty())
-            .map(|(begin, words)| format!("  {begin}{words}")),
+            .filter(|(_, detail)| !detail.is_empty())
+            .map(|(prefix, detail)| format!("  {prefix}{detail}")),
     );
-    lines.iter().map(|text| line(text)).collect()
+    lines.iter().map(|text| escaped_line(text)).collect()
 }

@@ -9,18 +9,18 @@ use crate::merge;
 use crate::tree::{Map, Node, Value};
 
 /// Services that extend each other in a row; one more is refused.
-const LONGEST: usize = 32;
+const MAX_EXTENDS_DEPTH: usize = 32;
 
 /// A service in a file; the file that is read first has no name here.
 type Link = (Option<PathBuf>, String);
 
 impl Loader<'_> {
     /// The services of a file with all that they extend.
-    pub(super) fn extended(&mut self, services: &Map, known: &FileVariables) -> Result<Map> {
+    pub(super) fn resolve_extends(&mut self, services: &Map, file_vars: &FileVariables) -> Result<Map> {
         let mut all = Map::new();
         for (name, node) in services {
             let mut links = vec![(None, name.clone())];
-            all.insert(name.clone(), self.extend(node, services, known, &mut links)?);
+            all.insert(name.clone(), self.extend(node, services, file_vars, &mut links)?);
         }
         Ok(all)
     }
@@ -29,7 +29,7 @@ impl Loader<'_> {
         &mut self,
         service: &Node,
         services: &Map,
-        known: &FileVariables,
+        file_vars: &FileVariables,
         links: &mut Vec<Link>,
     ) -> Result<Node> {
         let Some(extends) = service.get("extends").filter(|node| node.value != Value::Null) else {
@@ -38,33 +38,35 @@ impl Loader<'_> {
         let of = links.last().map_or("", |(_, name)| name.as_str());
         let path = format!("services.{of}.extends");
         let Some(target) = extends.get("service").and_then(Node::as_text) else {
-            return Err(extends.wrong(format!("{path}: it needs the name of a service")));
+            return Err(extends.error(format!("{path}: it needs the name of a service")));
         };
         let file = extends.get("file").and_then(Node::as_text).map(PathBuf::from);
         let other = match &file {
-            Some(file) => Some(self.services_of(file, extends, &path, known)?),
+            Some(file) => Some(self.services_of(file, extends, &path, file_vars)?),
             None => None,
         };
         let file = file.or_else(|| links.last().and_then(|(file, _)| file.clone()));
         let link = (file, target.to_owned());
         if links.contains(&link) {
-            return Err(extends.wrong(format!("{path}: {target} extends itself in a circle")));
+            return Err(extends.error(format!("{path}: {target} extends itself in a circle")));
         }
-        if links.len() >= LONGEST {
-            return Err(extends.wrong(format!("{path}: more than {LONGEST} services extend each other")));
+        if links.len() >= MAX_EXTENDS_DEPTH {
+            return Err(extends.error(format!(
+                "{path}: more than {MAX_EXTENDS_DEPTH} services extend each other"
+            )));
         }
         let services = other.as_deref().unwrap_or(services);
         let Some(found) = services.get(target) else {
-            return Err(extends.wrong(format!("{path}: there is no service {target:?} in that file")));
+            return Err(extends.error(format!("{path}: there is no service {target:?} in that file")));
         };
         links.push(link);
-        let mut base = self.extend(found, services, known, links)?;
+        let mut base = self.extend(found, services, file_vars, links)?;
         links.pop();
         let mut own = service.clone();
         if let Some(own) = own.as_map_mut() {
             own.remove("extends");
         }
-        base.place = own.place.clone();
+        base.location = own.location.clone();
         merge::merge(&mut base, own, "");
         Ok(base)
     }
@@ -75,33 +77,33 @@ impl Loader<'_> {
         file: &Path,
         extends: &Node,
         path: &str,
-        known: &FileVariables,
+        file_vars: &FileVariables,
     ) -> Result<Arc<Map>> {
-        if let Some(services) = self.others.get(file) {
+        if let Some(services) = self.extends_cache.get(file) {
             return Ok(services.clone());
         }
-        if !self.is_there(file) {
-            let file = self.shown(file);
-            return Err(extends.wrong(format!("{path}: there is no file {file}")));
+        if !self.exists(file) {
+            let file = self.display_path(file);
+            return Err(extends.error(format!("{path}: there is no file {file}")));
         }
-        let early = self.early.clone();
+        let legacy_services = self.legacy_services.clone();
         let mut top = Map::new();
         for tree in self.parse(file)? {
             merge::maps(
                 &mut top,
-                self.formed(tree, file.parent().unwrap_or(file), known)?,
+                self.normalize_file(tree, file.parent().unwrap_or(file), file_vars)?,
                 "",
             );
         }
         // Its services are none of the project.
-        self.early = early;
+        self.legacy_services = legacy_services;
         let services = top.remove("services").map(|node| node.value);
         let services = match services {
             Some(Value::Map(map)) => map,
             Some(Value::Null | Value::Text { .. } | Value::List(_)) | None => Map::new(),
         };
         let services = Arc::new(services);
-        self.others.insert(file.to_owned(), services.clone());
+        self.extends_cache.insert(file.to_owned(), services.clone());
         Ok(services)
     }
 }

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use super::{FileVariables, Loader};
 use crate::error::Result;
 use crate::fields::Fields;
-use crate::paths::Base;
+use crate::paths::PathResolver;
 use crate::tree::{Map, Node, Value};
 
 /// Files that include each other in a row; one more is refused.
-const DEEPEST: usize = 16;
+const MAX_INCLUDE_DEPTH: usize = 16;
 
 /// What an included project may bring.
-const KINDS: [&str; 5] = ["services", "networks", "volumes", "configs", "secrets"];
+const INCLUDED_SECTIONS: [&str; 5] = ["services", "networks", "volumes", "configs", "secrets"];
 
 impl Loader<'_> {
     pub(super) fn include(
@@ -20,22 +20,22 @@ impl Loader<'_> {
         node: Node,
         top: &mut Map,
         base: &Path,
-        known: &FileVariables,
-        open: &mut Vec<PathBuf>,
+        file_vars: &FileVariables,
+        include_stack: &mut Vec<PathBuf>,
     ) -> Result<()> {
         let items = match node.value {
             Value::List(items) => items,
             Value::Null => Vec::new(),
             Value::Text { .. } | Value::Map(_) => {
-                return Err(node.place.wrong("include: a list of files belongs there"));
+                return Err(node.location.error("include: a list of files belongs there"));
             }
         };
-        let base = Base {
+        let base = PathResolver {
             directory: base.to_owned(),
-            home: self.around.variable("HOME"),
+            home: self.environment.variable("HOME"),
         };
         for item in items {
-            self.include_one(item, top, &base, known, open)?;
+            self.include_one(item, top, &base, file_vars, include_stack)?;
         }
         Ok(())
     }
@@ -44,61 +44,66 @@ impl Loader<'_> {
         &mut self,
         mut item: Node,
         top: &mut Map,
-        base: &Base,
-        known: &FileVariables,
-        open: &mut Vec<PathBuf>,
+        base: &PathResolver,
+        file_vars: &FileVariables,
+        include_stack: &mut Vec<PathBuf>,
     ) -> Result<()> {
-        let place = item.place.clone();
+        let location = item.location.clone();
         if item.as_text().is_some() {
             let path = item.clone();
             item.value = Value::Map(Map::from([("path".to_owned(), path)]));
         }
-        let mut fields = Fields::of(item, "include", self.notes)?;
-        let whole = |texts: Vec<String>| texts.iter().map(|text| base.path(text)).collect::<Vec<PathBuf>>();
-        let files = whole(fields.texts("path")?);
-        let env_files = whole(fields.texts("env_file")?);
+        let mut fields = Fields::new(item, "include", self.warnings)?;
+        let resolve_paths =
+            |texts: Vec<String>| texts.iter().map(|text| base.path(text)).collect::<Vec<PathBuf>>();
+        let files = resolve_paths(fields.strings("path")?);
+        let env_files = resolve_paths(fields.strings("env_file")?);
         let directory = fields.text("project_directory")?.map(|text| base.path(&text));
-        fields.end();
+        fields.finish();
         let Some(first) = files.first().cloned() else {
-            return Err(place.wrong("include: the path of a file belongs there"));
+            return Err(location.error("include: the path of a file belongs there"));
         };
-        if open.contains(&first) {
-            let first = self.shown(&first);
-            return Err(place.wrong(format!("include: {first} includes itself in a circle")));
+        if include_stack.contains(&first) {
+            let first = self.display_path(&first);
+            return Err(location.error(format!("include: {first} includes itself in a circle")));
         }
-        if open.len() >= DEEPEST {
-            return Err(place.wrong(format!("include: more than {DEEPEST} files include each other")));
+        if include_stack.len() >= MAX_INCLUDE_DEPTH {
+            return Err(location.error(format!(
+                "include: more than {MAX_INCLUDE_DEPTH} files include each other"
+            )));
         }
         let directory = directory
             .or_else(|| first.parent().map(Path::to_owned))
             .unwrap_or_default();
-        let known = self.variables(&directory, &env_files, known)?;
+        let file_vars = self.variables(&directory, &env_files, file_vars)?;
         let mut trees = Vec::new();
         for file in &files {
-            if !self.is_there(file) {
-                let file = self.shown(file);
-                return Err(place.wrong(format!("include: there is no file {file}")));
+            if !self.exists(file) {
+                let file = self.display_path(file);
+                return Err(location.error(format!("include: there is no file {file}")));
             }
             trees.extend(self.parse(file)?);
         }
-        open.push(first);
-        let mut brought = self.join(trees, &directory, &known, open)?;
-        open.pop();
-        for kind in KINDS {
-            let Some(Value::Map(entries)) = brought.remove(kind).map(|node| node.value) else {
+        include_stack.push(first);
+        let mut included = self.merge_files(trees, &directory, &file_vars, include_stack)?;
+        include_stack.pop();
+        for kind in INCLUDED_SECTIONS {
+            let Some(Value::Map(entries)) = included.remove(kind).map(|node| node.value) else {
                 continue;
             };
-            let known = top.entry(kind.to_owned());
-            let known = known.or_insert_with(|| Node::map(&place, Map::new()));
-            let Some(known) = known.as_map_mut() else { continue };
+            let section = top.entry(kind.to_owned());
+            let section = section.or_insert_with(|| Node::map(&location, Map::new()));
+            let Some(section) = section.as_map_mut() else {
+                continue;
+            };
             for (name, node) in entries {
-                if let Some(other) = known.get(&name).filter(|other| **other != node) {
-                    return Err(other.wrong(format!(
+                if let Some(other) = section.get(&name).filter(|other| **other != node) {
+                    return Err(other.error(format!(
                         "{kind}.{name}: {} has it, too, and is included",
-                        node.place
+                        node.location
                     )));
                 }
-                known.insert(name, node);
+                section.insert(name, node);
             }
         }
         Ok(())

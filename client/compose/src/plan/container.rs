@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use berth_wire::docker::{ContainerSummary, CreateRequest};
 
 use super::Call;
-use super::found::{SHORT_ID, interim_name, is_running, is_unknown, name_of, number_of};
-use super::up::{Making, Recreate};
+use super::engine_state::{SHORT_ID_LEN, interim_name, is_running, is_unknown, name_of, number_of};
+use super::up::{Recreate, UpPlanner};
 use crate::names::HOST;
-use crate::service::{Other, Service};
+use crate::service::{ContainerRef, Service};
 
-impl Making<'_> {
+impl UpPlanner<'_> {
     /// Brings the containers of a service to their number and state.
     pub(super) fn service(&mut self, service: &Service) {
-        let existing = self.found.of_service(&service.name);
+        let existing = self.existing.of_service(&service.name);
         let scale = usize::try_from(service.scale).unwrap_or(usize::MAX);
         let kept = existing.len().min(scale);
         for surplus in &existing[kept..] {
@@ -23,11 +23,11 @@ impl Making<'_> {
         let existing = &existing[..kept];
         let hash = self.project.hash(service);
         let forced = self.is_forced(service)
-            || (self.shares_renewed(service) && self.options.recreate != Recreate::Never);
+            || (self.shares_with_recreated(service) && self.options.recreate != Recreate::Never);
         let is_old = |container: &&&ContainerSummary| {
             self.options.recreate != Recreate::Never
                 && (forced
-                    || self.found.successor_of(container).is_some()
+                    || self.existing.successor_of(container).is_some()
                     || self.has_old_namespace(service, container)
                     || may_lack_files(service, container)
                     || self.has_changed(service, container, &hash))
@@ -54,36 +54,36 @@ impl Making<'_> {
                 .map(|number| self.project.container_name(service, *number)),
         );
         self.names.insert(service.name.clone(), names);
-        let needs = if self.options.no_start {
+        let dependencies = if self.options.no_start {
             Vec::new()
         } else {
-            self.needs(service)
+            self.dependency_steps(service)
         };
         // One more beside those that are there changes nothing for others.
         if !old.is_empty() || (existing.is_empty() && !free.is_empty()) {
-            self.renewed.insert(service.name.clone());
+            self.recreated.insert(service.name.clone());
         }
         for container in existing {
             if old.contains(container.id.as_str()) {
-                self.renew(service, container, &needs);
+                self.recreate(service, container, &dependencies);
             } else {
-                self.keep(service, container, &needs);
+                self.keep(service, container, &dependencies);
             }
         }
         for number in free {
-            self.create(service, number, &needs);
+            self.create(service, number, &dependencies);
         }
     }
 
     /// Whether it has the place, the volumes or the address of a container that is new.
-    fn shares_renewed(&self, service: &Service) -> bool {
-        let spaces = service.shares.spaces.iter().flatten();
+    fn shares_with_recreated(&self, service: &Service) -> bool {
+        let namespaces = service.shares.namespaces.iter().flatten();
         let volumes = service.shares.volumes.iter().map(|(other, _)| other);
         let links = service.shares.links.iter().map(|(other, _)| other);
         // In a network of the project links follow names.
         let links = links.filter(|_| service.networks.is_empty());
-        let mut others = spaces.chain(volumes).chain(links);
-        others.any(|other| matches!(other, Other::Service(name) if self.renewed.contains(name)))
+        let mut others = namespaces.chain(volumes).chain(links);
+        others.any(|other| matches!(other, ContainerRef::Service(name) if self.recreated.contains(name)))
     }
 
     /// Whether an earlier `up` has replaced the container whose namespace it has joined.
@@ -93,14 +93,14 @@ impl Making<'_> {
             owner.labels.get(HOST) == container.labels.get(HOST)
                 && (1..owner.created).contains(&container.created)
         };
-        service.shares.spaces.iter().flatten().any(|other| {
-            matches!(other, Other::Service(name) if self.found.of_service(name).first().is_some_and(is_newer))
+        service.shares.namespaces.iter().flatten().any(|other| {
+            matches!(other, ContainerRef::Service(name) if self.existing.of_service(name).first().is_some_and(is_newer))
         })
     }
 
     /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.
     fn discard_successor(&mut self, container: &ContainerSummary) -> Option<usize> {
-        let successor = self.found.successor_of(container)?;
+        let successor = self.existing.successor_of(container)?;
         let call = Call::Remove {
             container: successor.id.clone(),
             // Its own anonymous volumes were never used. Those that it has taken over have names, and stay.
@@ -115,23 +115,27 @@ impl Making<'_> {
     /// The name of a container, or the one that an interrupted `up` was about to give it.
     fn final_name<'a>(&self, service: &Service, container: &'a ContainerSummary) -> &'a str {
         let wanted = self.project.container_name(service, number_of(container).max(1));
-        let is_free = self.found.containers.iter().all(|other| name_of(other) != wanted);
+        let is_free = self
+            .existing
+            .containers
+            .iter()
+            .all(|other| name_of(other) != wanted);
         match interim_name(container) {
             Some((_, name)) if name == wanted && is_free => name,
             _ => name_of(container),
         }
     }
 
-    fn keep(&mut self, service: &Service, container: &ContainerSummary, needs: &[usize]) {
+    fn keep(&mut self, service: &Service, container: &ContainerSummary, dependencies: &[usize]) {
         let name = self.final_name(service, container).to_owned();
-        let about = format!("Container {name}");
-        let mut after = needs.to_vec();
+        let subject = format!("Container {name}");
+        let mut after = dependencies.to_vec();
         if name != name_of(container) {
             let call = Call::Rename {
                 from: container.id.clone(),
                 to: name.clone(),
             };
-            let renamed = self.plan.add(about.as_str(), call, Vec::new());
+            let renamed = self.plan.add(subject.as_str(), call, Vec::new());
             self.created
                 .entry(service.name.clone())
                 .or_default()
@@ -141,12 +145,13 @@ impl Making<'_> {
                 .or_default()
                 .push(renamed);
             if container.state == "created" {
-                self.renewed.insert(service.name.clone());
+                self.recreated.insert(service.name.clone());
             }
             after.push(renamed);
         }
-        let restarts =
-            |(name, need): (&String, &crate::service::Need)| need.restart && self.renewed.contains(name);
+        let restarts = |(name, dependency): (&String, &crate::service::Dependency)| {
+            dependency.restart && self.recreated.contains(name)
+        };
         let call = if self.options.no_start {
             return;
         } else if !is_running(container) {
@@ -156,54 +161,54 @@ impl Making<'_> {
         } else {
             return;
         };
-        let step = self.plan.add(about, call, after);
+        let step = self.plan.add(subject, call, after);
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 
-    fn create(&mut self, service: &Service, number: u32, needs: &[usize]) {
+    fn create(&mut self, service: &Service, number: u32, dependencies: &[usize]) {
         let name = self.project.container_name(service, number);
         let request = self.request(service, number);
-        let step = self.make(service, &name, &name, request);
-        self.start(service, &name, step, needs);
+        let step = self.add_create_steps(service, &name, &name, request);
+        self.start(service, &name, step, dependencies);
     }
 
     /// A new container in the place of an old one, which goes when the new one could be made.
-    fn renew(&mut self, service: &Service, old: &ContainerSummary, needs: &[usize]) {
+    fn recreate(&mut self, service: &Service, old: &ContainerSummary, dependencies: &[usize]) {
         let number = number_of(old).max(1);
         let name = self.project.container_name(service, number);
-        let short = old.id.get(..SHORT_ID).unwrap_or(&old.id);
+        let short = old.id.get(..SHORT_ID_LEN).unwrap_or(&old.id);
         let interim = format!("{short}_{name}");
         let mut request = self.request(service, number);
         if !self.options.new_volumes {
-            take_volumes(&mut request, old, &self.inherited(service));
+            reuse_anonymous_volumes(&mut request, old, &self.inherited_volumes(service));
             if is_unknown(old) {
-                self.on_silent_host = Some(name.clone());
+                self.on_unresponsive_host = Some(name.clone());
             }
         }
         let discarded = self.discard_successor(old);
         let create = self.plan.steps.len();
-        let made = self.make(service, &name, &interim, request);
+        let created = self.add_create_steps(service, &name, &interim, request);
         self.plan.steps[create].after.extend(discarded);
-        let gone = self.remove(old, self.options.new_volumes, vec![made]);
+        let removed = self.remove(old, self.options.new_volumes, vec![created]);
         let call = Call::Rename {
             from: interim,
             to: name.clone(),
         };
-        let renamed = self.plan.add(format!("Container {name}"), call, vec![gone]);
+        let renamed = self.plan.add(format!("Container {name}"), call, vec![removed]);
         self.created
             .entry(service.name.clone())
             .or_default()
             .push(renamed);
-        self.start(service, &name, renamed, needs);
+        self.start(service, &name, renamed, dependencies);
     }
 
     /// The volumes of the services in `volumes_from`. They come that way again, with their modes.
-    fn inherited(&self, service: &Service) -> BTreeSet<&str> {
+    fn inherited_volumes(&self, service: &Service) -> BTreeSet<&str> {
         let mut names = BTreeSet::new();
         for (other, _) in &service.shares.volumes {
-            if let Other::Service(other) = other {
+            if let ContainerRef::Service(other) = other {
                 let mounts = self
-                    .found
+                    .existing
                     .of_service(other)
                     .into_iter()
                     .flat_map(|owner| &owner.mounts);
@@ -214,12 +219,12 @@ impl Making<'_> {
     }
 
     fn request(&self, service: &Service, number: u32) -> CreateRequest {
-        let image = self.found.images.get(&service.image).map(String::as_str);
+        let image = self.existing.images.get(&service.image).map(String::as_str);
         self.project
             .request(service, number, image, &|other| match self.names.get(other) {
                 Some(names) => names.clone(),
                 None => {
-                    let existing = self.found.of_service(other);
+                    let existing = self.existing.of_service(other);
                     let names: Vec<String> = existing
                         .into_iter()
                         .map(|container| name_of(container).to_owned())
@@ -234,24 +239,30 @@ impl Making<'_> {
     }
 
     /// Makes a container and puts its files into it; gives the last step.
-    fn make(&mut self, service: &Service, name: &str, interim: &str, request: CreateRequest) -> usize {
-        let about = format!("Container {name}");
+    fn add_create_steps(
+        &mut self,
+        service: &Service,
+        name: &str,
+        interim: &str,
+        request: CreateRequest,
+    ) -> usize {
+        let subject = format!("Container {name}");
         let networks = service.networks.iter().map(|(key, _)| ("network", key.clone()));
         let volumes = service.volumes.iter().map(|key| ("volume", key.clone()));
         let mut after: Vec<usize> = networks
             .chain(volumes)
-            .filter_map(|key| self.made.get(&key).copied())
+            .filter_map(|key| self.resource_steps.get(&key).copied())
             .collect();
         // Whose place, volumes or address it has must be there.
-        let spaces = service.shares.spaces.iter().flatten();
+        let namespaces = service.shares.namespaces.iter().flatten();
         let others = service
             .shares
             .volumes
             .iter()
             .chain(&service.shares.links)
             .map(|(other, _)| other);
-        for other in spaces.chain(others) {
-            if let Other::Service(other) = other {
+        for other in namespaces.chain(others) {
+            if let ContainerRef::Service(other) = other {
                 after.extend(self.created.get(other).into_iter().flatten());
             }
         }
@@ -259,23 +270,25 @@ impl Making<'_> {
             name: interim.to_owned(),
             request: Box::new(request),
         };
-        let mut step = self.plan.add(about.as_str(), call, after);
+        let mut step = self.plan.add(subject.as_str(), call, after);
         for file in &service.uploads {
             let call = Call::Upload {
                 container: interim.to_owned(),
                 file: Box::new(file.clone()),
             };
-            step = self.plan.add(about.as_str(), call, vec![step]);
+            step = self.plan.add(subject.as_str(), call, vec![step]);
         }
         self.created.entry(service.name.clone()).or_default().push(step);
         step
     }
 
-    fn start(&mut self, service: &Service, name: &str, made: usize, needs: &[usize]) {
+    fn start(&mut self, service: &Service, name: &str, created: usize, dependencies: &[usize]) {
         if self.options.no_start {
             return;
         }
-        let after = std::iter::once(made).chain(needs.iter().copied()).collect();
+        let after = std::iter::once(created)
+            .chain(dependencies.iter().copied())
+            .collect();
         let step = self
             .plan
             .add(format!("Container {name}"), Call::Start(name.to_owned()), after);
@@ -289,7 +302,7 @@ fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
 }
 
 /// Volumes without a name go over to the new container: what is in them would be lost otherwise.
-fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
+fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
     for mount in request.host_config.mounts.iter_mut().flatten() {
         let target = mount.target.trim_end_matches('/');
         let before = old

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
-use super::found::{is_one_off, is_running, is_unknown, name_of, service_of};
-use super::{Call, Found, Plan};
+use super::engine_state::{is_one_off, is_running, is_unknown, name_of, service_of};
+use super::{Call, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
 
 /// What is done to containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnExisting {
+pub enum ContainerAction {
     /// Those that need others start after them.
     Start,
     /// Those that are needed stop last.
@@ -31,7 +31,7 @@ pub enum OnExisting {
 
 /// Images that `down` removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Images {
+pub enum ImageRemoval {
     /// All that services use.
     All,
     /// Those that were built and have no name of their own in the files.
@@ -46,16 +46,19 @@ pub struct DownOptions {
     /// Volumes go, too.
     pub volumes: bool,
     /// Images go, too.
-    pub images: Option<Images>,
+    pub images: Option<ImageRemoval>,
     /// Containers of services that are in no file go, too.
     pub remove_orphans: bool,
 }
 
 /// Who needs whom, by the labels of containers and, where those say nothing, by the files.
-pub(super) fn needs(found: &Found, project: Option<&Project>) -> BTreeMap<String, BTreeSet<String>> {
+pub(super) fn dependencies(
+    state: &ExistingResources,
+    project: Option<&Project>,
+) -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for container in &found.containers {
-        let label = Found::label(container, names::NEEDS);
+    for container in &state.containers {
+        let label = ExistingResources::label(container, names::DEPENDS_ON);
         let needed = label.split(',').filter_map(|part| part.split(':').next());
         let needed = needed.filter(|name| !name.is_empty()).map(ToOwned::to_owned);
         all.entry(service_of(container).to_owned())
@@ -70,14 +73,16 @@ pub(super) fn needs(found: &Found, project: Option<&Project>) -> BTreeMap<String
 }
 
 /// Services so that each is behind those that it needs; what needs itself in a circle comes last.
-fn ordered(services: BTreeSet<String>, needs: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+fn ordered(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut left = services;
     let mut all = Vec::new();
     while !left.is_empty() {
         let is_ready = |name: &&String| {
-            needs
-                .get(*name)
-                .is_none_or(|needs| !needs.iter().any(|need| need != *name && left.contains(need)))
+            dependencies.get(*name).is_none_or(|dependencies| {
+                !dependencies
+                    .iter()
+                    .any(|dependency| dependency != *name && left.contains(dependency))
+            })
         };
         let mut ready: Vec<String> = left.iter().filter(is_ready).cloned().collect();
         if ready.is_empty() {
@@ -93,38 +98,39 @@ impl Plan {
     /// Does the same to the containers of these services, or to all.
     #[must_use]
     pub fn on_existing(
-        found: &Found,
+        state: &ExistingResources,
         project: Option<&Project>,
         services: &[String],
-        what: OnExisting,
+        action: ContainerAction,
     ) -> Self {
-        let needs = needs(found, project);
-        let is_meant = |container: &&ContainerSummary| {
+        let dependencies = dependencies(state, project);
+        let is_selected = |container: &&ContainerSummary| {
             let named = services.is_empty() || services.iter().any(|name| name == service_of(container));
-            let starts = matches!(what, OnExisting::Start | OnExisting::Restart);
+            let starts = matches!(action, ContainerAction::Start | ContainerAction::Restart);
             named
-                && !(starts && found.is_abandoned(container))
-                && (!is_one_off(container) || matches!(what, OnExisting::Kill | OnExisting::Remove { .. }))
+                && !(starts && state.is_abandoned(container))
+                && (!is_one_off(container)
+                    || matches!(action, ContainerAction::Kill | ContainerAction::Remove { .. }))
         };
-        let containers: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+        let containers: Vec<&ContainerSummary> = state.containers.iter().filter(is_selected).collect();
         let mut plan = Self::default();
-        plan.each(&containers, &needs, what);
+        plan.add_ordered_steps(&containers, &dependencies, action);
         plan
     }
 
     /// Steps for containers in the order of their services; gives the last step of each.
-    pub(super) fn each(
+    pub(super) fn add_ordered_steps(
         &mut self,
         containers: &[&ContainerSummary],
-        needs: &BTreeMap<String, BTreeSet<String>>,
-        what: OnExisting,
+        dependencies: &BTreeMap<String, BTreeSet<String>>,
+        action: ContainerAction,
     ) -> Vec<usize> {
-        let forward = matches!(what, OnExisting::Start | OnExisting::Restart);
+        let forward = matches!(action, ContainerAction::Start | ContainerAction::Restart);
         let services = containers
             .iter()
             .map(|container| service_of(container).to_owned())
             .collect();
-        let mut order = ordered(services, needs);
+        let mut order = ordered(services, dependencies);
         if !forward {
             order.reverse();
         }
@@ -137,7 +143,9 @@ impl Plan {
                 } else {
                     (other, service.as_str())
                 };
-                needs.get(one).is_some_and(|needs| needs.contains(other))
+                dependencies
+                    .get(one)
+                    .is_some_and(|dependencies| dependencies.contains(other))
             };
             let before = done.iter().filter(|(other, _)| is_before(other));
             let before: Vec<usize> = before.flat_map(|(_, steps)| steps.iter().copied()).collect();
@@ -146,7 +154,7 @@ impl Plan {
                 .iter()
                 .filter(|container| service_of(container) == service)
             {
-                let (first, end) = self.one(container, before.clone(), what);
+                let (first, end) = self.add_container_steps(container, before.clone(), action);
                 steps.extend(first);
                 last.extend(end);
             }
@@ -156,34 +164,37 @@ impl Plan {
     }
 
     /// The step that others wait for, and the last one.
-    fn one(
+    fn add_container_steps(
         &mut self,
         container: &ContainerSummary,
         before: Vec<usize>,
-        what: OnExisting,
+        action: ContainerAction,
     ) -> (Option<usize>, Option<usize>) {
         let name = name_of(container).to_owned();
-        let about = format!("Container {name}");
+        let subject = format!("Container {name}");
         let running = is_running(container);
         let may_run = running || is_unknown(container);
         let id = container.id.clone();
-        let step = match what {
-            OnExisting::Start if !running => self.add(about, Call::Start(id), before),
-            OnExisting::Stop if may_run => self.add(about, Call::Stop(id), before),
-            OnExisting::Kill if may_run => self.add(about, Call::Kill(id), Vec::new()),
-            OnExisting::Restart => self.add(about, Call::Restart(id), before),
-            OnExisting::Remove { volumes, stop } if stop || !may_run => {
+        let step = match action {
+            ContainerAction::Start if !running => self.add(subject, Call::Start(id), before),
+            ContainerAction::Stop if may_run => self.add(subject, Call::Stop(id), before),
+            ContainerAction::Kill if may_run => self.add(subject, Call::Kill(id), Vec::new()),
+            ContainerAction::Restart => self.add(subject, Call::Restart(id), before),
+            ContainerAction::Remove { volumes, stop } if stop || !may_run => {
                 let stopped =
-                    running.then(|| self.add(about.as_str(), Call::Stop(id.clone()), before.clone()));
+                    running.then(|| self.add(subject.as_str(), Call::Stop(id.clone()), before.clone()));
                 let after = stopped.map_or(before, |step| vec![step]);
                 let call = Call::Remove {
                     container: id,
                     volumes,
                 };
-                let removed = self.add(about, call, after);
+                let removed = self.add(subject, call, after);
                 return (Some(stopped.unwrap_or(removed)), Some(removed));
             }
-            OnExisting::Start | OnExisting::Stop | OnExisting::Kill | OnExisting::Remove { .. } => {
+            ContainerAction::Start
+            | ContainerAction::Stop
+            | ContainerAction::Kill
+            | ContainerAction::Remove { .. } => {
                 return (None, None);
             }
         };
@@ -192,50 +203,61 @@ impl Plan {
 
     /// Removes what `up` made: containers, then networks, and volumes and images if they are meant.
     #[must_use]
-    pub fn down(found: &Found, name: &str, project: Option<&Project>, options: &DownOptions) -> Self {
-        let needs = needs(found, project);
+    pub fn down(
+        state: &ExistingResources,
+        name: &str,
+        project: Option<&Project>,
+        options: &DownOptions,
+    ) -> Self {
+        let dependencies = dependencies(state, project);
         let is_known = |service: &str| {
             project.is_none_or(|project| {
-                project.services.contains_key(service) || project.others.contains(service)
+                project.services.contains_key(service) || project.disabled_services.contains(service)
             })
         };
         let named = &options.services;
-        let is_meant = |container: &&ContainerSummary| {
+        let is_selected = |container: &&ContainerSummary| {
             let service = service_of(container);
             let known = options.remove_orphans || is_known(service) || is_one_off(container);
             known && (named.is_empty() || named.iter().any(|name| name == service))
         };
-        let (meant, left): (Vec<_>, Vec<_>) = found.containers.iter().partition(is_meant);
+        let (selected, left): (Vec<_>, Vec<_>) = state.containers.iter().partition(is_selected);
         let mut plan = Self::default();
-        let what = OnExisting::Remove {
+        let action = ContainerAction::Remove {
             volumes: options.volumes,
             stop: true,
         };
-        let removed = plan.each(&meant, &needs, what);
+        let removed = plan.add_ordered_steps(&selected, &dependencies, action);
         if !named.is_empty() {
             return plan;
         }
         if !left.is_empty() {
             let names: Vec<&str> = left.into_iter().map(name_of).collect();
-            plan.notes.push(format!(
+            plan.warnings.push(format!(
                 "these containers belong to services that are in no file: {}; --remove-orphans removes them",
                 names.join(", ")
             ));
         }
-        plan.shared(found, name, options, &removed);
-        plan.images((found, &meant), project, options, &removed);
+        plan.remove_networks_and_volumes(state, name, options, &removed);
+        plan.images((state, &selected), project, options, &removed);
         plan
     }
 
-    fn shared(&mut self, found: &Found, name: &str, options: &DownOptions, removed: &[usize]) {
-        let networks = found.networks.iter();
+    fn remove_networks_and_volumes(
+        &mut self,
+        state: &ExistingResources,
+        name: &str,
+        options: &DownOptions,
+        removed: &[usize],
+    ) {
+        let networks = state.networks.iter();
         for network in
             networks.filter(|network| network.labels.get(names::PROJECT).is_some_and(|of| of == name))
         {
             let call = Call::RemoveNetwork(network.id.clone());
             self.add(format!("Network {}", network.name), call, removed.to_vec());
         }
-        let volumes = found.volumes.iter().filter(|_| options.volumes);
+        let volumes = state.volumes.iter().filter(|_| options.volumes);
         for volume in volumes {
             let labels = volume.labels.as_ref();
             if labels
@@ -250,25 +272,25 @@ impl Plan {
 
     fn images(
         &mut self,
-        (found, containers): (&Found, &[&ContainerSummary]),
+        (state, containers): (&ExistingResources, &[&ContainerSummary]),
         project: Option<&Project>,
         options: &DownOptions,
         removed: &[usize],
     ) {
         let services = || {
             let all = project.into_iter().flat_map(|project| project.services.values());
-            all.filter(|service| found.images.contains_key(&service.image))
+            all.filter(|service| state.images.contains_key(&service.image))
         };
         let used = containers.iter().map(|container| container.image.clone());
         let images: BTreeSet<String> = match options.images {
             None => return,
-            Some(Images::All) => used
+            Some(ImageRemoval::All) => used
                 .chain(services().map(|service| service.image.clone()))
                 .collect(),
-            Some(Images::Local) => {
+            Some(ImageRemoval::Local) => {
                 let local = |service: &&crate::service::Service| {
-                    let usual = project.map(|project| project.name_of_image(service));
-                    service.build.is_some() && usual.as_ref() == Some(&service.image)
+                    let default_name = project.map(|project| project.default_image_name(service));
+                    service.build.is_some() && default_name.as_ref() == Some(&service.image)
                 };
                 services()
                     .filter(local)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use berth_wire::docker::{CreateRequest, RestartPolicy, Words};
 use berth_wire::ports::Ports;
 
-use super::Found;
-use super::found::name_of;
+use super::ExistingResources;
+use super::engine_state::name_of;
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
@@ -57,17 +57,17 @@ impl Project {
     ///
     /// # Errors
     /// A service that is in no file, or a port that is none.
-    pub fn one_off(&self, found: &Found, wanted: OneOff) -> Result<(String, CreateRequest)> {
-        self.check_names(std::slice::from_ref(&wanted.service))?;
-        let Some(service) = self.services.get(&wanted.service) else {
-            return Err(ComposeError::Asked(format!(
+    pub fn one_off(&self, state: &ExistingResources, options: OneOff) -> Result<(String, CreateRequest)> {
+        self.check_names(std::slice::from_ref(&options.service))?;
+        let Some(service) = self.services.get(&options.service) else {
+            return Err(ComposeError::Usage(format!(
                 "no such service: {}",
-                wanted.service
+                options.service
             )));
         };
-        let image = found.images.get(&service.image).map(String::as_str);
+        let image = state.images.get(&service.image).map(String::as_str);
         let mut request = self.request(service, 1, image, &|other| {
-            let existing = found.of_service(other);
+            let existing = state.of_service(other);
             let names: Vec<String> = existing
                 .into_iter()
                 .map(|container| name_of(container).to_owned())
@@ -78,15 +78,15 @@ impl Project {
                 names
             }
         });
-        let name = wanted.name.clone();
-        let between = self.separator;
+        let name = options.name.clone();
+        let separator = self.separator;
         let name = name.unwrap_or_else(|| {
-            let parts = [self.name.as_str(), &service.name, "run", &wanted.slug];
-            parts.join(between.to_string().as_str())
+            let parts = [self.name.as_str(), &service.name, "run", &options.slug];
+            parts.join(separator.to_string().as_str())
         });
-        change_config(&mut request, &wanted);
-        change_host(&mut request, &wanted)?;
-        if !wanted.aliases {
+        change_config(&mut request, &options);
+        change_host(&mut request, &options)?;
+        if !options.aliases {
             for settings in request.networking_config.endpoints_config.values_mut().flatten() {
                 settings.aliases = None;
             }
@@ -95,59 +95,59 @@ impl Project {
     }
 }
 
-fn change_config(request: &mut CreateRequest, wanted: &OneOff) {
+fn change_config(request: &mut CreateRequest, options: &OneOff) {
     let config = &mut request.config;
-    config.labels.extend(wanted.labels.clone());
+    config.labels.extend(options.labels.clone());
     config.labels.insert(names::ONE_OFF.to_owned(), "True".to_owned());
-    config.labels.insert(names::SLUG.to_owned(), wanted.slug.clone());
-    if !wanted.command.is_empty() {
-        config.cmd = Some(Words(wanted.command.clone()));
+    config.labels.insert(names::SLUG.to_owned(), options.slug.clone());
+    if !options.command.is_empty() {
+        config.cmd = Some(Words(options.command.clone()));
     }
-    if let Some(entrypoint) = &wanted.entrypoint {
+    if let Some(entrypoint) = &options.entrypoint {
         config.entrypoint = Some(Words(entrypoint.clone()));
         // The service's command is for the service's program.
-        config.cmd = Some(Words(wanted.command.clone())).filter(|words| !words.0.is_empty());
+        config.cmd = Some(Words(options.command.clone())).filter(|args| !args.0.is_empty());
     }
     let name = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
-    let replaced: Vec<String> = wanted.env.iter().map(|line| name(line)).collect();
+    let replaced: Vec<String> = options.env.iter().map(|line| name(line)).collect();
     config.env.retain(|line| !replaced.contains(&name(line)));
-    config.env.extend(wanted.env.iter().cloned());
-    if let Some(user) = &wanted.user {
+    config.env.extend(options.env.iter().cloned());
+    if let Some(user) = &options.user {
         config.user.clone_from(user);
     }
-    if let Some(workdir) = &wanted.workdir {
+    if let Some(workdir) = &options.workdir {
         config.working_dir.clone_from(workdir);
     }
-    config.tty = wanted.tty;
-    config.open_stdin = wanted.interactive;
-    config.stdin_once = wanted.interactive;
-    config.attach_stdin = wanted.interactive;
+    config.tty = options.tty;
+    config.open_stdin = options.interactive;
+    config.stdin_once = options.interactive;
+    config.attach_stdin = options.interactive;
     config.attach_stdout = true;
     config.attach_stderr = true;
     // It is no instance of the service.
     config.healthcheck = None;
 }
 
-fn change_host(request: &mut CreateRequest, wanted: &OneOff) -> Result<()> {
+fn change_host(request: &mut CreateRequest, options: &OneOff) -> Result<()> {
     let host = &mut request.host_config;
     host.restart_policy = RestartPolicy::default();
-    host.auto_remove = wanted.remove;
+    host.auto_remove = options.remove;
     host.binds
         .get_or_insert_default()
-        .extend(wanted.volumes.iter().cloned());
+        .extend(options.volumes.iter().cloned());
     let mut ports = Ports::default();
-    if wanted.service_ports {
+    if options.service_ports {
         ports.bindings = std::mem::take(&mut host.port_bindings);
     }
-    for text in &wanted.publish {
+    for text in &options.publish {
         let published = ports.publish(text);
-        published.map_err(|why| ComposeError::Asked(format!("--publish {text:?}: {why}")))?;
+        published.map_err(|why| ComposeError::Usage(format!("--publish {text:?}: {why}")))?;
     }
     host.port_bindings = ports.bindings;
     request.config.exposed_ports.extend(ports.exposed);
     for (list, more) in [
-        (&mut host.cap_add, &wanted.cap_add),
-        (&mut host.cap_drop, &wanted.cap_drop),
+        (&mut host.cap_add, &options.cap_add),
+        (&mut host.cap_drop, &options.cap_drop),
     ] {
         if !more.is_empty() {
             list.get_or_insert_default().0.extend(more.iter().cloned());

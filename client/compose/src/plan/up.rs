@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
-use super::existing::needs;
-use super::found::{is_one_off, is_running, name_of, service_of};
-use super::{Call, Found, OnExisting, Plan};
+use super::engine_state::{is_one_off, is_running, name_of, service_of};
+use super::existing::dependencies;
+use super::{Call, ContainerAction, ExistingResources, Plan};
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
@@ -34,7 +34,7 @@ pub struct UpOptions {
     /// Which containers are made anew.
     pub recreate: Recreate,
     /// `recreate` is for those that they need, too.
-    pub with_needs: bool,
+    pub recreate_dependencies: bool,
     /// New containers have new volumes where those have no name.
     pub new_volumes: bool,
     /// How many containers services have, in the place of what the files say.
@@ -48,13 +48,13 @@ pub struct UpOptions {
 }
 
 /// A plan that is being made.
-pub(super) struct Making<'a> {
+pub(super) struct UpPlanner<'a> {
     pub(super) project: &'a Project,
-    pub(super) found: &'a Found,
+    pub(super) existing: &'a ExistingResources,
     pub(super) options: &'a UpOptions,
     pub(super) plan: Plan,
     /// The steps that make networks and volumes, by kind and key.
-    pub(super) made: BTreeMap<(&'static str, String), usize>,
+    pub(super) resource_steps: BTreeMap<(&'static str, String), usize>,
     /// The last steps that make containers, by service.
     pub(super) created: BTreeMap<String, Vec<usize>>,
     /// The steps that start them, by service.
@@ -62,9 +62,9 @@ pub(super) struct Making<'a> {
     /// The names of containers when all is done, by service.
     pub(super) names: BTreeMap<String, Vec<String>>,
     /// Services whose containers are new.
-    pub(super) renewed: BTreeSet<String>,
+    pub(super) recreated: BTreeSet<String>,
     /// A container that is to be recreated with anonymous volumes that nobody can list.
-    pub(super) on_silent_host: Option<String>,
+    pub(super) on_unresponsive_host: Option<String>,
     /// The steps that wait for services.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
 }
@@ -74,59 +74,59 @@ impl Project {
     ///
     /// # Errors
     /// A service that is in no file, or something external that is not there.
-    pub fn up(&self, found: &Found, options: &UpOptions) -> Result<Plan> {
-        if let Some([one, other]) = found.twin_hosts() {
-            return Err(ComposeError::Asked(format!(
+    pub fn up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
+        if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
+            return Err(ComposeError::Usage(format!(
                 "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the surplus containers",
                 self.name
             )));
         }
         let scaled = self.scaled(&options.scale)?;
-        let wanted = scaled.with_needs(&options.services, options.no_deps)?;
-        let mut making = Making::new(&scaled, found, options);
-        making.networks(&wanted)?;
-        making.volumes(&wanted)?;
-        making.orphans();
-        for name in scaled.in_order(&wanted)? {
+        let selected = scaled.with_dependencies(&options.services, options.no_deps)?;
+        let mut planner = UpPlanner::new(&scaled, existing, options);
+        planner.networks(&selected)?;
+        planner.volumes(&selected)?;
+        planner.orphans();
+        for name in scaled.dependency_order(&selected)? {
             if let Some(service) = scaled.services.get(&name) {
-                making.service(service);
+                planner.service(service);
             }
         }
-        if let Some(name) = &making.on_silent_host {
-            return Err(ComposeError::Asked(format!(
+        if let Some(name) = &planner.on_unresponsive_host {
+            return Err(ComposeError::Usage(format!(
                 "{name} is on a host that does not respond, and may have anonymous volumes there: wait for that host, or \
                  remove the container with rm -f to go on without them"
             )));
         }
         if options.wait {
-            for name in &wanted {
-                making.wait_for(name, Condition::Started);
+            for name in &selected {
+                planner.wait_for(name, Condition::Started);
             }
         }
-        Ok(making.plan)
+        Ok(planner.plan)
     }
 
     /// The plan that makes the networks and volumes of a service alone, for a container of `run`.
     ///
     /// # Errors
     /// As [`Self::up`].
-    pub fn shared(&self, found: &Found, service: &str) -> Result<Plan> {
+    pub fn plan_networks_and_volumes(&self, existing: &ExistingResources, service: &str) -> Result<Plan> {
         let options = UpOptions::default();
-        let mut making = Making::new(self, found, &options);
-        let wanted = BTreeSet::from([service.to_owned()]);
-        making.networks(&wanted)?;
-        making.volumes(&wanted)?;
-        Ok(making.plan)
+        let mut planner = UpPlanner::new(self, existing, &options);
+        let selected = BTreeSet::from([service.to_owned()]);
+        planner.networks(&selected)?;
+        planner.volumes(&selected)?;
+        Ok(planner.plan)
     }
 
     fn scaled(&self, scale: &BTreeMap<String, u32>) -> Result<Self> {
         let mut scaled = self.clone();
         for (name, number) in scale {
             let Some(service) = scaled.services.get_mut(name) else {
-                return Err(ComposeError::Asked(format!("no such service: {name}")));
+                return Err(ComposeError::Usage(format!("no such service: {name}")));
             };
             if let Some(container) = service.container_name.as_ref().filter(|_| *number > 1) {
-                return Err(ComposeError::Asked(format!(
+                return Err(ComposeError::Usage(format!(
                     "{name}: {number} containers cannot all be called {container:?} (container_name)"
                 )));
             }
@@ -136,27 +136,27 @@ impl Project {
     }
 }
 
-impl<'a> Making<'a> {
-    fn new(project: &'a Project, found: &'a Found, options: &'a UpOptions) -> Self {
+impl<'a> UpPlanner<'a> {
+    fn new(project: &'a Project, existing: &'a ExistingResources, options: &'a UpOptions) -> Self {
         Self {
             project,
-            found,
+            existing,
             options,
             plan: Plan::default(),
-            made: BTreeMap::new(),
+            resource_steps: BTreeMap::new(),
             created: BTreeMap::new(),
             started: BTreeMap::new(),
             names: BTreeMap::new(),
-            renewed: BTreeSet::new(),
-            on_silent_host: None,
+            recreated: BTreeSet::new(),
+            on_unresponsive_host: None,
             awaited: BTreeMap::new(),
         }
     }
 }
 
-impl Making<'_> {
-    fn networks(&mut self, wanted: &BTreeSet<String>) -> Result<()> {
-        let services = wanted.iter().filter_map(|name| self.project.services.get(name));
+impl UpPlanner<'_> {
+    fn networks(&mut self, selected: &BTreeSet<String>) -> Result<()> {
+        let services = selected.iter().filter_map(|name| self.project.services.get(name));
         let used: BTreeSet<&String> = services
             .flat_map(|service| service.networks.iter().map(|(key, _)| key))
             .collect();
@@ -165,31 +165,31 @@ impl Making<'_> {
                 continue;
             };
             let name = &network.create.name;
-            let mut known = self.found.networks.iter();
+            let mut known = self.existing.networks.iter();
             if known.any(|known| known.name == *name || (network.external && known.id == *name)) {
                 continue;
             }
             if network.external {
-                return Err(ComposeError::Asked(format!(
+                return Err(ComposeError::Usage(format!(
                     "the network {name:?} is external and is not there: make it with berth network create {name}"
                 )));
             }
             let call = Call::CreateNetwork(Box::new(network.create.clone()));
             let step = self.plan.add(format!("Network {name}"), call, Vec::new());
-            self.made.insert(("network", key.clone()), step);
+            self.resource_steps.insert(("network", key.clone()), step);
         }
         Ok(())
     }
 
-    fn volumes(&mut self, wanted: &BTreeSet<String>) -> Result<()> {
-        let services = wanted.iter().filter_map(|name| self.project.services.get(name));
+    fn volumes(&mut self, selected: &BTreeSet<String>) -> Result<()> {
+        let services = selected.iter().filter_map(|name| self.project.services.get(name));
         let used: BTreeSet<&String> = services.flat_map(|service| &service.volumes).collect();
         for key in used {
             let Some(volume) = self.project.volumes.get(key) else {
                 continue;
             };
             let name = &volume.create.name;
-            if let Some(known) = self.found.volumes.iter().find(|known| known.name == *name) {
+            if let Some(known) = self.existing.volumes.iter().find(|known| known.name == *name) {
                 let options = known.options.clone().unwrap_or_default();
                 if !volume.external
                     && !volume.create.driver_opts.is_empty()
@@ -198,39 +198,41 @@ impl Making<'_> {
                     let note = format!(
                         "the volume {name} has other options than the files say, and is used as it is"
                     );
-                    self.plan.notes.push(note);
+                    self.plan.warnings.push(note);
                 }
                 continue;
             }
             if volume.external {
-                return Err(ComposeError::Asked(format!(
+                return Err(ComposeError::Usage(format!(
                     "the volume {name:?} is external and is not there: make it with berth volume create {name}"
                 )));
             }
             let call = Call::CreateVolume(Box::new(volume.create.clone()));
             let step = self.plan.add(format!("Volume {name}"), call, Vec::new());
-            self.made.insert(("volume", key.clone()), step);
+            self.resource_steps.insert(("volume", key.clone()), step);
         }
         Ok(())
     }
 
     /// Containers of services that are in no file.
     fn orphans(&mut self) {
-        let is_known =
-            |name: &str| self.project.services.contains_key(name) || self.project.others.contains(name);
-        let all = self.found.containers.iter();
+        let is_known = |name: &str| {
+            self.project.services.contains_key(name) || self.project.disabled_services.contains(name)
+        };
+        let all = self.existing.containers.iter();
         let orphans: Vec<&ContainerSummary> = all
             .filter(|container| !is_one_off(container) && !is_known(service_of(container)))
             .collect();
         if self.options.remove_orphans {
-            let what = OnExisting::Remove {
+            let action = ContainerAction::Remove {
                 volumes: false,
                 stop: true,
             };
-            self.plan.each(&orphans, &needs(self.found, None), what);
+            self.plan
+                .add_ordered_steps(&orphans, &dependencies(self.existing, None), action);
         } else if !orphans.is_empty() {
             let names: Vec<&str> = orphans.into_iter().map(name_of).collect();
-            self.plan.notes.push(format!(
+            self.plan.warnings.push(format!(
                 "these containers belong to services that are in no file: {}; --remove-orphans removes them",
                 names.join(", ")
             ));
@@ -239,40 +241,41 @@ impl Making<'_> {
 
     /// Stops and removes a container; gives the last step.
     pub(super) fn remove(&mut self, container: &ContainerSummary, volumes: bool, after: Vec<usize>) -> usize {
-        let about = format!("Container {}", name_of(container));
+        let subject = format!("Container {}", name_of(container));
         let mut after = after;
         if is_running(container) {
             after = vec![
                 self.plan
-                    .add(about.as_str(), Call::Stop(container.id.clone()), after),
+                    .add(subject.as_str(), Call::Stop(container.id.clone()), after),
             ];
         }
         let call = Call::Remove {
             container: container.id.clone(),
             volumes,
         };
-        self.plan.add(about, call, after)
+        self.plan.add(subject, call, after)
     }
 
     /// Whether containers of a service must be made anew whatever has changed.
     pub(super) fn is_forced(&self, service: &Service) -> bool {
         let named = &self.options.services;
-        let is_meant = self.options.with_needs || named.is_empty() || named.contains(&service.name);
-        self.options.recreate == Recreate::Always && is_meant
+        let is_selected =
+            self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
+        self.options.recreate == Recreate::Always && is_selected
     }
 
     /// The steps after which a service may start.
-    pub(super) fn needs(&mut self, service: &Service) -> Vec<usize> {
+    pub(super) fn dependency_steps(&mut self, service: &Service) -> Vec<usize> {
         let mut after = Vec::new();
-        for (name, need) in &service.depends_on {
+        for (name, dependency) in &service.depends_on {
             if !self.names.contains_key(name) {
                 continue;
             }
-            let steps = match need.condition {
+            let steps = match dependency.condition {
                 Condition::Started => self.started.get(name).cloned().unwrap_or_default(),
-                Condition::Healthy | Condition::Completed => self.wait_for(name, need.condition),
+                Condition::Healthy | Condition::Completed => self.wait_for(name, dependency.condition),
             };
-            if !need.required {
+            if !dependency.required {
                 for step in &steps {
                     if let Some(step) = self.plan.steps.get_mut(*step) {
                         step.optional = true;
@@ -293,13 +296,13 @@ impl Making<'_> {
         let after = self.started.get(name).cloned().unwrap_or_default();
         let containers = self.names.get(name).cloned().unwrap_or_default();
         let step = |container: String| {
-            let about = format!("Container {container}");
+            let subject = format!("Container {container}");
             let call = match condition {
                 Condition::Started => Call::AwaitRunning(container),
                 Condition::Healthy => Call::AwaitHealthy(container),
                 Condition::Completed => Call::AwaitCompleted(container),
             };
-            self.plan.add(about, call, after.clone())
+            self.plan.add(subject, call, after.clone())
         };
         let steps: Vec<usize> = containers.into_iter().map(step).collect();
         self.awaited.insert(key, steps.clone());
@@ -308,8 +311,8 @@ impl Making<'_> {
 
     /// Whether a container is not what its service has become.
     pub(super) fn has_changed(&self, service: &Service, container: &ContainerSummary, hash: &str) -> bool {
-        let label = |name| Found::label(container, name);
-        let image = self.found.images.get(&service.image);
+        let label = |name| ExistingResources::label(container, name);
+        let image = self.existing.images.get(&service.image);
         let image_changed =
             image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE));
         label(names::HASH) != hash || image_changed

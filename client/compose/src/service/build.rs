@@ -46,12 +46,12 @@ pub struct BuildSecret {
     /// Its name in the Dockerfile.
     pub id: String,
     /// What is in it.
-    pub text: SecretText,
+    pub text: BuildSecretSource,
 }
 
 /// Where the text of such a secret comes from.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub enum SecretText {
+pub enum BuildSecretSource {
     /// A file, by its whole path.
     File(String),
     /// The text itself, out of a variable or the compose file.
@@ -59,10 +59,10 @@ pub enum SecretText {
 }
 
 /// What begins a context that is the image of another service.
-pub const OF_SERVICE: &str = "service:";
+pub const SERVICE_CONTEXT_PREFIX: &str = "service:";
 
 /// Keys that mean something and are not served.
-const REFUSED: [(&str, &str); 7] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
     ("ssh", "keys of ssh (ssh)"),
     ("privileged", "commands with all rights (privileged)"),
     ("entitlements", "rights of commands (entitlements)"),
@@ -74,22 +74,22 @@ const REFUSED: [(&str, &str); 7] = [
 
 impl Build {
     pub(super) fn read(service: &mut Fields<'_>, context: &Context<'_>) -> Result<Option<Self>> {
-        let Some(mut fields) = service.below("build")? else {
+        let Some(mut fields) = service.mapping("build")? else {
             return Ok(None);
         };
-        fields.refuse(&REFUSED)?;
+        fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
         // They only make a build faster where it has no cache.
         for cache in ["cache_from", "cache_to", "provenance"] {
             fields.take(cache);
         }
-        let platforms = fields.texts("platforms")?;
+        let platforms = fields.strings("platforms")?;
         if platforms.len() > 1 {
-            return Err(fields.place.wrong(format!(
+            return Err(fields.location.error(format!(
                 "{}: not supported: several platforms at once",
                 fields.path
             )));
         }
-        let known = |name: &str| context.known.get(context.around, name);
+        let lookup = |name: &str| context.file_vars.get(context.environment, name);
         let arguments = fields.pairs("args")?.into_iter();
         let build = Self {
             context: fields
@@ -99,34 +99,34 @@ impl Build {
             inline: fields.text("dockerfile_inline")?,
             // A name alone has the value that it has here.
             arguments: arguments
-                .filter_map(|(name, value)| Some((value.or_else(|| known(&name))?, name)))
+                .filter_map(|(name, value)| Some((value.or_else(|| lookup(&name))?, name)))
                 .map(|(value, name)| (name, value))
                 .collect(),
-            labels: fields.named("labels")?,
+            labels: fields.string_map("labels")?,
             target: fields.text("target")?,
             network: fields.text("network")?,
-            hosts: fields.texts("extra_hosts")?,
-            tags: fields.texts("tags")?,
+            hosts: fields.strings("extra_hosts")?,
+            tags: fields.strings("tags")?,
             no_cache: fields.flag("no_cache")?,
             pull: fields.flag("pull")?,
             platform: platforms.into_iter().next(),
             secrets: secrets(&mut fields, context)?,
-            contexts: fields.named("additional_contexts")?,
+            contexts: fields.string_map("additional_contexts")?,
         };
         let of_services = build
             .contexts
             .values()
-            .filter_map(|text| text.strip_prefix(OF_SERVICE));
+            .filter_map(|text| text.strip_prefix(SERVICE_CONTEXT_PREFIX));
         for name in of_services {
             if !context.services.contains(name) {
-                let what = format!(
+                let message = format!(
                     "{}.additional_contexts: there is no service {name:?}",
                     fields.path
                 );
-                return Err(fields.place.wrong(what));
+                return Err(fields.location.error(message));
             }
         }
-        fields.end();
+        fields.finish();
         Ok(Some(build))
     }
 }
@@ -140,12 +140,12 @@ fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSe
             .unwrap_or_default();
         let id = item.get("target").and_then(Node::as_text).unwrap_or(source);
         let text = match context.secrets.get(source) {
-            Some(Content::File(file)) => SecretText::File(file.clone()),
-            Some(Content::Text(text)) => SecretText::Here(text.clone()),
-            Some(Content::Missing(why)) => return Err(item.wrong(format!("{path}: {source:?}: {why}"))),
+            Some(Content::File(file)) => BuildSecretSource::File(file.clone()),
+            Some(Content::Text(text)) => BuildSecretSource::Here(text.clone()),
+            Some(Content::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),
             None => {
-                let what = format!("{path}: there is no {source:?} under secrets: at the top");
-                return Err(item.wrong(what));
+                let message = format!("{path}: there is no {source:?} under secrets: at the top");
+                return Err(item.error(message));
             }
         };
         Ok(BuildSecret {

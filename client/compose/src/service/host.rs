@@ -6,7 +6,7 @@ use std::path::Path;
 use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, Words};
 use berth_wire::ports::Ports;
 
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::project::Context;
 use crate::tree::{Node, Value};
@@ -14,38 +14,38 @@ use crate::tree::{Node, Value};
 pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<HostConfig> {
     let some = |list: Vec<String>| (!list.is_empty()).then_some(list);
     let isolation = fields.text("isolation")?.unwrap_or_default();
-    let logging = match fields.below("logging")? {
+    let logging = match fields.mapping("logging")? {
         None => LogConfig::default(),
         Some(mut logging) => {
             let log = LogConfig {
                 driver: logging.text("driver")?.unwrap_or_default(),
-                config: logging.named("options")?,
+                config: logging.string_map("options")?,
             };
-            logging.end();
+            logging.finish();
             log
         }
     };
     Ok(HostConfig {
         log_config: logging,
         isolation,
-        cap_add: some(fields.texts("cap_add")?).map(Words),
-        cap_drop: some(fields.texts("cap_drop")?).map(Words),
+        cap_add: some(fields.strings("cap_add")?).map(Words),
+        cap_drop: some(fields.strings("cap_drop")?).map(Words),
         cgroup_parent: fields.text("cgroup_parent")?.unwrap_or_default(),
         cgroupns_mode: fields.text("cgroup")?.unwrap_or_default(),
         devices: devices(fields)?,
-        device_cgroup_rules: some(fields.texts("device_cgroup_rules")?),
-        dns: some(fields.texts("dns")?),
-        dns_options: some(fields.texts("dns_opt")?),
-        dns_search: some(fields.texts("dns_search")?),
-        extra_hosts: some(fields.texts("extra_hosts")?),
-        group_add: some(fields.texts("group_add")?),
-        init: fields.truth("init")?,
+        device_cgroup_rules: some(fields.strings("device_cgroup_rules")?),
+        dns: some(fields.strings("dns")?),
+        dns_options: some(fields.strings("dns_opt")?),
+        dns_search: some(fields.strings("dns_search")?),
+        extra_hosts: some(fields.strings("extra_hosts")?),
+        group_add: some(fields.strings("group_add")?),
+        init: fields.boolean("init")?,
         privileged: fields.flag("privileged")?,
         readonly_rootfs: fields.flag("read_only")?,
         runtime: fields.text("runtime")?.unwrap_or_default(),
         security_opt: some(security(fields, context)?),
-        sysctls: fields.named("sysctls")?,
-        annotations: fields.named("annotations")?,
+        sysctls: fields.string_map("sysctls")?,
+        annotations: fields.string_map("annotations")?,
         tmpfs: tmpfs(fields)?,
         userns_mode: fields.text("userns_mode")?.unwrap_or_default(),
         uts_mode: fields.text("uts")?.unwrap_or_default(),
@@ -59,7 +59,7 @@ fn tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text, String::new()),
     };
-    Ok(fields.texts("tmpfs")?.into_iter().map(pair).collect())
+    Ok(fields.strings("tmpfs")?.into_iter().map(pair).collect())
 }
 
 /// `HOST[:CONTAINER[:RIGHTS]]`, or the same by name.
@@ -78,14 +78,14 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
                 }
             }
             None => {
-                let mut device = fields.another(item, &path)?;
+                let mut device = fields.nested(item, &path)?;
                 let host = device.text("source")?.unwrap_or_default();
                 let mapping = DeviceMapping {
                     path_in_container: device.text("target")?.unwrap_or_else(|| host.clone()),
                     path_on_host: host,
                     cgroup_permissions: device.text("permissions")?.unwrap_or_else(|| "rwm".to_owned()),
                 };
-                device.end();
+                device.finish();
                 mapping
             }
         };
@@ -97,7 +97,7 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
 /// A seccomp profile is sent, not named: the engine may see other files.
 fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
     let path = format!("{}.security_opt", fields.path);
-    let option = |(text, place): (String, Place)| {
+    let option = |(text, location): (String, SourceLocation)| {
         let (name, value) = match text.split_once('=').or_else(|| text.split_once(':')) {
             Some(pair) => pair,
             None => return Ok(text),
@@ -105,11 +105,13 @@ fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String
         if name != "seccomp" || ["unconfined", "builtin"].contains(&value) {
             return Ok(format!("{name}={value}"));
         }
-        let wrong = |why: String| place.wrong(format!("{path}: {value}: {why}"));
-        let profile = context.around.read(&context.directory.join(Path::new(value)));
-        let profile = profile.map_err(|error| wrong(error.to_string()))?;
+        let profile_error = |why: String| location.error(format!("{path}: {value}: {why}"));
+        let profile = context
+            .environment
+            .read(&context.directory.join(Path::new(value)));
+        let profile = profile.map_err(|error| profile_error(error.to_string()))?;
         let profile: serde_json::Value =
-            serde_json::from_str(&profile).map_err(|error| wrong(error.to_string()))?;
+            serde_json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;
         Ok(format!("seccomp={profile}"))
     };
     fields.items("security_opt")?.into_iter().map(option).collect()
@@ -120,21 +122,23 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
     let mut ports = Ports::default();
     let path = format!("{}.ports", fields.path);
     for item in fields.list("ports")? {
-        let place = item.place.clone();
+        let location = item.location.clone();
         let text = match item.value {
             Value::Map(_) => long_port(fields, item, &path)?,
             Value::Text { text, .. } => text,
-            Value::Null | Value::List(_) => return Err(place.wrong(format!("{path}: a port belongs there"))),
+            Value::Null | Value::List(_) => {
+                return Err(location.error(format!("{path}: a port belongs there")));
+            }
         };
         ports
             .publish(&text)
-            .map_err(|why| place.wrong(format!("{path}: {text:?}: {why}")))?;
+            .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
     }
     let path = format!("{}.expose", fields.path);
-    for (text, place) in fields.items("expose")? {
+    for (text, location) in fields.items("expose")? {
         ports
             .expose(&text)
-            .map_err(|why| place.wrong(format!("{path}: {text:?}: {why}")))?;
+            .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
     }
     // The same port, written twice, is meant once.
     for bindings in ports.bindings.values_mut().flatten() {
@@ -150,10 +154,10 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
 
 /// The short spelling of a port with names.
 fn long_port(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
-    let place = item.place.clone();
-    let mut port = fields.another(item, path)?;
+    let location = item.location.clone();
+    let mut port = fields.nested(item, path)?;
     let target = port.text("target")?;
-    let target = target.ok_or_else(|| place.wrong(format!("{path}: it needs a target")))?;
+    let target = target.ok_or_else(|| location.error(format!("{path}: it needs a target")))?;
     let published = port.text("published")?.unwrap_or_default();
     let address = port.text("host_ip")?.unwrap_or_default();
     let protocol = port.text("protocol")?.unwrap_or_else(|| "tcp".to_owned());
@@ -161,7 +165,7 @@ fn long_port(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);
     }
-    port.end();
+    port.finish();
     let address = if address.contains(':') {
         format!("[{address}]")
     } else {

@@ -6,14 +6,14 @@ use std::path::Path;
 use berth_wire::docker::{ContainerConfig, HealthConfig, Words};
 
 use crate::dotenv::{self, Variable};
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Variables;
 use crate::project::Context;
 use crate::tree::{Node, Value};
 
 /// Nanoseconds in a second.
-const SECOND: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<ContainerConfig> {
     let grace = fields.time("stop_grace_period")?;
@@ -25,31 +25,31 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Con
         mac_address: fields.text("mac_address")?.unwrap_or_default(),
         tty: fields.flag("tty")?,
         open_stdin: fields.flag("stdin_open")?,
-        cmd: words(fields, "command")?,
-        entrypoint: words(fields, "entrypoint")?,
+        cmd: command_args(fields, "command")?,
+        entrypoint: command_args(fields, "entrypoint")?,
         env: environment(fields, context)?,
         labels: labels(fields, context)?,
         healthcheck: health(fields)?,
         stop_signal: fields.text("stop_signal")?.unwrap_or_default(),
         // What is no whole second is given time, not taken.
-        stop_timeout: grace.map(|grace| grace.saturating_add(SECOND - 1) / SECOND),
+        stop_timeout: grace.map(|grace| grace.saturating_add(NANOS_PER_SECOND - 1) / NANOS_PER_SECOND),
         ..ContainerConfig::default()
     })
 }
 
 /// The words of a text, as a shell has them; none when a quote is not closed.
 #[must_use]
-pub fn split_words(text: &str) -> Option<Vec<String>> {
+pub fn shell_split(text: &str) -> Option<Vec<String>> {
     shlex::split(text)
 }
 
 /// A list of words, or a text that is split as a shell does.
-fn words(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
+fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     let Some(node) = fields.take(key) else {
         return Ok(None);
     };
     let found = match &node.value {
-        Value::Text { text, .. } => split_words(text),
+        Value::Text { text, .. } => shell_split(text),
         Value::List(list) => list
             .iter()
             .map(|item| item.as_text().map(ToOwned::to_owned))
@@ -58,8 +58,8 @@ fn words(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     };
     match found {
         Some(words) => Ok(Some(Words(words))),
-        None if node.as_text().is_some() => Err(fields.wrong(&node, key, "a quote is not closed")),
-        None => Err(fields.wrong(&node, key, "a text or a list of texts belongs there")),
+        None if node.as_text().is_some() => Err(fields.error(&node, key, "a quote is not closed")),
+        None => Err(fields.error(&node, key, "a text or a list of texts belongs there")),
     }
 }
 
@@ -67,11 +67,11 @@ fn words(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
 /// the variable of the image away.
 fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
     let files = fields.list("env_file")?;
-    let known = |name: &str| context.known.get(context.around, name);
+    let project_variable = |name: &str| context.file_vars.get(context.environment, name);
     let own = fields.pairs("environment")?.into_iter();
     let own: BTreeMap<String, Option<String>> = own
         .map(|(name, value)| {
-            let value = value.or_else(|| known(&name));
+            let value = value.or_else(|| project_variable(&name));
             (name, value)
         })
         .collect();
@@ -79,7 +79,7 @@ fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<Str
     let mut found = valued
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))
         .collect();
-    let lookup = |name: &str| known(name).or_else(|| own.get(name)?.clone());
+    let lookup = |name: &str| project_variable(name).or_else(|| own.get(name)?.clone());
     for item in files {
         env_file(fields, item, context, &lookup, &mut found)?;
     }
@@ -102,54 +102,58 @@ fn env_file(
     variables: Variables<'_>,
     found: &mut BTreeMap<String, String>,
 ) -> Result<()> {
-    let place = item.place.clone();
+    let location = item.location.clone();
     let path = format!("{}.env_file", fields.path);
-    let mut file = fields.another(item, &path)?;
+    let mut file = fields.nested(item, &path)?;
     let name = file.text("path")?.unwrap_or_default();
-    let required = file.truth("required")?.unwrap_or(true);
+    let required = file.boolean("required")?.unwrap_or(true);
     let raw = match file.text("format")?.as_deref() {
         None => false,
         Some("raw") => true,
-        Some(other) => return Err(place.wrong(format!("{path}: not supported: the format {other:?}"))),
+        Some(other) => return Err(location.error(format!("{path}: not supported: the format {other:?}"))),
     };
-    file.end();
-    match context.around.read(Path::new(&name)) {
+    file.finish();
+    match context.environment.read(Path::new(&name)) {
         Ok(text) if raw => {
             let value = |(name, value): Variable| Some((value.or_else(|| variables(&name))?, name));
             let lines = dotenv::parse_raw(&text).into_iter().filter_map(value);
             found.extend(lines.map(|(value, name)| (name, value)));
             Ok(())
         }
-        Ok(text) => dotenv::parse(&name.into(), &text, variables, found, context.notes),
+        Ok(text) => dotenv::parse(&name.into(), &text, variables, found, context.warnings),
         Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(place.wrong(format!("{path}: {name}: {error}"))),
+        Err(error) => Err(location.error(format!("{path}: {name}: {error}"))),
     }
 }
 
 fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<String, String>> {
     let path = format!("{}.label_file", fields.path);
     let mut all = BTreeMap::new();
-    for (name, place) in fields.items("label_file")? {
-        let text = context.around.read(Path::new(&name));
-        let text = text.map_err(|error| place.wrong(format!("{path}: {name}: {error}")))?;
-        dotenv::parse(&name.into(), &text, &|_| None, &mut all, context.notes)?;
+    for (name, location) in fields.items("label_file")? {
+        let text = context.environment.read(Path::new(&name));
+        let text = text.map_err(|error| location.error(format!("{path}: {name}: {error}")))?;
+        dotenv::parse(&name.into(), &text, &|_| None, &mut all, context.warnings)?;
     }
-    let place = fields.place_of("labels");
-    all.extend(fields.named("labels")?);
-    reserved(&all, &place, &fields.path)?;
+    let location = fields.location_of("labels");
+    all.extend(fields.string_map("labels")?);
+    reject_reserved_labels(&all, &location, &fields.path)?;
     Ok(all)
 }
 
 /// By these labels projects are found.
-fn reserved(labels: &BTreeMap<String, String>, place: &Place, path: &str) -> Result<()> {
+fn reject_reserved_labels(
+    labels: &BTreeMap<String, String>,
+    location: &SourceLocation,
+    path: &str,
+) -> Result<()> {
     match labels.keys().find(|name| name.starts_with("com.docker.compose.")) {
-        Some(name) => Err(place.wrong(format!("{path}.labels: {name}: these labels are compose's own"))),
+        Some(name) => Err(location.error(format!("{path}.labels: {name}: these labels are compose's own"))),
         None => Ok(()),
     }
 }
 
 fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
-    let Some(mut fields) = fields.below("healthcheck")? else {
+    let Some(mut fields) = fields.mapping("healthcheck")? else {
         return Ok(None);
     };
     let disabled = fields.flag("disable")?;
@@ -163,7 +167,7 @@ fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
                 .filter_map(|item| item.as_text().map(ToOwned::to_owned))
                 .collect(),
             Value::Null | Value::Map(_) => {
-                return Err(fields.wrong(&node, "test", "a text or a list of texts belongs there"));
+                return Err(fields.error(&node, "test", "a text or a list of texts belongs there"));
             }
         },
     };
@@ -175,6 +179,6 @@ fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
         start_interval: fields.time("start_interval")?.unwrap_or_default(),
         retries: fields.number("retries")?.unwrap_or_default(),
     };
-    fields.end();
+    fields.finish();
     Ok(Some(health))
 }

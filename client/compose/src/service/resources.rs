@@ -9,11 +9,11 @@ use crate::tree::Value;
 
 /// What `deploy` says beside limits.
 #[derive(Debug, Default)]
-pub(super) struct Deployed {
+pub(super) struct DeploySettings {
     pub(super) replicas: Option<u32>,
 }
 
-pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
+pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
     host.cpu_shares = fields.number("cpu_shares")?.unwrap_or_default();
     host.cpu_period = fields.microseconds("cpu_period")?.unwrap_or_default();
     host.cpu_quota = fields.microseconds("cpu_quota")?.unwrap_or_default();
@@ -23,55 +23,55 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
     host.memory_swap = fields.bytes("memswap_limit")?.unwrap_or_default();
     host.memory_reservation = fields.bytes("mem_reservation")?.unwrap_or_default();
     host.memory_swappiness = fields.number("mem_swappiness")?;
-    host.oom_kill_disable = fields.truth("oom_kill_disable")?;
+    host.oom_kill_disable = fields.boolean("oom_kill_disable")?;
     host.oom_score_adj = fields.number("oom_score_adj")?.unwrap_or_default();
     host.pids_limit = fields.number("pids_limit")?;
     host.shm_size = fields.bytes("shm_size")?.unwrap_or_default();
     host.ulimits = Some(ulimits(fields)?).filter(|limits| !limits.is_empty());
-    if let Some(mut blkio) = fields.below("blkio_config")? {
+    if let Some(mut blkio) = fields.mapping("blkio_config")? {
         host.blkio_weight = blkio.number("weight")?.unwrap_or_default();
-        blkio.refuse(&[
+        blkio.reject_unsupported(&[
             ("device_read_bps", "rates of block devices (device_read_bps)"),
             ("device_write_bps", "rates of block devices (device_write_bps)"),
             ("device_read_iops", "rates of block devices (device_read_iops)"),
             ("device_write_iops", "rates of block devices (device_write_iops)"),
             ("weight_device", "weights of block devices (weight_device)"),
         ])?;
-        blkio.end();
+        blkio.finish();
     }
     host.restart_policy = fields.parsed("restart", restart)?.unwrap_or_default();
-    match fields.below("deploy")? {
+    match fields.mapping("deploy")? {
         Some(deploy) => self::deploy(deploy, host),
-        None => Ok(Deployed::default()),
+        None => Ok(DeploySettings::default()),
     }
 }
 
-fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
+fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
     let replicas = fields.number("replicas")?;
     let modes = |text: &str| match text {
         "replicated" | "global" => Ok(()),
         _ => Err("not supported: jobs of a cluster"),
     };
     fields.parsed("mode", modes)?;
-    if let Some(mut resources) = fields.below("resources")? {
-        if let Some(mut limits) = resources.below("limits")? {
+    if let Some(mut resources) = fields.mapping("resources")? {
+        if let Some(mut limits) = resources.mapping("limits")? {
             host.nano_cpus = limits.parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
             host.memory = limits.bytes("memory")?.unwrap_or(host.memory);
             host.pids_limit = limits.number("pids")?.or(host.pids_limit);
-            limits.end();
+            limits.finish();
         }
-        if let Some(mut kept) = resources.below("reservations")? {
-            host.memory_reservation = kept.bytes("memory")?.unwrap_or(host.memory_reservation);
-            kept.refuse(&[
+        if let Some(mut reservations) = resources.mapping("reservations")? {
+            host.memory_reservation = reservations.bytes("memory")?.unwrap_or(host.memory_reservation);
+            reservations.reject_unsupported(&[
                 ("devices", "graphics processors and other devices (devices)"),
                 ("generic_resources", "resources of a cluster (generic_resources)"),
             ])?;
-            kept.without_effect(&["cpus"]);
-            kept.end();
+            reservations.warn_no_effect(&["cpus"]);
+            reservations.finish();
         }
-        resources.end();
+        resources.finish();
     }
-    if let Some(mut policy) = fields.below("restart_policy")? {
+    if let Some(mut policy) = fields.mapping("restart_policy")? {
         let condition = policy.text("condition")?;
         let name = match condition.as_deref() {
             None | Some("any" | "always") => "always",
@@ -80,25 +80,25 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
             Some("none" | "no") => "no",
             Some(other) => {
                 let path = &policy.path;
-                let what = format!(
+                let message = format!(
                     "{path}.condition: {other:?}: it must be none, on-failure, unless-stopped or any"
                 );
-                return Err(policy.place.wrong(what));
+                return Err(policy.location.error(message));
             }
         };
-        let most = policy.number("max_attempts")?.unwrap_or_default();
+        let max_attempts = policy.number("max_attempts")?.unwrap_or_default();
         host.restart_policy = RestartPolicy {
             name: name.to_owned(),
-            maximum_retry_count: if name == "on-failure" { most } else { 0 },
+            maximum_retry_count: if name == "on-failure" { max_attempts } else { 0 },
         };
-        policy.without_effect(&["delay", "window"]);
-        policy.end();
+        policy.warn_no_effect(&["delay", "window"]);
+        policy.finish();
     }
     // Labels of a service, which only a cluster knows.
     fields.take("labels");
-    fields.without_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
-    fields.end();
-    Ok(Deployed { replicas })
+    fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
+    fields.finish();
+    Ok(DeploySettings { replicas })
 }
 
 fn restart(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
@@ -130,23 +130,23 @@ fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
         return Ok(Vec::new());
     };
     let Value::Map(map) = node.value else {
-        return Err(fields.wrong(&node, "ulimits", "lines of NAME: LIMIT belong there"));
+        return Err(fields.error(&node, "ulimits", "lines of NAME: LIMIT belong there"));
     };
     let path = format!("{}.ulimits", fields.path);
     let limit = |(name, node): (String, crate::tree::Node)| {
         if let Some(text) = node.as_text() {
             let limit = text.parse::<i64>();
             let limit =
-                limit.map_err(|_| node.wrong(format!("{path}.{name}: {text:?}: a number belongs there")))?;
+                limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: a number belongs there")))?;
             return Ok(Ulimit {
                 name,
                 soft: limit,
                 hard: limit,
             });
         }
-        let mut pair = fields.another(node, &format!("{path}.{name}"))?;
+        let mut pair = fields.nested(node, &format!("{path}.{name}"))?;
         let (soft, hard) = (pair.number("soft")?, pair.number("hard")?);
-        pair.end();
+        pair.finish();
         let soft = soft.or(hard).unwrap_or(-1);
         Ok(Ulimit {
             name,

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use berth_compose::{Around, Asked, Call, Found, Plan, Project, UpOptions};
+use berth_compose::{Call, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions};
 use serde_json::Value;
 
 /// Where its files are.
-pub(crate) const FOLDER: &str = "/srv/app";
+pub(crate) const PROJECT_DIR: &str = "/srv/app";
 
 /// The file that is made of a printed project.
 const PRINTED: &str = "/srv/printed.yaml";
@@ -22,10 +22,10 @@ pub(crate) struct Case {
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) flags: Vec<String>,
     pub(crate) differs: bool,
-    asked: Asked,
+    options: LoadOptions,
 }
 
-impl Around for Case {
+impl LoadEnvironment for Case {
     fn variable(&self, name: &str) -> Option<String> {
         self.variables.get(name).cloned()
     }
@@ -41,12 +41,12 @@ impl Around for Case {
 impl Case {
     pub(crate) fn read(text: &str) -> Self {
         let mut case = Self::default();
-        case.asked.current = FOLDER.into();
+        case.options.current_dir = PROJECT_DIR.into();
         case.variables.insert("HOME".to_owned(), "/home/me".to_owned());
         let mut file = None;
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("> ") {
-                let path = Path::new(FOLDER).join(name);
+                let path = Path::new(PROJECT_DIR).join(name);
                 case.files.insert(path.clone(), String::new());
                 file = Some(path);
             } else if let Some(text) = file.as_ref().and_then(|path| case.files.get_mut(path)) {
@@ -57,7 +57,7 @@ impl Case {
                 case.variables.insert(name.to_owned(), value.to_owned());
             } else if let Some(flags) = line.strip_prefix("% ") {
                 case.flags = flags.split(' ').map(ToOwned::to_owned).collect();
-                case.ask(flags);
+                case.parse_flags(flags);
             } else if line.starts_with("~ ") {
                 case.differs = true;
             }
@@ -65,32 +65,32 @@ impl Case {
         case
     }
 
-    fn ask(&mut self, flags: &str) {
-        let mut words = flags.split(' ');
-        while let Some(word) = words.next() {
-            let mut value = || words.next().expect("a value").to_owned();
-            match word {
-                "-f" => self.asked.files.push(value().into()),
-                "-p" => self.asked.name = Some(value()),
-                "--profile" => self.asked.profiles.push(value()),
-                "--env-file" => self.asked.env_files.push(value().into()),
-                "--project-directory" => self.asked.directory = Some(value().into()),
-                service => self.asked.services.push(service.to_owned()),
+    fn parse_flags(&mut self, flags: &str) {
+        let mut args = flags.split(' ');
+        while let Some(arg) = args.next() {
+            let mut value = || args.next().expect("a value").to_owned();
+            match arg {
+                "-f" => self.options.files.push(value().into()),
+                "-p" => self.options.name = Some(value()),
+                "--profile" => self.options.profiles.push(value()),
+                "--env-file" => self.options.env_files.push(value().into()),
+                "--project-directory" => self.options.directory = Some(value().into()),
+                service => self.options.services.push(service.to_owned()),
             }
         }
     }
 
     pub(crate) fn project(&self) -> Result<Project, String> {
-        Project::load(&self.asked, self).map_err(|error| error.to_string())
+        Project::load(&self.options, self).map_err(|error| error.to_string())
     }
 
     /// What is built, and what the engine is asked for, when nothing is there yet.
     pub(crate) fn calls(&self, project: &Project) -> Result<Vec<String>, String> {
         let options = UpOptions {
-            services: self.asked.services.clone(),
+            services: self.options.services.clone(),
             ..UpOptions::default()
         };
-        let plan = project.up(&Found::default(), &options);
+        let plan = project.up(&ExistingResources::default(), &options);
         let plan = plan.map_err(|error| error.to_string())?;
         let built = project.services.values().filter_map(|service| {
             let mut build = service.build.clone()?;
@@ -105,14 +105,14 @@ impl Case {
     pub(crate) fn printed(&self, text: String) -> Self {
         let mut printed = self.clone();
         printed.files.insert(PRINTED.into(), text);
-        printed.asked.files = vec![PRINTED.into()];
-        printed.asked.profiles = vec!["*".to_owned()];
+        printed.options.files = vec![PRINTED.into()];
+        printed.options.profiles = vec!["*".to_owned()];
         printed
     }
 }
 
 /// What is no default, without the labels that all have.
-fn shown(value: &Value) -> Option<Value> {
+fn without_defaults(value: &Value) -> Option<Value> {
     match value {
         Value::Null | Value::Bool(false) => None,
         Value::String(text) if text.is_empty() => None,
@@ -132,7 +132,14 @@ fn shown(value: &Value) -> Option<Value> {
                     sorted.sort();
                     return Some((name.clone(), sorted.into()));
                 }
-                Some((name.clone(), if is_name { value.clone() } else { shown(value)? }))
+                Some((
+                    name.clone(),
+                    if is_name {
+                        value.clone()
+                    } else {
+                        without_defaults(value)?
+                    },
+                ))
             });
             let object: serde_json::Map<String, Value> = entries.collect();
             (!object.is_empty()).then_some(Value::Object(object))
@@ -143,7 +150,7 @@ fn shown(value: &Value) -> Option<Value> {
 
 fn json(document: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(document).expect("a document");
-    shown(&value).unwrap_or_default().to_string()
+    without_defaults(&value).unwrap_or_default().to_string()
 }
 
 fn calls(plan: &Plan) -> Vec<String> {
@@ -156,11 +163,11 @@ fn calls(plan: &Plan) -> Vec<String> {
             Call::Upload { container, file } => format!("{container} gets {}", json(file)),
             Call::Start(container) => {
                 let after = step.after.iter().map(|at| &plan.steps[*at]);
-                let others = after.filter(|other| other.about != step.about);
+                let others = after.filter(|other| other.subject != step.subject);
                 let others: Vec<String> = others
                     .map(|other| {
-                        let name = other.about.trim_start_matches("Container ");
-                        format!("{name} {}", other.call.words().1)
+                        let name = other.subject.trim_start_matches("Container ");
+                        format!("{name} {}", other.call.status_labels().1)
                     })
                     .collect();
                 if others.is_empty() {

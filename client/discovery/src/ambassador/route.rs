@@ -3,17 +3,17 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_relay::Places;
+use berth_relay::SlotPool;
 
-use super::balance::{Balance, Target};
-use super::figures::{Figures, count};
+use super::balancer::{Balancer, Target};
+use super::stats::{RouteStats, increment};
 use crate::services::SharedServices;
 
 /// The bounds of a route.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub struct RouteTimeouts {
     /// How long a connection waits for an instance that takes it; then it is closed.
-    pub patience: Duration,
+    pub connect: Duration,
     /// How long connections to an instance that has left may go on.
     pub drain: Duration,
 }
@@ -21,16 +21,16 @@ pub struct Bounds {
 /// One way from a port to a service.
 #[derive(Debug)]
 pub struct Route {
-    pub(super) balance: Balance,
-    pub(super) figures: Figures,
-    pub(super) bounds: Bounds,
-    pub(super) places: Places,
+    pub(super) balancer: Balancer,
+    pub(super) stats: RouteStats,
+    pub(super) timeouts: RouteTimeouts,
+    pub(super) slots: SlotPool,
     /// The name and the port of the service, for people.
     pub(super) service: String,
     /// Where clients come, for people.
     pub(super) listen: String,
     /// The last client was sent away.
-    away: AtomicBool,
+    is_down: AtomicBool,
 }
 
 impl Route {
@@ -40,34 +40,34 @@ impl Route {
         services: SharedServices,
         target: Target,
         listen: String,
-        bounds: Bounds,
-        places: Places,
+        timeouts: RouteTimeouts,
+        slots: SlotPool,
     ) -> Self {
         Self {
             service: target.service.clone(),
-            balance: Balance::new(services, target),
-            figures: Figures::default(),
-            bounds,
-            places,
+            balancer: Balancer::new(services, target),
+            stats: RouteStats::default(),
+            timeouts,
+            slots,
             listen,
-            away: AtomicBool::new(false),
+            is_down: AtomicBool::new(false),
         }
     }
 
     /// An instance took a connection.
-    pub(super) fn served(&self) {
-        if self.away.load(Ordering::Relaxed) && self.away.swap(false, Ordering::Relaxed) {
+    pub(super) fn record_served(&self) {
+        if self.is_down.load(Ordering::Relaxed) && self.is_down.swap(false, Ordering::Relaxed) {
             tracing::info!(service = self.service, "the service is back");
         }
     }
 
     /// No instance took a connection in time. That is told once.
-    pub(super) fn unserved(&self) {
-        count(&self.figures.unserved);
-        if !self.away.swap(true, Ordering::Relaxed) {
+    pub(super) fn record_unserved(&self) {
+        increment(&self.stats.unserved);
+        if !self.is_down.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 service = self.service,
-                reason = self.balance.why_not(),
+                reason = self.balancer.unreachable_reason(),
                 "no instance takes connections, they are closed after a wait until one does"
             );
         }
@@ -78,7 +78,7 @@ impl Route {
     }
 
     /// Cuts connections that go on for too long after their instance has left.
-    pub(super) async fn cut_late(&self) {
-        self.balance.cut_late(self.bounds.drain).await;
+    pub(super) async fn run_drain_loop(&self) {
+        self.balancer.run_drain_loop(self.timeouts.drain).await;
     }
 }

@@ -4,91 +4,95 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_relay::{accept_streams, pass_on, prepare_stream};
+use berth_relay::{accept_streams, prepare_stream, relay_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::balance::Lease;
-use super::figures::count;
+use super::balancer::ConnectionGuard;
+use super::connector::BackendConnector;
 use super::route::Route;
-use super::search::Search;
+use super::stats::increment;
 
 /// Takes connections until `stopped` says so, and returns when the last of them has ended.
 pub(super) async fn serve(listener: TcpListener, route: Arc<Route>, mut stopped: watch::Receiver<bool>) {
     let stopped = async { drop(stopped.wait_for(|stopped| *stopped).await) };
-    let attend = |client| {
+    let handle_client = |client| {
         let route = Arc::clone(&route);
         async move {
-            if let Err(error) = attend(client, &route).await {
+            if let Err(error) = handle_client(client, &route).await {
                 tracing::debug!(service = route.service, %error, "a connection ended");
             }
         }
     };
-    let mut connections = accept_streams(listener, &route.places, stopped, attend).await;
+    let mut connections = accept_streams(listener, &route.slots, stopped, handle_client).await;
     while connections.join_next().await.is_some() {}
 }
 
 /// What comes of a connection to an instance before anything was passed on.
-enum Beginning {
+enum FirstEvent {
     /// One of the two has said something.
-    Speaks,
+    Data,
     HungUp,
     Failed(io::Error),
     /// The instance has left, and there is another.
-    Left,
+    Deregistered,
 }
 
-async fn attend(mut client: TcpStream, route: &Route) -> io::Result<()> {
-    let (begun, figures) = (Instant::now(), &route.figures);
-    count(&figures.connections);
+async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
+    let (started, stats) = (Instant::now(), &route.stats);
+    increment(&stats.connections);
     prepare_stream(&client)?;
-    let mut search = Search::begin(route);
+    let mut connector = BackendConnector::new(route);
     let (mut service, lease) = loop {
-        let Some((service, lease)) = search.next().await else {
+        let Some((service, lease)) = connector.next().await else {
             return Ok(());
         };
         prepare_stream(&service)?;
-        match beginning(&client, &service, &lease).await {
-            Beginning::Speaks => break (service, lease),
-            Beginning::HungUp => search.hung_up(&lease),
-            Beginning::Failed(error) => search.failed(&lease, &error),
-            Beginning::Left => search = Search::begin(route),
+        match wait_for_first_event(&client, &service, &lease).await {
+            FirstEvent::Data => break (service, lease),
+            FirstEvent::HungUp => connector.hung_up(&lease),
+            FirstEvent::Failed(error) => connector.failed(&lease, &error),
+            FirstEvent::Deregistered => connector = BackendConnector::new(route),
         }
     };
     let add = |counter: &AtomicU64, length| counter.fetch_add(length, Ordering::Relaxed);
     let mut first = true;
-    let asked = |length| {
-        add(&figures.bytes_to_service, length);
+    let on_client_bytes = |length| {
+        add(&stats.bytes_to_service, length);
     };
-    let answered = |length| {
+    let on_service_bytes = |length| {
         if std::mem::take(&mut first) {
-            figures.answer.add(begun.elapsed());
+            stats.first_byte.add(started.elapsed());
         }
-        add(&figures.bytes_to_clients, length);
+        add(&stats.bytes_to_clients, length);
     };
     tokio::select! {
-        passed = pass_on(&mut client, &mut service, asked, answered) => passed,
-        () = lease.cut() => {
-            count(&figures.cut);
+        passed = relay_bidirectional(&mut client, &mut service, on_client_bytes, on_service_bytes) => passed,
+        () = lease.drain_expired() => {
+            increment(&stats.cut);
             Ok(())
         }
     }
 }
 
-async fn beginning(client: &TcpStream, service: &TcpStream, lease: &Lease) -> Beginning {
+async fn wait_for_first_event(
+    client: &TcpStream,
+    service: &TcpStream,
+    lease: &ConnectionGuard,
+) -> FirstEvent {
     let (mut byte, mut from_client) = ([0], [0]);
     tokio::select! {
         // What an instance has to say of itself goes before what it would be told.
         biased;
         peeked = service.peek(&mut byte) => match peeked {
-            Ok(0) => Beginning::HungUp,
-            Ok(_) => Beginning::Speaks,
-            Err(error) => Beginning::Failed(error),
+            Ok(0) => FirstEvent::HungUp,
+            Ok(_) => FirstEvent::Data,
+            Err(error) => FirstEvent::Failed(error),
         },
         // Its end is to be passed on as well, and an error comes again when it is read.
-        _ = client.peek(&mut from_client) => Beginning::Speaks,
-        () = lease.cut() => Beginning::Left,
+        _ = client.peek(&mut from_client) => FirstEvent::Data,
+        () = lease.drain_expired() => FirstEvent::Deregistered,
     }
 }
 

@@ -3,11 +3,11 @@
 use berth_sdk::{DeleteOptions, EtcdClient};
 use tokio::task::JoinSet;
 
-use super::known::directory_of;
+use super::known_keys::directory_of;
 use super::{Announcer, layouts, traefik};
 
 /// Empty directories that are removed at once.
-const REMOVED_AT_ONCE: usize = 64;
+const MAX_CONCURRENT_DELETES: usize = 64;
 
 impl Announcer {
     /// A service's directory goes with its last key; the store keeps one that is not empty.
@@ -18,10 +18,10 @@ impl Announcer {
             let mut waiting = level.into_iter();
             loop {
                 // Together they share the store's flushes.
-                while removals.len() < REMOVED_AT_ONCE
+                while removals.len() < MAX_CONCURRENT_DELETES
                     && let Some(directory) = waiting.next()
                 {
-                    if self.is_of_service(&directory) && !self.known.is_in(&directory) {
+                    if self.is_service_directory(&directory) && !self.known.has_own_key_in(&directory) {
                         removals.spawn(remove_empty(self.store.clone(), directory));
                     } else {
                         self.emptied.remove(&directory);
@@ -53,7 +53,7 @@ impl Announcer {
     }
 
     /// Whether a directory is that of a service or below it. The hidden ones are used by all.
-    fn is_of_service(&self, directory: &str) -> bool {
+    fn is_service_directory(&self, directory: &str) -> bool {
         let is_below = |root: &str| {
             let rest = directory.strip_prefix(root).filter(|rest| rest.starts_with('/'));
             rest.is_some_and(|rest| !rest.starts_with("/_") || rest.matches('/').count() > 1)
@@ -75,9 +75,9 @@ async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
         dir: true,
         ..DeleteOptions::default()
     };
-    let answer = store.delete(&directory, &empty).await;
-    if let Err(error) = &answer {
+    let result = store.delete(&directory, &empty).await;
+    if let Err(error) = &result {
         tracing::debug!(directory, %error, "the directory stays");
     }
-    (directory, answer.is_ok())
+    (directory, result.is_ok())
 }

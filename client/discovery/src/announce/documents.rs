@@ -7,10 +7,10 @@ use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
 
 use super::instances::{SHORT_ID, address};
-use super::known::Write;
+use super::known_keys::Write;
 use super::layouts::{HostSettings, OwnKey};
+use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
-use super::texts::Texts;
 
 /// The directory of the instances, below that of the services.
 pub const INSTANCES: &str = "_instances";
@@ -19,11 +19,11 @@ pub const INSTANCES: &str = "_instances";
 pub const CHANGES: &str = "_changes";
 
 /// Changes that a list holds; older ones go.
-const MOST_CHANGES: usize = 20;
+const MAX_CHANGES: usize = 20;
 
 /// Ports that a document tells, some 70 bytes each. Programs that speak with media publish thousands; of those beyond it only the
 /// keys are there.
-const MOST_PORTS: usize = 1000;
+const MAX_PORTS: usize = 1000;
 
 /// The state of an instance that serves.
 pub const HEALTHY: &str = "healthy";
@@ -105,10 +105,14 @@ pub struct Change {
 }
 
 /// The documents of all containers, one for each service that a container belongs to.
-pub(super) fn instance_documents(registered: &[Registration], around: HostSettings<'_>) -> Vec<OwnKey> {
+pub(super) fn instance_documents(
+    registered: &[Registration],
+    host_settings: HostSettings<'_>,
+) -> Vec<OwnKey> {
     let documents = registered.iter().flat_map(|container| {
         let services = services_of(container).into_iter();
-        services.filter_map(move |(service, endpoints)| document(container, service, &endpoints, around))
+        services
+            .filter_map(move |(service, endpoints)| document(container, service, &endpoints, host_settings))
     });
     documents.collect()
 }
@@ -125,57 +129,58 @@ fn services_of(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>>
 }
 
 /// What documents about a container leave out, in words.
-pub(super) fn left_out(container: &Registration) -> Vec<String> {
+pub(super) fn omissions(container: &Registration) -> Vec<String> {
     let services = services_of(container).into_values();
     let texts = services.filter_map(|endpoints| {
         let first = endpoints.first()?;
-        let mut texts = Texts::of(&ServiceSettings::new(container, first.port)).left_out;
-        texts.extend(too_many(&endpoints));
+        let mut texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, first.port)).omitted;
+        texts.extend(port_limit_warning(&endpoints));
         Some(texts)
     });
     texts.flatten().collect()
 }
 
-fn too_many(endpoints: &[&RegisteredPort]) -> Option<String> {
+fn port_limit_warning(endpoints: &[&RegisteredPort]) -> Option<String> {
     let count = endpoints.len();
-    (count > MOST_PORTS)
-        .then(|| format!("of its {count} ports only {MOST_PORTS} are told with name and tags"))
+    (count > MAX_PORTS).then(|| format!("of its {count} ports only {MAX_PORTS} are told with name and tags"))
 }
 
 fn document(
     container: &Registration,
     service: &str,
     endpoints: &[&RegisteredPort],
-    around: HostSettings<'_>,
+    host_settings: HostSettings<'_>,
 ) -> Option<OwnKey> {
     let id = container.container_id.get(..SHORT_ID)?;
-    let texts = Texts::of(&ServiceSettings::new(container, endpoints.first()?.port));
-    let (state, mut reason) = state(container, endpoints, around);
+    let texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, endpoints.first()?.port));
+    let (state, mut reason) = state(container, endpoints, host_settings);
     if state == HEALTHY {
-        let remarks = texts.left_out.iter().cloned().chain(too_many(endpoints));
-        let remarks = Some(reason)
+        let notes = texts.omitted.iter().cloned().chain(port_limit_warning(endpoints));
+        let notes = Some(reason)
             .filter(|reason| !reason.is_empty())
             .into_iter()
-            .chain(remarks);
-        reason = remarks.collect::<Vec<_>>().join("; ");
+            .chain(notes);
+        reason = notes.collect::<Vec<_>>().join("; ");
     }
-    let ports = endpoints.iter().take(MOST_PORTS);
-    let ports: Vec<PortDocument> = ports.map(|endpoint| port(container, endpoint, around)).collect();
+    let ports = endpoints.iter().take(MAX_PORTS);
+    let ports: Vec<PortDocument> = ports
+        .map(|endpoint| port(container, endpoint, host_settings))
+        .collect();
     let attributes = texts.attributes.into_iter();
     let mut document = InstanceDocument {
         service: service.to_owned(),
         name: container.name.clone(),
         id: id.to_owned(),
-        host: around.hostname.to_owned(),
-        engine: around.engine.to_owned(),
+        host: host_settings.hostname.to_owned(),
+        engine: host_settings.engine.to_owned(),
         network: if ports.iter().any(|port| port.bridge || !port.direct.is_empty()) {
-            around.network.to_owned()
+            host_settings.network.to_owned()
         } else {
             String::new()
         },
         image: container.image.clone(),
         tags: texts.tags,
-        attributes: attributes.map(|(word, value)| (word, value.to_owned())).collect(),
+        attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect(),
         ports,
         state,
         reason,
@@ -186,24 +191,28 @@ fn document(
         document.attributes.clear();
     }
     Some(OwnKey {
-        key: format!("{}/{INSTANCES}/{service}/{id}", around.prefix),
+        key: format!("{}/{INSTANCES}/{service}/{id}", host_settings.prefix),
         value: serde_json::to_string(&document).ok()?,
         container: id.to_owned(),
     })
 }
 
-fn port(container: &Registration, endpoint: &RegisteredPort, around: HostSettings<'_>) -> PortDocument {
-    let address = known_address(container, endpoint, around).unwrap_or_default();
+fn port(
+    container: &Registration,
+    endpoint: &RegisteredPort,
+    host_settings: HostSettings<'_>,
+) -> PortDocument {
+    let address = known_address(container, endpoint, host_settings).unwrap_or_default();
     let direct = endpoint
         .address
         .clone()
-        .filter(|own| *own != address && !around.network.is_empty());
+        .filter(|own| *own != address && !host_settings.network.is_empty());
     PortDocument {
         direct: direct.unwrap_or_default(),
         port: endpoint.port,
         protocol: endpoint.protocol.clone(),
         // A process that is no container says itself where it is reached, and is in no network of an engine.
-        bridge: !around.network.is_empty() && endpoint.address.as_ref() == Some(&address),
+        bridge: !host_settings.network.is_empty() && endpoint.address.as_ref() == Some(&address),
         address,
     }
 }
@@ -212,10 +221,10 @@ fn port(container: &Registration, endpoint: &RegisteredPort, around: HostSetting
 fn known_address(
     container: &Registration,
     endpoint: &RegisteredPort,
-    around: HostSettings<'_>,
+    host_settings: HostSettings<'_>,
 ) -> Option<String> {
     let has_one = container.is_found() || endpoint.address.is_some();
-    let address = has_one.then(|| address(endpoint, around.advertised))?;
+    let address = has_one.then(|| address(endpoint, host_settings.advertised))?;
     address.ok()
 }
 
@@ -223,7 +232,7 @@ fn known_address(
 fn state(
     container: &Registration,
     endpoints: &[&RegisteredPort],
-    around: HostSettings<'_>,
+    host_settings: HostSettings<'_>,
 ) -> (String, String) {
     let settings = |endpoint: &&&RegisteredPort| ServiceSettings::new(container, endpoint.port);
     let mut offered = endpoints
@@ -241,13 +250,13 @@ fn state(
         .find_map(|endpoint| settings(&endpoint).name().err());
     let mut problem = None;
     for endpoint in offered {
-        match address(endpoint, around.advertised) {
+        match address(endpoint, host_settings.advertised) {
             Ok(_) => {
-                let told = refused_name.map(|refused| {
+                let warning = refused_name.map(|refused| {
                     let (name, reason) = (refused.name, refused.reason);
                     format!("found under its own name only: {name:?} cannot be a service, for {reason}")
                 });
-                return (HEALTHY.to_owned(), told.unwrap_or_default());
+                return (HEALTHY.to_owned(), warning.unwrap_or_default());
             }
             Err(reason) => problem = problem.or(Some(reason)),
         }
@@ -312,6 +321,6 @@ pub(super) fn with_changes(list: Option<&str>, changes: &[Change]) -> String {
     let old: Vec<Change> = list
         .and_then(|list| serde_json::from_str(list).ok())
         .unwrap_or_default();
-    let all: Vec<&Change> = changes.iter().rev().chain(&old).take(MOST_CHANGES).collect();
+    let all: Vec<&Change> = changes.iter().rev().chain(&old).take(MAX_CHANGES).collect();
     serde_json::to_string(&all).unwrap_or_default()
 }

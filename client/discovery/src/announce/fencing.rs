@@ -15,7 +15,7 @@ pub type Fences = BTreeMap<String, Option<Condition>>;
 #[derive(Debug, Clone)]
 pub struct Fencing {
     /// The key that tells on which lease the keys of this host hang, so that another host can end it.
-    pub note: String,
+    pub lease_pointer_key: String,
     /// The fences, after each change.
     pub fences: watch::Receiver<Arc<Fences>>,
     /// The short ids of the containers that may have keys, after each round; none before the first. Another host starts a container
@@ -35,20 +35,20 @@ impl Fencing {
     /// something which does not: the transaction is refused, and the next round leaves the container out.
     pub(super) fn condition(&self, short_id: &str) -> Option<Condition> {
         let never = || Condition {
-            key: self.note.clone(),
+            key: self.lease_pointer_key.clone(),
             prev_value: Some("-".to_owned()),
             ..Condition::default()
         };
         let fences = self.fences.borrow();
         let (id, fence) = fences.range(short_id.to_owned()..).next()?;
-        let is_it = !short_id.is_empty() && id.starts_with(short_id);
-        is_it.then(|| fence.clone().unwrap_or_else(never))
+        let is_match = !short_id.is_empty() && id.starts_with(short_id);
+        is_match.then(|| fence.clone().unwrap_or_else(never))
     }
 
     /// Tells of a lease, for as long as that lasts.
-    pub(super) fn note(&self, lease: String) -> Write {
+    pub(super) fn lease_pointer_write(&self, lease: String) -> Write {
         Write::Set(SetWrite {
-            key: self.note.clone(),
+            key: self.lease_pointer_key.clone(),
             value: lease.clone(),
             lease: Some(lease),
             ..SetWrite::default()

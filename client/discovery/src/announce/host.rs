@@ -2,14 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::service_settings::why_no_segment;
+use super::service_settings::key_segment_error;
 
 /// The name of this host; one that cannot be a part of a key says nothing.
 pub fn hostname() -> String {
     let name = nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok());
-    name.filter(|name| why_no_segment(name).is_none())
+    name.filter(|name| key_segment_error(name).is_none())
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
@@ -21,11 +21,11 @@ pub fn engine_url(addresses: &[SocketAddr], advertised: Option<&str>) -> Option<
         Ok(IpAddr::V6(address)) => format!("[{address}]"),
         _ => name.to_owned(),
     });
-    let everywhere = || address.ip().is_unspecified().then(hostname);
-    let place = name
-        .or_else(everywhere)
+    let wildcard_host = || address.ip().is_unspecified().then(hostname);
+    let host_port = name
+        .or_else(wildcard_host)
         .map_or_else(|| address.to_string(), |name| format!("{name}:{port}"));
-    Some(format!("https://{place}"))
+    Some(format!("https://{host_port}"))
 }
 
 #[cfg(test)]
@@ -33,23 +33,23 @@ mod tests {
     use super::{engine_url, hostname};
 
     #[test]
-    fn the_engine_is_told_where_others_reach_it() {
+    fn engine_url_uses_externally_reachable_address() {
         let url = |addresses: &[&str], advertised| {
             let addresses: Vec<_> = addresses.iter().map(|text| text.parse().unwrap()).collect();
             engine_url(&addresses, advertised)
         };
-        let told = |text: &str| Some(text.to_owned());
+        let some = |text: &str| Some(text.to_owned());
         assert_eq!(url(&[], Some("a.example")), None);
         assert_eq!(url(&["127.0.0.1:2376"], Some("a.example")), None);
-        assert_eq!(url(&["10.0.0.1:2376"], None), told("https://10.0.0.1:2376"));
-        assert_eq!(url(&["[fd00::1]:2376"], None), told("https://[fd00::1]:2376"));
+        assert_eq!(url(&["10.0.0.1:2376"], None), some("https://10.0.0.1:2376"));
+        assert_eq!(url(&["[fd00::1]:2376"], None), some("https://[fd00::1]:2376"));
         assert_eq!(
             url(&["127.0.0.1:2376", "0.0.0.0:2377"], Some("a.example")),
-            told("https://a.example:2377")
+            some("https://a.example:2377")
         );
         assert_eq!(
             url(&["[::]:2376"], Some("fd00::2")),
-            told("https://[fd00::2]:2376")
+            some("https://[fd00::2]:2376")
         );
         let own = url(&["0.0.0.0:2376"], None).unwrap();
         assert_eq!(own, format!("https://{}:2376", hostname()));

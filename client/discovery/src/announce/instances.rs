@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use berth_wire::registration::{RegisteredPort, Registration};
 
-use super::service_settings::{RefusedName, ServiceSettings};
+use super::service_settings::{InvalidServiceName, ServiceSettings};
 
 /// Length of a short id.
 pub const SHORT_ID: usize = 12;
@@ -14,7 +14,7 @@ pub const SHORT_ID: usize = 12;
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
 /// An address behind the default route. Nothing is sent there.
-const ELSEWHERE: &str = "192.0.2.1:9";
+const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
 
 /// One port of one container under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) struct Instance {
     /// The service's key, `PREFIX/NAME/PORT-PROTOCOL`.
     pub(super) key: String,
     /// Where it stands while another one has that.
-    pub(super) beside: String,
+    pub(super) secondary_key: String,
     /// `ip:port`
     pub(super) value: String,
     /// The short id.
@@ -33,12 +33,12 @@ pub(super) struct Instance {
 
 impl Instance {
     pub(super) fn keys(&self) -> [&str; 2] {
-        [&self.key, &self.beside]
+        [&self.key, &self.secondary_key]
     }
 }
 
 /// What the last part of a key says, `PORT-PROTOCOL` or `PORT-PROTOCOL.ID`; none for keys that are something else.
-pub fn parse_place(name: &str) -> Option<(u16, &str, Option<&str>)> {
+pub fn parse_endpoint_key(name: &str) -> Option<(u16, &str, Option<&str>)> {
     let (name, id) = match name.split_once('.') {
         Some((name, id)) => (name, Some(id)),
         None => (name, None),
@@ -49,26 +49,32 @@ pub fn parse_place(name: &str) -> Option<(u16, &str, Option<&str>)> {
 }
 
 /// The key that one with an id stands beside; none for the key itself.
-pub(super) fn first_of(key: &str) -> Option<&str> {
+pub(super) fn primary_key_of(key: &str) -> Option<&str> {
     let (_, name) = key.rsplit_once('/')?;
-    let (_, _, id) = parse_place(name)?;
+    let (_, _, id) = parse_endpoint_key(name)?;
     key.strip_suffix(id?)?.strip_suffix('.')
 }
 
 /// Whether a key is that of a service, which one instance leaves to another.
-pub(super) fn is_shared(key: &str) -> bool {
-    let place = key.rsplit_once('/').and_then(|(_, name)| parse_place(name));
-    place.is_some_and(|(_, _, id)| id.is_none())
+pub(super) fn is_primary_key(key: &str) -> bool {
+    let parsed = key
+        .rsplit_once('/')
+        .and_then(|(_, name)| parse_endpoint_key(name));
+    parsed.is_some_and(|(_, _, id)| id.is_none())
 }
 
 /// Whether other engines may write the key too. What they do not write is not compared before it is changed: a comparison
 /// stands in the first line of a request, and a document may be longer than that can be.
-pub(super) fn others_write(key: &str) -> bool {
-    is_shared(key) || first_of(key).is_some()
+pub(super) fn has_multiple_writers(key: &str) -> bool {
+    is_primary_key(key) || primary_key_of(key).is_some()
 }
 
 /// One for each port of each running container that can be reached, and one more where its service has another name.
-pub(super) fn wanted(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
+pub(super) fn desired_instances(
+    running: &[Registration],
+    prefix: &str,
+    advertised: Option<&str>,
+) -> Vec<Instance> {
     let mut instances = Vec::new();
     for container in running.iter().filter(|container| container.is_found()) {
         let Some(id) = container.container_id.get(..SHORT_ID) else {
@@ -87,7 +93,7 @@ pub(super) fn wanted(running: &[Registration], prefix: &str, advertised: Option<
             for name in [Some(container.name.as_str()), service].into_iter().flatten() {
                 let key = format!("{prefix}/{name}/{}-{}", endpoint.port, endpoint.protocol);
                 instances.push(Instance {
-                    beside: format!("{key}.{id}"),
+                    secondary_key: format!("{key}.{id}"),
                     key,
                     value: value.clone(),
                     container: id.to_owned(),
@@ -100,7 +106,7 @@ pub(super) fn wanted(running: &[Registration], prefix: &str, advertised: Option<
 }
 
 /// The names of services that containers cannot be registered under.
-pub(super) fn refused_names(running: &[Registration]) -> BTreeSet<RefusedName> {
+pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<InvalidServiceName> {
     let names = running.iter().flat_map(|container| {
         let endpoints = container.endpoints.iter();
         endpoints.map(|endpoint| ServiceSettings::new(container, endpoint.port))
@@ -113,15 +119,15 @@ pub(super) fn refused_names(running: &[Registration]) -> BTreeSet<RefusedName> {
 
 /// Which of a key's instances is to stand in it: the container of that very name, for whoever reads the key looks for that; or
 /// else the one that stands there by the value that was written; or else one that has no place yet.
-pub(super) fn first_choice<'a>(
+pub(super) fn choose_primary<'a>(
     instances: &[&'a Instance],
     written: Option<&str>,
-    stands_beside: impl Fn(&Instance) -> bool,
+    has_secondary_key: impl Fn(&Instance) -> bool,
 ) -> Option<&'a Instance> {
-    let find = |fits: &dyn Fn(&Instance) -> bool| instances.iter().find(|instance| fits(instance));
+    let find = |predicate: &dyn Fn(&Instance) -> bool| instances.iter().find(|instance| predicate(instance));
     find(&|instance| instance.own_name)
         .or_else(|| find(&|instance| Some(instance.value.as_str()) == written))
-        .or_else(|| find(&|instance| !stands_beside(instance)))
+        .or_else(|| find(&|instance| !has_secondary_key(instance)))
         .or_else(|| instances.first())
         .copied()
 }
@@ -142,7 +148,8 @@ pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Re
         (_, _, Some(own)) => own.clone(),
         (Some(host), _, None) => at_host(host, endpoint.port),
         (None, _, None) => {
-            let host = way_out().ok_or("this host has no address that others reach: set --advertise-host")?;
+            let host = default_route_address()
+                .ok_or("this host has no address that others reach: set --advertise-host")?;
             SocketAddr::new(host, endpoint.port).to_string()
         }
     };
@@ -165,9 +172,9 @@ pub fn why_unreachable(address: &str) -> Option<&'static str> {
 }
 
 /// The address by which this host speaks with others.
-fn way_out() -> Option<IpAddr> {
+fn default_route_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket.connect(ELSEWHERE).ok()?;
+    socket.connect(ROUTE_PROBE_ADDRESS).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
@@ -176,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_a_port_is_reached() {
+    fn selects_reachable_address_for_port() {
         let port = |address: Option<&str>, published: Option<&str>| RegisteredPort {
             port: 80,
             protocol: "tcp".to_owned(),
@@ -184,7 +191,7 @@ mod tests {
             published: published.map(str::to_owned),
         };
         let own = Some("172.29.0.2:80");
-        for (endpoint, advertised, wanted) in [
+        for (endpoint, advertised, expected) in [
             (port(own, Some("0.0.0.0:8000")), None, "172.29.0.2:80"),
             (port(own, Some("0.0.0.0:8000")), Some("10.0.0.1"), "10.0.0.1:8000"),
             (port(own, Some("[::]:8000")), Some("fd00::1"), "[fd00::1]:8000"),
@@ -196,7 +203,7 @@ mod tests {
             (port(own, None), Some("10.0.0.1"), "172.29.0.2:80"),
             (port(None, None), Some("a.example"), "a.example:80"),
         ] {
-            assert_eq!(address(&endpoint, advertised).as_deref(), Ok(wanted));
+            assert_eq!(address(&endpoint, advertised).as_deref(), Ok(expected));
         }
         for (endpoint, advertised) in [
             (port(own, Some("0.0.0.0:8000")), Some("127.0.0.1")),
@@ -215,16 +222,16 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_an_id_name_the_first() {
+    fn secondary_keys_map_to_primary_key() {
         assert_eq!(
-            first_of("/services/a.b/80-tcp.0123"),
+            primary_key_of("/services/a.b/80-tcp.0123"),
             Some("/services/a.b/80-tcp")
         );
-        assert_eq!(first_of("/services/a.b/80-tcp"), None);
-        assert!(is_shared("/services/a.b/80-tcp"));
+        assert_eq!(primary_key_of("/services/a.b/80-tcp"), None);
+        assert!(is_primary_key("/services/a.b/80-tcp"));
         for other in ["80-tcp.0123", "0123456789ab-80-tcp", "a.example:0123456789ab:80"] {
-            assert!(!is_shared(&format!("/services/web/{other}")), "{other}");
+            assert!(!is_primary_key(&format!("/services/web/{other}")), "{other}");
         }
-        assert_eq!(first_of("/services/web/a.example:0123456789ab:80"), None);
+        assert_eq!(primary_key_of("/services/web/a.example:0123456789ab:80"), None);
     }
 }

@@ -7,15 +7,15 @@ use berth_wire::registration::{RegisteredPort, Registration};
 use serde::Serialize;
 
 use super::instances::{SHORT_ID, address};
+use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
-use super::texts::Texts;
 use crate::layout::RegistryLayout;
 
 /// Where SkyDNS looks for the names of its usual domain, `skydns.local`.
 pub(super) const SKYDNS: &str = "/skydns/local/skydns";
 
 /// Longest label of a name in DNS.
-const LONGEST_LABEL: usize = 63;
+const MAX_DNS_LABEL_LEN: usize = 63;
 
 /// What the keys of all containers have in common.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +60,7 @@ struct SkydnsRecord<'a> {
 }
 
 /// One port that can be reached.
-pub(super) struct Place<'a> {
+pub(super) struct ReachablePort<'a> {
     pub(super) container: &'a Registration,
     /// The short id.
     pub(super) id: &'a str,
@@ -74,16 +74,16 @@ pub(super) struct Place<'a> {
 pub(super) fn own_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
-    surroundings: HostSettings<'_>,
+    host_settings: HostSettings<'_>,
 ) -> Vec<OwnKey> {
-    places(running, surroundings.advertised)
-        .flat_map(|place| {
+    reachable_ports(running, host_settings.advertised)
+        .flat_map(|port| {
             let keys = layouts.iter().flat_map(|layout| match layout {
                 RegistryLayout::Plain => Vec::new(),
-                RegistryLayout::Json => place.json(surroundings.prefix).into_iter().collect(),
-                RegistryLayout::Skydns => place.skydns().into_iter().collect(),
-                RegistryLayout::Registrator => vec![place.registrator(surroundings)],
-                RegistryLayout::Traefik => place.traefik(),
+                RegistryLayout::Json => port.json(host_settings.prefix).into_iter().collect(),
+                RegistryLayout::Skydns => port.skydns().into_iter().collect(),
+                RegistryLayout::Registrator => vec![port.registrator(host_settings)],
+                RegistryLayout::Traefik => port.traefik(),
             });
             keys.collect::<Vec<_>>()
         })
@@ -97,26 +97,29 @@ pub(super) fn v3_keys(
     advertised: Option<&str>,
 ) -> Vec<OwnKey> {
     let mut keys = Vec::new();
-    for place in places(running, advertised) {
+    for port in reachable_ports(running, advertised) {
         if layouts.contains(&RegistryLayout::Skydns) {
-            keys.extend(place.skydns());
+            keys.extend(port.skydns());
         }
         if layouts.contains(&RegistryLayout::Traefik) {
-            keys.extend(place.traefik_v3());
+            keys.extend(port.traefik_v3());
         }
     }
     keys
 }
 
-fn places<'a>(running: &'a [Registration], advertised: Option<&'a str>) -> impl Iterator<Item = Place<'a>> {
+fn reachable_ports<'a>(
+    running: &'a [Registration],
+    advertised: Option<&'a str>,
+) -> impl Iterator<Item = ReachablePort<'a>> {
     let found = running.iter().filter(|container| container.is_found());
     found.flat_map(move |container| {
         let endpoints = container.endpoints.iter();
-        endpoints.filter_map(move |endpoint| Place::new(container, endpoint, advertised))
+        endpoints.filter_map(move |endpoint| ReachablePort::new(container, endpoint, advertised))
     })
 }
 
-impl<'a> Place<'a> {
+impl<'a> ReachablePort<'a> {
     fn new(
         container: &'a Registration,
         endpoint: &'a RegisteredPort,
@@ -156,7 +159,7 @@ impl<'a> Place<'a> {
 
     /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`: hidden, so that who lists or watches the prefix sees each container once.
     fn json(&self, prefix: &str) -> Option<OwnKey> {
-        let texts = Texts::of(&self.settings);
+        let texts = InstanceMetadata::from_settings(&self.settings);
         let document = Document {
             service: self.service(),
             name: &self.container.name,
@@ -183,14 +186,14 @@ impl<'a> Place<'a> {
     }
 
     /// `PREFIX/SERVICE/HOST:ID:PORT`, with `:udp` behind it for that protocol.
-    fn registrator(&self, surroundings: HostSettings<'_>) -> OwnKey {
+    fn registrator(&self, host_settings: HostSettings<'_>) -> OwnKey {
         let RegisteredPort { port, protocol, .. } = self.endpoint;
         let protocol = if protocol == "tcp" {
             String::new()
         } else {
             format!(":{protocol}")
         };
-        let HostSettings { prefix, hostname, .. } = surroundings;
+        let HostSettings { prefix, hostname, .. } = host_settings;
         let service = self.settings.registrator_name();
         let key = format!("{prefix}/{service}/{hostname}:{}:{port}{protocol}", self.id);
         self.key(key, self.address.clone())
@@ -199,7 +202,7 @@ impl<'a> Place<'a> {
 
 /// A name as SkyDNS can be asked for it: in small letters, and with a dash for whatever no host's name has.
 pub(super) fn dns_label(name: &str) -> String {
-    let letters = name.chars().take(LONGEST_LABEL).map(|letter| match letter {
+    let letters = name.chars().take(MAX_DNS_LABEL_LEN).map(|letter| match letter {
         '_' => '_',
         letter if letter.is_ascii_alphanumeric() => letter.to_ascii_lowercase(),
         _ => '-',
@@ -211,7 +214,7 @@ pub(super) fn dns_label(name: &str) -> String {
 mod tests {
     use super::*;
 
-    const AROUND: HostSettings<'_> = HostSettings {
+    const HOST_SETTINGS: HostSettings<'_> = HostSettings {
         prefix: "/services",
         advertised: None,
         hostname: "host1",
@@ -241,7 +244,7 @@ mod tests {
     }
 
     fn keys(container: Registration, layout: RegistryLayout) -> Vec<(String, String)> {
-        let keys = own_keys(&[container], &[layout], AROUND);
+        let keys = own_keys(&[container], &[layout], HOST_SETTINGS);
         keys.into_iter().map(|found| (found.key, found.value)).collect()
     }
 
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_everything() {
+    fn json_layout_includes_tags_and_attributes() {
         let variables = [
             ("SERVICE_NAME", "api"),
             ("SERVICE_TAGS", r"a,,b\,c"),
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn skydns_finds_labels() {
+    fn skydns_layout_uses_valid_dns_labels() {
         for (name, label) in [
             ("Api", "api"),
             ("a.b c", "a-b-c"),
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn traefik_has_routers_in_v3_only_for_rules_in_its_newer_syntax() {
+    fn traefik_v3_keys_include_router_only_for_new_rule_syntax() {
         let server = pair(
             "traefik/http/services/one/loadbalancer/servers/0123456789ab-80-tcp/url",
             "http://10.0.0.2:80",
@@ -309,19 +312,19 @@ mod tests {
             let container = container(&[(80, "tcp")], &[("SERVICE_TRAEFIK_RULE", rule)]);
             let found = v3_keys(&[container], &[RegistryLayout::Traefik], None);
             let found: Vec<_> = found.into_iter().map(|own| (own.key, own.value)).collect();
-            let mut wanted = vec![server.clone()];
+            let mut expected = vec![server.clone()];
             if is_routed {
-                wanted.push(pair(&format!("{router}/service"), "one"));
-                wanted.push(pair(&format!("{router}/rule"), rule));
+                expected.push(pair(&format!("{router}/service"), "one"));
+                expected.push(pair(&format!("{router}/rule"), rule));
             }
-            assert_eq!(found, wanted, "{rule}");
+            assert_eq!(found, expected, "{rule}");
         }
     }
 
     #[test]
     fn registrator_names_services_by_image_and_port() {
         let both = [(80, "tcp"), (53, "udp")];
-        for (ports, variables, wanted) in [
+        for (ports, variables, expected) in [
             (&both[..1], &[][..], &["Web/host1:0123456789ab:80"][..]),
             (
                 &both,
@@ -341,8 +344,8 @@ mod tests {
         ] {
             let found = keys(container(ports, variables), RegistryLayout::Registrator);
             let found: Vec<_> = found.into_iter().map(|(key, _)| key).collect();
-            let wanted: Vec<_> = wanted.iter().map(|key| format!("/services/{key}")).collect();
-            assert_eq!(found, wanted);
+            let expected: Vec<_> = expected.iter().map(|key| format!("/services/{key}")).collect();
+            assert_eq!(found, expected);
         }
     }
 }

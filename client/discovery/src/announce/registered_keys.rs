@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-use super::known::{Doubt, KnownKeys, Ours};
+use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 
 /// The version of the file's format. Older engines read `version` and `keys` and leave out the rest.
 const VERSION: u32 = 1;
@@ -29,7 +29,7 @@ pub(super) struct Lease {
 }
 
 #[derive(Debug, Deserialize)]
-struct Document {
+struct StateFile {
     version: u32,
     #[serde(default)]
     saves: u64,
@@ -37,23 +37,23 @@ struct Document {
     #[serde(default)]
     lease: Lease,
     #[serde(default)]
-    details: BTreeMap<String, Details>,
+    details: BTreeMap<String, KeyDetails>,
 }
 
 /// The same to write.
 #[derive(Serialize)]
-struct Saved<'a> {
+struct StateFileRef<'a> {
     version: u32,
     saves: u64,
     keys: BTreeMap<&'a str, &'a str>,
     lease: &'a Lease,
-    details: BTreeMap<&'a str, Details>,
+    details: BTreeMap<&'a str, KeyDetails>,
 }
 
 /// What newer engines know of a key.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Details {
+struct KeyDetails {
     container: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     leased: bool,
@@ -65,14 +65,14 @@ struct Details {
 
 /// A line of the journal beside the file: what has become of a key since the file was written.
 #[derive(Debug, Serialize, Deserialize)]
-struct Line {
+struct JournalEntry {
     /// Which file it goes with.
     saves: u64,
     key: String,
     /// None for a key that is no longer known.
     value: Option<String>,
     #[serde(flatten)]
-    details: Details,
+    details: KeyDetails,
 }
 
 /// The file, and the lease that is named in it.
@@ -81,7 +81,7 @@ pub struct RegisteredKeys {
     /// None for a process that nobody follows: what it leaves goes with its lease.
     path: Option<PathBuf>,
     pub(super) lease: Lease,
-    keys: BTreeMap<String, Ours>,
+    keys: BTreeMap<String, WrittenKey>,
     /// How often the file was written.
     saves: u64,
 }
@@ -104,21 +104,21 @@ impl Lease {
     }
 
     /// Goes on with a new value in the place of the one that is there, if one is.
-    pub(super) fn change(&mut self, there: Option<&str>) -> io::Result<()> {
+    pub(super) fn rotate_token(&mut self, stored: Option<&str>) -> io::Result<()> {
         if self.host.is_empty() {
             self.host = random()?;
         }
-        if there == Some(self.before.as_str()) {
+        if stored == Some(self.before.as_str()) {
             // The last change was not carried out, and may still be: it is the same once more.
             return Ok(());
         }
         let last = std::mem::replace(&mut self.value, random()?);
-        self.before = there.map_or(last, str::to_owned);
+        self.before = stored.map_or(last, str::to_owned);
         Ok(())
     }
 
     /// Somebody else has the lease: a copy of this data directory on another host. This one goes on under a new name.
-    pub(super) fn replaced(&mut self) {
+    pub(super) fn reset_identity(&mut self) {
         *self = Self::default();
     }
 }
@@ -130,23 +130,23 @@ fn random() -> io::Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-impl Details {
-    fn of(ours: &Ours) -> Self {
+impl KeyDetails {
+    fn of(ours: &WrittenKey) -> Self {
         Self {
             container: ours.container.clone(),
             leased: ours.leased,
-            doubtful: ours.doubt.is_some(),
-            before: ours.doubt.as_ref().and_then(|doubt| doubt.before.clone()),
+            doubtful: ours.unconfirmed.is_some(),
+            before: ours.unconfirmed.as_ref().and_then(|doubt| doubt.before.clone()),
         }
     }
 
-    fn with(self, value: String) -> Ours {
-        Ours {
+    fn with(self, value: String) -> WrittenKey {
+        WrittenKey {
             value,
             index: 0,
             container: self.container,
             leased: self.leased,
-            doubt: self.doubtful.then_some(Doubt { before: self.before }),
+            unconfirmed: self.doubtful.then_some(UnconfirmedWrite { before: self.before }),
         }
     }
 }
@@ -156,7 +156,7 @@ fn journal(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
-fn append(path: &Path, lines: impl Iterator<Item = Line>) -> io::Result<()> {
+fn append(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {
     let mut text = Vec::new();
     for line in lines {
         serde_json::to_writer(&mut text, &line)?;
@@ -168,7 +168,7 @@ fn append(path: &Path, lines: impl Iterator<Item = Line>) -> io::Result<()> {
 
 impl RegisteredKeys {
     /// An empty list that ends with the process.
-    pub fn of_this_process() -> Self {
+    pub fn in_memory() -> Self {
         Self {
             path: None,
             lease: Lease::default(),
@@ -181,13 +181,13 @@ impl RegisteredKeys {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let mut registered = Self {
             path: Some(path.to_owned()),
-            ..Self::of_this_process()
+            ..Self::in_memory()
         };
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(registered),
             read => read.with_context(|| path.display().to_string())?,
         };
-        let document: Document = match serde_json::from_slice(&bytes) {
+        let document: StateFile = match serde_json::from_slice(&bytes) {
             Ok(document) => document,
             // Nobody has waited for the disk, so a power cut may have taken it.
             Err(error) => {
@@ -219,7 +219,7 @@ impl RegisteredKeys {
     fn read_journal(&mut self, path: &Path) {
         let text = fs::read(journal(path)).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
-        for line in lines.map_while(|line| serde_json::from_slice::<Line>(line).ok()) {
+        for line in lines.map_while(|line| serde_json::from_slice::<JournalEntry>(line).ok()) {
             match line.value {
                 _ if line.saves != self.saves => {}
                 Some(value) => drop(self.keys.insert(line.key, line.details.with(value))),
@@ -229,7 +229,7 @@ impl RegisteredKeys {
     }
 
     /// What the last engine had written.
-    pub(super) fn take(&mut self) -> BTreeMap<String, Ours> {
+    pub(super) fn take(&mut self) -> BTreeMap<String, WrittenKey> {
         std::mem::take(&mut self.keys)
     }
 
@@ -242,15 +242,15 @@ impl RegisteredKeys {
     }
 
     /// Notes these keys as they are known now, without all others. The next [`Self::save`] has them, too.
-    pub(super) fn note<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
+    pub(super) fn append_to_journal<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
         let Some(path) = &self.path else { return };
         let lines = keys.map(|key| {
             let ours = known.ours.get(key);
-            Line {
+            JournalEntry {
                 saves: self.saves,
                 key: key.to_owned(),
                 value: ours.map(|ours| ours.value.clone()),
-                details: ours.map(Details::of).unwrap_or_default(),
+                details: ours.map(KeyDetails::of).unwrap_or_default(),
             }
         });
         if let Err(error) = append(&journal(path), lines) {
@@ -260,9 +260,11 @@ impl RegisteredKeys {
 
     fn write(&mut self, path: &Path, known: &KnownKeys) -> io::Result<()> {
         let keys = known.ours.iter();
-        let details = keys.clone().map(|(key, ours)| (key.as_str(), Details::of(ours)));
+        let details = keys
+            .clone()
+            .map(|(key, ours)| (key.as_str(), KeyDetails::of(ours)));
         let saves = self.saves + 1;
-        let document = Saved {
+        let document = StateFileRef {
             version: VERSION,
             saves,
             keys: keys
@@ -287,14 +289,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_engine_knows_what_was_noted_last() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("registered.json");
-        let ours = |value: &str| Ours {
+    fn reopen_replays_journal() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("registered.json");
+        let ours = |value: &str| WrittenKey {
             value: value.to_owned(),
             container: "c".to_owned(),
             leased: true,
-            ..Ours::default()
+            ..WrittenKey::default()
         };
         let mut known = KnownKeys::default();
         known.ours.insert("/a".to_owned(), ours("1"));
@@ -305,7 +307,7 @@ mod tests {
         known.ours.insert("/a".to_owned(), ours("2"));
         known.ours.remove("/b");
         known.ours.insert("/c".to_owned(), ours("3"));
-        registered.note(&known, ["/a", "/b", "/c"].into_iter());
+        registered.append_to_journal(&known, ["/a", "/b", "/c"].into_iter());
         let open = || RegisteredKeys::open(&path).expect("a list").take();
         assert_eq!(open(), known.ours);
         // A line that a power cut has torn, and lines of an earlier file.

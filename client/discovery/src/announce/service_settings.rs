@@ -20,10 +20,10 @@ const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
 
 /// Settings that have a meaning, and are no attributes.
-const OWN_WORDS: [&str; 4] = ["name", "tags", "ignore", "id"];
+const RESERVED_SETTINGS: [&str; 4] = ["name", "tags", "ignore", "id"];
 
 /// Longest name of a service in bytes; as in file systems, to which such names are often copied.
-const LONGEST_NAME: usize = 255;
+const MAX_NAME_BYTES: usize = 255;
 
 /// What is said about one port of a container.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ pub(super) struct ServiceSettings<'a> {
 
 /// The name of a service that cannot be a part of a key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RefusedName {
+pub(super) struct InvalidServiceName {
     pub(super) container_id: String,
     pub(super) name: String,
     pub(super) reason: &'static str,
@@ -47,25 +47,25 @@ impl<'a> ServiceSettings<'a> {
 
     /// Whether the port is to be found nowhere.
     pub(super) fn is_ignored(&self) -> bool {
-        let [of_port, of_all] = self.both("IGNORE");
-        [of_port, of_all]
+        let [per_port, for_all_ports] = self.port_and_container_setting("IGNORE");
+        [per_port, for_all_ports]
             .into_iter()
             .flatten()
             .any(|value| !value.is_empty())
     }
 
     /// The name of the service, if it has one.
-    pub(super) fn name(&self) -> Result<Option<&'a str>, RefusedName> {
-        let [of_port, of_all] = self.both("NAME");
-        let name = of_port.or(of_all).or_else(|| self.label(SERVICE_LABEL));
+    pub(super) fn name(&self) -> Result<Option<&'a str>, InvalidServiceName> {
+        let [per_port, for_all_ports] = self.port_and_container_setting("NAME");
+        let name = per_port.or(for_all_ports).or_else(|| self.label(SERVICE_LABEL));
         let Some(name) = name.or_else(|| self.compose_service()) else {
             return Ok(None);
         };
-        match why_no_segment(name) {
+        match key_segment_error(name) {
             None => Ok(Some(name)),
-            Some(reason) => Err(RefusedName {
+            Some(reason) => Err(InvalidServiceName {
                 container_id: self.container.container_id.clone(),
-                name: name.chars().take(LONGEST_NAME).collect(),
+                name: name.chars().take(MAX_NAME_BYTES).collect(),
                 reason,
             }),
         }
@@ -73,14 +73,16 @@ impl<'a> ServiceSettings<'a> {
 
     /// The name that registrator gives the service: without one for the port, all ports of a container have names of their own.
     pub(super) fn registrator_name(&self) -> String {
-        let usable = |name: &&str| why_no_segment(name).is_none();
-        let [of_port, of_all] = self.both("NAME").map(|name| name.filter(usable));
-        if let Some(name) = of_port {
+        let usable = |name: &&str| key_segment_error(name).is_none();
+        let [per_port, for_all_ports] = self
+            .port_and_container_setting("NAME")
+            .map(|name| name.filter(usable));
+        if let Some(name) = per_port {
             return name.to_owned();
         }
         let image = self.container.image.rsplit('/').next().unwrap_or_default();
         let image = image.split(':').next().filter(usable);
-        let name = of_all.or(image).unwrap_or(&self.container.name);
+        let name = for_all_ports.or(image).unwrap_or(&self.container.name);
         if self.container.endpoints.len() > 1 {
             format!("{name}-{}", self.port)
         } else {
@@ -90,15 +92,17 @@ impl<'a> ServiceSettings<'a> {
 
     /// The rule by which traefik sends requests here, if the container asks for that.
     pub(super) fn traefik_rule(&self) -> Option<&'a str> {
-        let [of_port, of_all] = self.both("TRAEFIK_RULE");
-        of_port.or(of_all).or_else(|| self.label(TRAEFIK_RULE_LABEL))
+        let [per_port, for_all_ports] = self.port_and_container_setting("TRAEFIK_RULE");
+        per_port
+            .or(for_all_ports)
+            .or_else(|| self.label(TRAEFIK_RULE_LABEL))
     }
 
     /// The list `TAGS`: separated by commas, those behind a backslash excepted. The project of a docker-compose service is one more.
     pub(super) fn tags(&self) -> Vec<String> {
-        let [of_port, of_all] = self.both("TAGS");
+        let [per_port, for_all_ports] = self.port_and_container_setting("TAGS");
         let mut tags = vec![String::new()];
-        let mut letters = of_port.or(of_all).unwrap_or_default().chars().peekable();
+        let mut letters = per_port.or(for_all_ports).unwrap_or_default().chars().peekable();
         while let Some(letter) = letters.next() {
             let escaped = letter == '\\' && letters.next_if_eq(&',').is_some();
             if letter == ',' {
@@ -121,7 +125,7 @@ impl<'a> ServiceSettings<'a> {
 
     /// All other settings by their words in small letters; those for the port count before those for all.
     pub(super) fn attributes(&self) -> BTreeMap<String, &'a str> {
-        let (mut of_all, mut of_port) = (BTreeMap::new(), BTreeMap::new());
+        let (mut for_all_ports, mut per_port) = (BTreeMap::new(), BTreeMap::new());
         // The environment comes last, and counts.
         for (name, value) in self
             .container
@@ -129,31 +133,31 @@ impl<'a> ServiceSettings<'a> {
             .iter()
             .chain(&self.container.service_variables)
         {
-            let Some(word) = name.strip_prefix("SERVICE_").map(str::to_lowercase) else {
+            let Some(setting) = name.strip_prefix("SERVICE_").map(str::to_lowercase) else {
                 continue;
             };
-            let with_port = word.split_once('_');
-            let with_port = with_port.and_then(|(port, word)| Some((port.parse::<u16>().ok()?, word)));
+            let with_port = setting.split_once('_');
+            let with_port = with_port.and_then(|(port, setting)| Some((port.parse::<u16>().ok()?, setting)));
             match with_port {
-                Some((port, word)) if port == self.port => {
-                    of_port.insert(word.to_owned(), value.as_str());
+                Some((port, setting)) if port == self.port => {
+                    per_port.insert(setting.to_owned(), value.as_str());
                 }
                 Some(_) => {}
                 None => {
-                    of_all.insert(word, value.as_str());
+                    for_all_ports.insert(setting, value.as_str());
                 }
             }
         }
-        of_all.extend(of_port);
-        of_all.retain(|word, _| !OWN_WORDS.contains(&word.as_str()));
-        of_all
+        for_all_ports.extend(per_port);
+        for_all_ports.retain(|setting, _| !RESERVED_SETTINGS.contains(&setting.as_str()));
+        for_all_ports
     }
 
     /// `SERVICE_<port>_WORD` and `SERVICE_WORD`.
-    fn both(&self, word: &str) -> [Option<&'a str>; 2] {
+    fn port_and_container_setting(&self, setting: &str) -> [Option<&'a str>; 2] {
         [
-            self.setting(&format!("SERVICE_{}_{word}", self.port)),
-            self.setting(&format!("SERVICE_{word}")),
+            self.setting(&format!("SERVICE_{}_{setting}", self.port)),
+            self.setting(&format!("SERVICE_{setting}")),
         ]
     }
 
@@ -183,7 +187,7 @@ impl<'a> ServiceSettings<'a> {
 }
 
 /// Whether a container is found under a name, its own or that of its service, without regard to case.
-pub fn is_of_service(container: &Registration, name: &str) -> bool {
+pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     let mut ports = container.endpoints.iter().map(|endpoint| endpoint.port);
     let is_called = |port| {
         let service = ServiceSettings::new(container, port).name();
@@ -193,10 +197,10 @@ pub fn is_of_service(container: &Registration, name: &str) -> bool {
 }
 
 /// Why a text cannot be one visible part of a key's path; none if it can.
-pub fn why_no_segment(name: &str) -> Option<&'static str> {
+pub fn key_segment_error(name: &str) -> Option<&'static str> {
     if name.is_empty() {
         Some("it is empty")
-    } else if name.len() > LONGEST_NAME {
+    } else if name.len() > MAX_NAME_BYTES {
         Some("it is longer than 255 bytes")
     } else if name.contains('/') {
         Some("it has a slash")
@@ -242,14 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_name_counts() {
+    fn most_specific_service_name_wins() {
         let labels = [
             "com.docker.compose.service=compose",
             "berth.service=label",
             "SERVICE_NAME=all-label",
             "SERVICE_80_NAME=port-label",
         ];
-        for (variables, labels, wanted) in [
+        for (variables, labels, expected) in [
             (
                 &["SERVICE_80_NAME=port", "SERVICE_NAME=all"][..],
                 &labels[..],
@@ -261,7 +265,7 @@ mod tests {
             (&[], &labels[..2], "label"),
             (&[], &labels[..1], "compose"),
         ] {
-            assert_eq!(name_of(variables, labels), Ok(Some(wanted.to_owned())));
+            assert_eq!(name_of(variables, labels), Ok(Some(expected.to_owned())));
         }
         assert_eq!(name_of(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
         let one_off = ["com.docker.compose.service=web", "com.docker.compose.oneoff=True"];
@@ -274,36 +278,36 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_lead_elsewhere_are_refused() {
+    fn names_that_are_invalid_key_segments_are_rejected() {
         let long = "x".repeat(256);
         for name in [
             "", ".", "..", "a/b", "/", "../x", "_x", "a\nb", "a\0", "\u{85}", &long,
         ] {
-            assert!(why_no_segment(name).is_some(), "{name:?}");
+            assert!(key_segment_error(name).is_some(), "{name:?}");
             assert!(name_of(&[&format!("SERVICE_NAME={name}")], &["berth.service=other"]).is_err());
         }
         for name in ["web", "a.b", "...", "a_b", "Größe 1%2F", &long[1..]] {
-            assert_eq!(why_no_segment(name), None, "{name:?}");
+            assert_eq!(key_segment_error(name), None, "{name:?}");
         }
     }
 
     #[test]
-    fn a_project_is_a_tag() {
+    fn compose_project_becomes_a_tag() {
         let project = "com.docker.compose.project=shop";
-        for (variables, labels, wanted) in [
+        for (variables, labels, expected) in [
             (&[][..], &[project][..], "shop"),
             (&["SERVICE_TAGS=a,b"], &[project], "a b shop"),
             (&["SERVICE_TAGS=shop,a"], &[project], "shop a"),
             (&[], &["com.docker.compose.project="], ""),
         ] {
             let container = container(variables, labels);
-            assert_eq!(ServiceSettings::new(&container, 80).tags().join(" "), wanted);
+            assert_eq!(ServiceSettings::new(&container, 80).tags().join(" "), expected);
         }
     }
 
     #[test]
-    fn any_value_keeps_out() {
-        for (variables, wanted) in [
+    fn any_nonempty_service_ignore_value_excludes_port() {
+        for (variables, expected) in [
             (&["SERVICE_IGNORE=false"][..], true),
             (&["SERVICE_80_IGNORE=1"], true),
             (&["SERVICE_81_IGNORE=1"], false),
@@ -314,7 +318,7 @@ mod tests {
                 let container = container(variables, labels);
                 assert_eq!(
                     ServiceSettings::new(&container, 80).is_ignored(),
-                    wanted,
+                    expected,
                     "{variables:?}"
                 );
             }

@@ -3,9 +3,9 @@
 
 use berth_sdk::{DeleteOptions, SetOptions};
 
-use super::decide::Batch;
-use super::instances::others_write;
-use super::known::Write;
+use super::diff::Batch;
+use super::instances::has_multiple_writers;
+use super::known_keys::Write;
 use super::transactions::is_conflict;
 use super::{Announcer, StoreUnavailable};
 
@@ -42,14 +42,14 @@ impl Announcer {
     /// False when the store has something else than is known.
     async fn write_one(&mut self, write: &Write) -> Result<bool, StoreUnavailable> {
         // The value stands in the first line of a request, and a document may be longer than that can be.
-        let compared = write.from.clone().filter(|_| others_write(&write.key));
+        let compared = write.from.clone().filter(|_| has_multiple_writers(&write.key));
         let is_renewal = write.from == write.to;
-        let undo = self.known.doubt(write);
+        let undo = self.known.mark_unconfirmed(write);
         if !is_renewal {
             // Noted before it is written: after a crash in between the note is harmless, a forgotten key is not.
             self.registered.save(&self.known);
         }
-        let answer = if let Some(value) = &write.to {
+        let response = if let Some(value) = &write.to {
             let options = SetOptions {
                 ttl: Some(self.ttl),
                 prev_exist: compared.is_none().then_some(write.from.is_some()),
@@ -65,24 +65,24 @@ impl Announcer {
             };
             self.store.delete(&write.key, &options).await
         };
-        match answer {
-            Ok(answer) => {
-                self.known.done(write, answer.event.node.modified_index);
+        match response {
+            Ok(response) => {
+                self.known.confirm(write, response.event.node.modified_index);
                 if !is_renewal {
-                    self.tell(write);
+                    self.record_write(write);
                 }
                 Ok(true)
             }
             Err(error) if is_conflict(&error) => {
                 self.known.undo(undo);
-                self.look_for(&write.key).await?;
+                self.resync_after_conflict(&write.key).await?;
                 Ok(false)
             }
             Err(error) => {
                 if error.is_store_refusal() {
                     self.known.undo(undo);
                 }
-                self.refuse(&write.key, error).map(|()| true)
+                self.handle_write_error(&write.key, error).map(|()| true)
             }
         }
     }

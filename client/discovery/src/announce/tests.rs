@@ -3,7 +3,7 @@
 mod decisions;
 mod documents;
 mod hostile;
-mod knowledge;
+mod known_keys;
 mod services;
 mod transactions;
 mod v3;
@@ -24,11 +24,11 @@ use tokio::task::JoinHandle;
 use super::*;
 
 /// Longest wait for any condition.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keys, and every write request in its own words.
 #[derive(Debug, Default)]
-struct Shelf {
+struct FakeStoreState {
     keys: BTreeMap<String, String>,
     requests: Vec<String>,
 }
@@ -36,15 +36,15 @@ struct Shelf {
 #[derive(Debug)]
 struct FakeStore {
     address: SocketAddr,
-    shelf: Arc<Mutex<Shelf>>,
+    state: Arc<Mutex<FakeStoreState>>,
     server: JoinHandle<()>,
 }
 
 impl FakeStore {
-    async fn start(address: &str, shelf: Arc<Mutex<Shelf>>) -> Self {
+    async fn start(address: &str, state: Arc<Mutex<FakeStoreState>>) -> Self {
         let listener = TcpListener::bind(address).await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let shared = Arc::clone(&shelf);
+        let shared = Arc::clone(&state);
         let server = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.expect("a connection");
@@ -53,34 +53,34 @@ impl FakeStore {
         });
         Self {
             address,
-            shelf,
+            state,
             server,
         }
     }
 
     fn value(&self, key: &str) -> Option<String> {
-        self.shelf.lock().expect("the shelf").keys.get(key).cloned()
+        self.state.lock().expect("the shelf").keys.get(key).cloned()
     }
 
     fn put(&self, key: &str, value: Option<&str>) {
-        let keys = &mut self.shelf.lock().expect("the shelf").keys;
+        let keys = &mut self.state.lock().expect("the shelf").keys;
         match value {
             Some(value) => drop(keys.insert(key.to_owned(), value.to_owned())),
             None => drop(keys.remove(key)),
         }
     }
 
-    fn count(&self, words: &str) -> usize {
-        let shelf = self.shelf.lock().expect("the shelf");
-        shelf
+    fn count(&self, fragment: &str) -> usize {
+        let state = self.state.lock().expect("the shelf");
+        state
             .requests
             .iter()
-            .filter(|request| request.contains(words))
+            .filter(|request| request.contains(fragment))
             .count()
     }
 }
 
-async fn serve(stream: TcpStream, shelf: Arc<Mutex<Shelf>>) -> Option<()> {
+async fn serve(stream: TcpStream, state: Arc<Mutex<FakeStoreState>>) -> Option<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     stream.read_line(&mut line).await.ok()?;
@@ -102,28 +102,28 @@ async fn serve(stream: TcpStream, shelf: Arc<Mutex<Shelf>>) -> Option<()> {
         return std::future::pending().await;
     }
     let body = String::from_utf8_lossy(&body).replace("%3A", ":");
-    let (status, document) = act(
+    let (status, document) = handle_request(
         &line.replace("%3A", ":"),
         &body,
-        &mut shelf.lock().expect("the shelf"),
+        &mut state.lock().expect("the shelf"),
     );
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 {status} X\r\nX-Etcd-Index: 1\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{document}",
         document.len()
     );
-    stream.write_all(answer.as_bytes()).await.ok()
+    stream.write_all(response.as_bytes()).await.ok()
 }
 
-fn act(line: &str, body: &str, shelf: &mut Shelf) -> (u16, String) {
-    let mut words = line.split(' ');
-    let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, String) {
+    let mut parts = line.split(' ');
+    let (method, target) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     if !path.starts_with("/v2/keys") {
         // As etcd says that it has no transactions.
         return (404, "404 page not found".to_owned());
     }
     let key = path.trim_start_matches("/v2/keys").to_owned();
-    shelf.requests.push(format!("{method} {target} {body}"));
+    state.requests.push(format!("{method} {target} {body}"));
     let field = |name: &str| {
         let pairs = query.split('&').chain(body.split('&'));
         pairs
@@ -137,9 +137,9 @@ fn act(line: &str, body: &str, shelf: &mut Shelf) -> (u16, String) {
             format!(r#"{{"errorCode":{code},"message":"m","cause":"{key}","index":1}}"#),
         )
     };
-    let old = shelf.keys.get(&key).cloned();
+    let old = state.keys.get(&key).cloned();
     if method == "GET" {
-        return list(&key, old, shelf).map_or_else(|| refuse(404, 100), |document| (200, document));
+        return list(&key, old, state).map_or_else(|| refuse(404, 100), |document| (200, document));
     }
     if field("dir").is_some() {
         return refuse(403, 108);
@@ -152,9 +152,9 @@ fn act(line: &str, body: &str, shelf: &mut Shelf) -> (u16, String) {
         _ => {}
     }
     if method == "DELETE" {
-        shelf.keys.remove(&key);
+        state.keys.remove(&key);
     } else if field("refresh").is_none() {
-        shelf
+        state
             .keys
             .insert(key.clone(), field("value").unwrap_or_default().to_owned());
     }
@@ -162,9 +162,9 @@ fn act(line: &str, body: &str, shelf: &mut Shelf) -> (u16, String) {
 }
 
 /// A key, or the keys of a directory.
-fn list(key: &str, value: Option<String>, shelf: &Shelf) -> Option<String> {
+fn list(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<String> {
     let node = |key: &str, value: &str| serde_json::json!({"key": key, "value": value});
-    let below: Vec<_> = shelf
+    let below: Vec<_> = state
         .keys
         .iter()
         .filter(|(found, _)| found.starts_with(&format!("{key}/")))
@@ -196,37 +196,42 @@ fn container(name: &str, address: &str) -> Registration {
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "no {what} within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "no {description} within {TIMEOUT:?}");
         tokio::task::yield_now().await;
         sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// An announcer at work.
-struct Bench {
+struct AnnouncerHarness {
     running: watch::Sender<Registrations>,
     stop: oneshot::Sender<KeysAtShutdown>,
     announcer: JoinHandle<()>,
 }
 
-impl Bench {
+impl AnnouncerHarness {
     fn start(address: SocketAddr, registered_keys: &Path) -> Self {
         Self::with_layout(address, registered_keys, RegistryLayout::Plain)
     }
 
     /// With keys that live for three seconds, also where the machine is busy.
-    fn lasting(address: SocketAddr, registered_keys: &Path) -> Self {
-        Self::with(address, registered_keys, RegistryLayout::Plain, 3)
+    fn with_long_ttl(address: SocketAddr, registered_keys: &Path) -> Self {
+        Self::with_layout_and_ttl(address, registered_keys, RegistryLayout::Plain, 3)
     }
 
     fn with_layout(address: SocketAddr, registered_keys: &Path, layout: RegistryLayout) -> Self {
-        Self::with(address, registered_keys, layout, 1)
+        Self::with_layout_and_ttl(address, registered_keys, layout, 1)
     }
 
-    fn with(address: SocketAddr, registered_keys: &Path, layout: RegistryLayout, ttl: u64) -> Self {
+    fn with_layout_and_ttl(
+        address: SocketAddr,
+        registered_keys: &Path,
+        layout: RegistryLayout,
+        ttl: u64,
+    ) -> Self {
         let store = EtcdClient::from_list(&address.to_string()).expect("an address");
         let registered_keys = RegisteredKeys::open(registered_keys).expect("a book");
         let announcer =
@@ -241,13 +246,13 @@ impl Bench {
         }
     }
 
-    fn runs(&self, containers: &[Registration]) {
+    fn set_containers(&self, containers: &[Registration]) {
         let containers = containers.iter().cloned().map(Arc::new);
         self.running.send_replace(Arc::new(containers.collect()));
     }
 
     async fn stop(self) {
-        self.stop.send(KeysAtShutdown::TakeKeys).expect("an announcer");
+        self.stop.send(KeysAtShutdown::Delete).expect("an announcer");
         self.announcer.await.expect("an end");
     }
 }
@@ -274,129 +279,131 @@ const WEB: &str = "/services/web/80-tcp";
 #[tokio::test]
 async fn keys_follow_the_containers_and_are_refreshed() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("follow");
-    let bench = Bench::start(store.address, &place.0);
-    bench.runs(&[container("web", "10.0.0.2")]);
-    until("key", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
-    until("refresh", || store.count("refresh=true") > 1).await;
-    bench.runs(&[container("web", "10.0.0.3")]);
-    until("new address", || {
+    let keys_path = KeysPath::new("follow");
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    harness.set_containers(&[container("web", "10.0.0.2")]);
+    wait_until("key", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
+    wait_until("refresh", || store.count("refresh=true") > 1).await;
+    harness.set_containers(&[container("web", "10.0.0.3")]);
+    wait_until("new address", || {
         store.value(WEB).as_deref() == Some("10.0.0.3:80")
     })
     .await;
-    bench.runs(&[]);
-    until("removal", || store.value(WEB).is_none()).await;
-    bench.runs(&[container("web", "10.0.0.4")]);
-    until("key", || store.value(WEB).is_some()).await;
-    bench.stop().await;
+    harness.set_containers(&[]);
+    wait_until("removal", || store.value(WEB).is_none()).await;
+    harness.set_containers(&[container("web", "10.0.0.4")]);
+    wait_until("key", || store.value(WEB).is_some()).await;
+    harness.stop().await;
     assert_eq!(store.value(WEB), None, "a clean end takes the keys away");
 }
 
 #[tokio::test]
-async fn a_key_of_somebody_else_is_neither_refreshed_nor_removed() {
+async fn foreign_key_is_neither_refreshed_nor_removed() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("foreign");
-    let bench = Bench::start(store.address, &place.0);
-    bench.runs(&[container("web", "10.0.0.2")]);
-    until("key", || store.value(WEB).is_some()).await;
+    let keys_path = KeysPath::new("foreign");
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    harness.set_containers(&[container("web", "10.0.0.2")]);
+    wait_until("key", || store.value(WEB).is_some()).await;
     store.put(WEB, Some("other"));
     let before = store.count("refresh=true");
-    until("refresh", || store.count("refresh=true") > before + 1).await;
+    wait_until("refresh", || store.count("refresh=true") > before + 1).await;
     assert_eq!(store.value(WEB).as_deref(), Some("other"));
     store.put(WEB, None);
-    until("key again", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
+    wait_until("key again", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
     store.put(WEB, Some("other"));
-    bench.stop().await;
+    harness.stop().await;
     assert_eq!(store.value(WEB).as_deref(), Some("other"));
 }
 
 #[tokio::test]
-async fn two_hosts_with_one_name_stand_side_by_side() {
+async fn two_hosts_can_register_the_same_name() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let (place, other_place) = (KeysPath::new("one"), KeysPath::new("two"));
-    let one = Bench::start(store.address, &place.0);
-    one.runs(&[container("web", "10.0.0.2")]);
-    until("first key", || store.value(WEB).is_some()).await;
-    let two = Bench::start(store.address, &other_place.0);
-    two.runs(&[container("web", "10.0.1.2")]);
-    let beside = format!("{WEB}.100120000000");
-    until("second key", || {
-        store.value(&beside).as_deref() == Some("10.0.1.2:80")
+    let (keys_path, other_keys_path) = (KeysPath::new("one"), KeysPath::new("two"));
+    let one = AnnouncerHarness::start(store.address, &keys_path.0);
+    one.set_containers(&[container("web", "10.0.0.2")]);
+    wait_until("first key", || store.value(WEB).is_some()).await;
+    let two = AnnouncerHarness::start(store.address, &other_keys_path.0);
+    two.set_containers(&[container("web", "10.0.1.2")]);
+    let secondary_key = format!("{WEB}.100120000000");
+    wait_until("second key", || {
+        store.value(&secondary_key).as_deref() == Some("10.0.1.2:80")
     })
     .await;
     assert_eq!(store.value(WEB).as_deref(), Some("10.0.0.2:80"));
-    one.runs(&[]);
-    until("move", || store.value(WEB).as_deref() == Some("10.0.1.2:80")).await;
-    until("one key", || store.value(&beside).is_none()).await;
+    one.set_containers(&[]);
+    wait_until("move", || store.value(WEB).as_deref() == Some("10.0.1.2:80")).await;
+    wait_until("one key", || store.value(&secondary_key).is_none()).await;
     // The new address takes the place of the old one.
-    two.runs(&[container("web", "10.0.1.3")]);
-    until("change", || store.value(WEB).as_deref() == Some("10.0.1.3:80")).await;
+    two.set_containers(&[container("web", "10.0.1.3")]);
+    wait_until("change", || store.value(WEB).as_deref() == Some("10.0.1.3:80")).await;
     let deleted = store.count(&format!("DELETE /v2/keys{WEB}?"));
     assert_eq!(
         deleted,
         0,
         "{:#?}",
-        store.shelf.lock().expect("the shelf").requests
+        store.state.lock().expect("the shelf").requests
     );
-    one.runs(&[container("web", "10.0.0.3")]);
-    until("second key", || {
+    one.set_containers(&[container("web", "10.0.0.3")]);
+    wait_until("second key", || {
         store.value(&format!("{WEB}.100030000000")).is_some()
     })
     .await;
     two.stop().await;
-    until("move back", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
+    wait_until("move back", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
     one.stop().await;
     assert_eq!(store.value(WEB), None);
 }
 
 #[tokio::test]
-async fn the_next_engine_removes_what_the_last_one_left() {
+async fn restarted_engine_removes_stale_keys() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("stale");
-    let bench = Bench::start(store.address, &place.0);
-    bench.runs(&[container("web", "10.0.0.2"), container("old", "10.0.0.3")]);
-    until("keys", || {
+    let keys_path = KeysPath::new("stale");
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    harness.set_containers(&[container("web", "10.0.0.2"), container("old", "10.0.0.3")]);
+    wait_until("keys", || {
         store.value(WEB).is_some() && store.value("/services/old/80-tcp").is_some()
     })
     .await;
     // As SIGKILL does it.
-    bench.announcer.abort();
+    harness.announcer.abort();
     store.put("/services/other/80-tcp", Some("10.0.0.9:80"));
-    let bench = Bench::start(store.address, &place.0);
-    bench.runs(&[container("web", "10.0.0.2")]);
-    until("removal", || store.value("/services/old/80-tcp").is_none()).await;
-    until("key", || store.value(WEB).is_some()).await;
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    harness.set_containers(&[container("web", "10.0.0.2")]);
+    wait_until("removal", || store.value("/services/old/80-tcp").is_none()).await;
+    wait_until("key", || store.value(WEB).is_some()).await;
     assert!(store.value("/services/other/80-tcp").is_some());
-    bench.stop().await;
+    harness.stop().await;
 }
 
 #[tokio::test]
-async fn a_store_that_is_away_is_waited_for() {
-    let shelf = Arc::new(Mutex::new(Shelf::default()));
-    let store = FakeStore::start("127.0.0.1:0", Arc::clone(&shelf)).await;
+async fn retries_until_store_is_available() {
+    let state = Arc::new(Mutex::new(FakeStoreState::default()));
+    let store = FakeStore::start("127.0.0.1:0", Arc::clone(&state)).await;
     let address = store.address;
     store.server.abort();
     drop(store.server.await);
-    let place = KeysPath::new("away");
-    let bench = Bench::start(address, &place.0);
-    bench.runs(&[container("web", "10.0.0.2")]);
-    let store = FakeStore::start(&address.to_string(), shelf).await;
-    until("key", || store.value(WEB).is_some()).await;
-    bench.stop().await;
+    let keys_path = KeysPath::new("away");
+    let harness = AnnouncerHarness::start(address, &keys_path.0);
+    harness.set_containers(&[container("web", "10.0.0.2")]);
+    let store = FakeStore::start(&address.to_string(), state).await;
+    wait_until("key", || store.value(WEB).is_some()).await;
+    harness.stop().await;
 }
 
 #[test]
-fn an_unknown_version_of_the_book_is_refused() {
-    let place = KeysPath::new("version");
-    std::fs::write(&place.0, r#"{"version":99,"keys":{}}"#).expect("a file");
-    let error = RegisteredKeys::open(&place.0).expect_err("a refusal").to_string();
+fn unknown_keys_file_version_is_rejected() {
+    let keys_path = KeysPath::new("version");
+    std::fs::write(&keys_path.0, r#"{"version":99,"keys":{}}"#).expect("a file");
+    let error = RegisteredKeys::open(&keys_path.0)
+        .expect_err("a refusal")
+        .to_string();
     assert!(
         error.contains("version 99") && error.contains("a newer berth"),
         "{error}"
     );
     // What a power cut leaves of it keeps no engine from starting.
-    std::fs::write(&place.0, "").expect("a file");
-    assert!(RegisteredKeys::open(&place.0).is_ok());
+    std::fs::write(&keys_path.0, "").expect("a file");
+    assert!(RegisteredKeys::open(&keys_path.0).is_ok());
 }
 
 #[test]
@@ -408,7 +415,7 @@ fn one_key_for_each_port() {
         address: Some("10.0.0.2:53".to_owned()),
         published: Some("0.0.0.0:53".to_owned()),
     });
-    let keys = wanted(&[web], "/services", None);
+    let keys = desired_instances(&[web], "/services", None);
     let keys: Vec<_> = keys
         .iter()
         .map(|found| (found.key.as_str(), found.value.as_str()))
@@ -420,7 +427,7 @@ fn one_key_for_each_port() {
 }
 
 #[test]
-fn a_prefix_is_read_as_the_store_writes_it() {
+fn prefix_is_normalized() {
     for prefix in ["a/b", "/a/b/", "//a//b"] {
         assert_eq!(super::services_directory(prefix), "/a/b");
     }

@@ -1,7 +1,7 @@
 //! The layout `traefik`: the keys that traefik 1 reads from v2, and those that traefik 2 and 3 read from v3. The first copies names
 //! and rules into a TOML text of its own before it reads them, so whatever could end a string there is kept out.
 
-use super::layouts::{OwnKey, Place, dns_label};
+use super::layouts::{OwnKey, ReachablePort, dns_label};
 
 /// Where traefik looks for servers, unless it is told otherwise.
 pub(super) const BACKENDS: &str = "/traefik/backends";
@@ -13,9 +13,9 @@ pub(super) const FRONTENDS: &str = "/traefik/frontends";
 const HTTP: &str = "traefik/http";
 
 /// Longest rule in bytes: every member of the store keeps it.
-const LONGEST_RULE: usize = 4 << 10;
+const MAX_RULE_BYTES: usize = 4 << 10;
 
-impl Place<'_> {
+impl ReachablePort<'_> {
     /// `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, and a frontend of the same name where the container has a rule: others
     /// of its service may have the same, or go before it does. What a container of several ports serves are several backends.
     pub(super) fn traefik(&self) -> Vec<OwnKey> {
@@ -30,7 +30,7 @@ impl Place<'_> {
             // Older versions take no word for no weight.
             self.key(format!("{server}/weight"), "1".to_owned()),
         ];
-        if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_rule(rule)) {
+        if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_safe_rule(rule)) {
             let frontend = format!("{FRONTENDS}/{label}");
             keys.push(self.key(format!("{frontend}/backend"), backend));
             keys.push(self.key(format!("{frontend}/routes/berth/rule"), rule.to_owned()));
@@ -65,12 +65,12 @@ impl Place<'_> {
 
 /// Whether a rule is one for traefik 2 and 3, which have brackets where traefik 1 has a colon.
 pub(super) fn is_router_rule(rule: &str) -> bool {
-    let first = rule.chars().find(|letter| matches!(letter, '(' | ':'));
-    first == Some('(') && rule.len() <= LONGEST_RULE && !rule.contains(char::is_control)
+    let first = rule.chars().find(|c| matches!(c, '(' | ':'));
+    first == Some('(') && rule.len() <= MAX_RULE_BYTES && !rule.contains(char::is_control)
 }
 
 /// Whether a rule stays within its quotes.
-pub(super) fn is_rule(rule: &str) -> bool {
-    let strange = |letter: char| letter.is_control() || letter == '"' || letter == '\\';
-    !rule.is_empty() && rule.len() <= LONGEST_RULE && !rule.contains(strange)
+pub(super) fn is_safe_rule(rule: &str) -> bool {
+    let is_unsafe = |c: char| c.is_control() || c == '"' || c == '\\';
+    !rule.is_empty() && rule.len() <= MAX_RULE_BYTES && !rule.contains(is_unsafe)
 }

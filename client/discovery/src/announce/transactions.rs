@@ -9,34 +9,34 @@ use berth_wire::transaction::{
     Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite,
 };
 
-use super::decide::Batch;
+use super::diff::Batch;
 use super::documents::{Change, changes, with_changes};
-use super::known::{Undo, Write};
+use super::known_keys::{Undo, Write};
 use super::registered_keys::LEASES;
-use super::{Announcer, StoreUnavailable, TRIES, Way};
+use super::{Announcer, MAX_ATTEMPTS, StoreUnavailable, WriteMode};
 use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 
 /// Writes of one transaction. The store takes 100 conditions and writes; each of these may need one more in a list of changes.
-const MOST_WRITES: usize = 48;
+const MAX_TXN_WRITES: usize = 48;
 
 /// The same in a cluster, where each may need a condition too.
-const MOST_FENCED_WRITES: usize = 32;
+const MAX_FENCED_TXN_WRITES: usize = 32;
 
 /// Bytes of the keys and values in one transaction, but for one with a single write. The store takes 1.5 MB with all quotes
 /// escaped.
-const MOST_BYTES: usize = 256 << 10;
+const MAX_TXN_BYTES: usize = 256 << 10;
 
 /// Seconds that a list of changes stays.
 const CHANGES_TTL: u64 = 24 * 60 * 60;
 
 /// Lists of changes that are remembered; beyond that they are read again.
-const MOST_LISTS: usize = 1000;
+const MAX_CACHED_CHANGE_LOGS: usize = 1000;
 
 /// A list of changes as it was seen last; none if there is none.
-type List = Option<(String, u64)>;
+type CachedChangeLog = Option<(String, u64)>;
 
 /// Lists of changes by their keys.
-pub(super) type Lists = BTreeMap<String, List>;
+pub(super) type ChangeLogCache = BTreeMap<String, CachedChangeLog>;
 
 /// Whether the store has something else than the write expects.
 pub(super) fn is_conflict(error: &SdkError) -> bool {
@@ -47,9 +47,9 @@ pub(super) fn is_conflict(error: &SdkError) -> bool {
 }
 
 /// Batches as transactions can hold them: as many as fit together, and a long one in pieces.
-fn groups(batches: Vec<Batch>, most_writes: usize) -> Vec<Vec<Batch>> {
+fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
     let mut groups: Vec<Vec<Batch>> = Vec::new();
-    let (mut writes, mut bytes) = (most_writes, 0);
+    let (mut writes, mut bytes) = (max_writes, 0);
     for Batch {
         container,
         writes: mut rest,
@@ -61,21 +61,21 @@ fn groups(batches: Vec<Batch>, most_writes: usize) -> Vec<Vec<Batch>> {
                 Some(*sum)
             });
             let fitting = sizes
-                .take(most_writes)
-                .take_while(|sum| *sum <= MOST_BYTES)
+                .take(max_writes)
+                .take_while(|sum| *sum <= MAX_TXN_BYTES)
                 .count();
             let tail = rest.split_off(fitting.clamp(1, rest.len()));
-            let piece = std::mem::replace(&mut rest, tail);
-            let length = piece.iter().map(size).sum::<usize>();
-            if writes + piece.len() > most_writes || bytes + length > MOST_BYTES {
+            let chunk = std::mem::replace(&mut rest, tail);
+            let length = chunk.iter().map(size).sum::<usize>();
+            if writes + chunk.len() > max_writes || bytes + length > MAX_TXN_BYTES {
                 groups.push(Vec::new());
                 (writes, bytes) = (0, 0);
             }
-            writes += piece.len();
+            writes += chunk.len();
             bytes += length;
             let batch = Batch {
                 container: container.clone(),
-                writes: piece,
+                writes: chunk,
             };
             if let Some(group) = groups.last_mut() {
                 group.push(batch);
@@ -93,28 +93,28 @@ fn size(write: &Write) -> usize {
 impl Announcer {
     /// Takes the lease with a new value, over one of its own if that is still there. False when the store knows no transactions, or
     /// does not let this engine have a lease.
-    pub(super) async fn take_lease(&mut self) -> Result<bool, StoreUnavailable> {
+    pub(super) async fn acquire_lease(&mut self) -> Result<bool, StoreUnavailable> {
         // From a member that is behind it would look as if the lease had ended, with all keys of this engine.
-        let newest = GetOptions {
+        let quorum_read = GetOptions {
             quorum: true,
             ..GetOptions::default()
         };
-        for _ in 0..TRIES {
-            let there = self.read(&self.registered.lease.key(), newest).await?;
-            let there = there.map(|(value, _)| value);
-            match &there {
+        for _ in 0..MAX_ATTEMPTS {
+            let current = self.read(&self.registered.lease.key(), quorum_read).await?;
+            let current = current.map(|(value, _)| value);
+            match &current {
                 Some(value) if !self.registered.lease.is_own(value) => {
                     tracing::warn!(
                         "another engine has the lease of this one: was its data directory copied? Going on under a new name"
                     );
-                    self.registered.lease.replaced();
+                    self.registered.lease.reset_identity();
                     self.known.ours.clear();
                     continue;
                 }
                 Some(_) => {}
-                None => self.known.lease_ended(),
+                None => self.known.on_lease_expired(),
             }
-            if let Err(error) = self.registered.lease.change(there.as_deref()) {
+            if let Err(error) = self.registered.lease.rotate_token(current.as_deref()) {
                 tracing::warn!(%error, "no random numbers for a lease");
                 return Ok(false);
             }
@@ -123,14 +123,14 @@ impl Announcer {
                 key: self.registered.lease.key(),
                 value: self.registered.lease.value.clone(),
                 ttl: Some(self.ttl),
-                prev_exist: there.is_none().then_some(false),
-                prev_value: there,
+                prev_exist: current.is_none().then_some(false),
+                prev_value: current,
                 ..SetWrite::default()
             };
             let note = self
                 .fencing
                 .as_ref()
-                .map(|fencing| fencing.note(write.key.clone()));
+                .map(|fencing| fencing.lease_pointer_write(write.key.clone()));
             let transaction = Transaction {
                 conditions: Vec::new(),
                 writes: [WireWrite::Set(write)].into_iter().chain(note).collect(),
@@ -139,14 +139,14 @@ impl Announcer {
                 Ok(_) => return Ok(true),
                 Err(error) if error.knows_no_transactions() => return Ok(false),
                 Err(error) if is_conflict(&error) => {}
-                Err(error) => return self.refuse(LEASES, error).map(|()| false),
+                Err(error) => return self.handle_write_error(LEASES, error).map(|()| false),
             }
         }
         Ok(false)
     }
 
     /// Whether the store has learned transactions: asked with one that cannot succeed.
-    pub(super) async fn may_transact(&self) -> bool {
+    pub(super) async fn supports_transactions(&self) -> bool {
         let key = self.registered.lease.key();
         let transaction = Transaction {
             conditions: vec![Condition {
@@ -156,8 +156,8 @@ impl Announcer {
             }],
             writes: vec![WireWrite::delete(key)],
         };
-        let answer = self.store.transaction(&transaction).await;
-        answer.is_err_and(|error| is_conflict(&error))
+        let result = self.store.transaction(&transaction).await;
+        result.is_err_and(|error| is_conflict(&error))
     }
 
     /// One small write keeps all keys alive. False when the lease is gone.
@@ -176,7 +176,7 @@ impl Announcer {
     }
 
     /// Gives the lease up. What still hangs on it goes too.
-    pub(super) async fn end_lease(&mut self) -> Result<(), StoreUnavailable> {
+    pub(super) async fn revoke_lease(&mut self) -> Result<(), StoreUnavailable> {
         let options = DeleteOptions {
             prev_value: Some(self.registered.lease.value.clone()),
             ..DeleteOptions::default()
@@ -189,22 +189,22 @@ impl Announcer {
 
     /// Carries all batches out, as many as fit in one transaction. One that is refused leaves behind what there is to know.
     pub(super) async fn transact(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
-        let most = if self.fencing.is_some() {
-            MOST_FENCED_WRITES
+        let max_writes = if self.fencing.is_some() {
+            MAX_FENCED_TXN_WRITES
         } else {
-            MOST_WRITES
+            MAX_TXN_WRITES
         };
-        for group in groups(batches, most) {
+        for group in groups(batches, max_writes) {
             let Some(error) = self.commit(&group).await? else {
                 continue;
             };
             if group.len() == 1 {
-                self.learn(&group, error).await?;
+                self.handle_rejection(&group, error).await?;
                 continue;
             }
             for batch in group.chunks(1) {
                 if let Some(error) = self.commit(batch).await? {
-                    self.learn(batch, error).await?;
+                    self.handle_rejection(batch, error).await?;
                 }
             }
         }
@@ -213,16 +213,16 @@ impl Announcer {
 
     /// Sends one transaction; returns why the store refuses it.
     async fn commit(&mut self, batches: &[Batch]) -> Result<Option<SdkError>, StoreUnavailable> {
-        if self.way == Way::Transactions && self.until_renewal().is_zero() {
+        if self.write_mode == WriteMode::Transactions && self.until_renewal().is_zero() {
             // Many transactions, or slow ones, take longer than the lease lives.
             self.renew().await?;
         }
-        if self.way != Way::Transactions {
+        if self.write_mode != WriteMode::Transactions {
             return Ok(None);
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
-        let news = changes(&self.prefix, &writes, &now());
-        let news: Vec<(String, String)> = self.lists(news).await?;
+        let change_logs = changes(&self.prefix, &writes, &now());
+        let change_logs: Vec<(String, String)> = self.updated_change_logs(change_logs).await?;
         let lease = self.registered.lease.key();
         let held = Condition {
             key: lease.clone(),
@@ -230,25 +230,35 @@ impl Announcer {
             ..Condition::default()
         };
         let transaction = Transaction {
-            conditions: [held].into_iter().chain(self.fences(&writes)).collect(),
+            conditions: [held]
+                .into_iter()
+                .chain(self.fencing_conditions(&writes))
+                .collect(),
             writes: writes
                 .iter()
-                .map(|write| self.wire(write, &lease))
-                .chain(news.iter().map(|(key, list)| self.list_write(key, list)))
+                .map(|write| self.to_wire_write(write, &lease))
+                .chain(
+                    change_logs
+                        .iter()
+                        .map(|(key, list)| self.change_log_write(key, list)),
+                )
                 .collect(),
         };
         // Noted before it is sent: after a crash in between the note is harmless, a forgotten key is not.
-        let undo: Vec<Undo> = writes.iter().map(|write| self.known.doubt(write)).collect();
+        let undo: Vec<Undo> = writes
+            .iter()
+            .map(|write| self.known.mark_unconfirmed(write))
+            .collect();
         let keys = writes.iter().map(|write| write.key.as_str());
-        self.registered.note(&self.known, keys);
+        self.registered.append_to_journal(&self.known, keys);
         match self.store.transaction(&transaction).await {
             Ok(TransactionAnswer { events, .. }) => {
                 let mut indexes = events.iter().map(|event| event.node.modified_index);
                 for write in writes {
-                    self.known.done(write, indexes.next().unwrap_or_default());
-                    self.tell(write);
+                    self.known.confirm(write, indexes.next().unwrap_or_default());
+                    self.record_write(write);
                 }
-                for ((key, list), index) in news.into_iter().zip(indexes) {
+                for ((key, list), index) in change_logs.into_iter().zip(indexes) {
                     self.lists.insert(key, Some((list, index)));
                 }
                 Ok(None)
@@ -257,7 +267,7 @@ impl Announcer {
                 for undo in undo.into_iter().rev() {
                     self.known.undo(undo);
                 }
-                for (key, _) in news {
+                for (key, _) in change_logs {
                     self.lists.remove(&key);
                 }
                 Ok(Some(error))
@@ -265,26 +275,26 @@ impl Announcer {
             Err(error) => {
                 // Carried out after the next look, its keys would be taken for somebody else's, and stay. A new value of the
                 // lease keeps it from that.
-                self.way = Way::Unknown;
+                self.write_mode = WriteMode::Unknown;
                 Err(StoreUnavailable(error))
             }
         }
     }
 
     /// What has to hold for the containers whose keys are made or changed. Any host may remove its own.
-    fn fences(&self, writes: &[&Write]) -> Vec<Condition> {
+    fn fencing_conditions(&self, writes: &[&Write]) -> Vec<Condition> {
         let Some(fencing) = &self.fencing else {
             return Vec::new();
         };
-        let made = writes.iter().filter(|write| write.to.is_some());
-        let containers: BTreeSet<&str> = made.filter_map(|write| write.container.as_deref()).collect();
+        let puts = writes.iter().filter(|write| write.to.is_some());
+        let containers: BTreeSet<&str> = puts.filter_map(|write| write.container.as_deref()).collect();
         containers
             .into_iter()
             .filter_map(|id| fencing.condition(id))
             .collect()
     }
 
-    fn wire(&self, write: &Write, lease: &str) -> WireWrite {
+    fn to_wire_write(&self, write: &Write, lease: &str) -> WireWrite {
         let Some(value) = &write.to else {
             return WireWrite::Delete(DeleteWrite {
                 key: write.key.clone(),
@@ -293,13 +303,13 @@ impl Announcer {
             });
         };
         let refresh = write.from.as_ref() == Some(value);
-        let is_left = write.container.is_none();
+        let is_handover = write.container.is_none();
         WireWrite::Set(SetWrite {
             key: write.key.clone(),
             value: if refresh { String::new() } else { value.clone() },
             // Whoever it is left to hangs it on a lease of its own.
-            ttl: is_left.then_some(self.ttl),
-            lease: (!is_left).then(|| lease.to_owned()),
+            ttl: is_handover.then_some(self.ttl),
+            lease: (!is_handover).then(|| lease.to_owned()),
             refresh,
             prev_exist: write.from.is_none().then_some(false),
             prev_value: write.from.clone(),
@@ -308,15 +318,15 @@ impl Announcer {
     }
 
     /// The lists with these changes in them. Those that the store refuses are left out.
-    async fn lists(
+    async fn updated_change_logs(
         &mut self,
-        news: BTreeMap<String, Vec<Change>>,
+        new_changes: BTreeMap<String, Vec<Change>>,
     ) -> Result<Vec<(String, String)>, StoreUnavailable> {
-        if self.lists.len() > MOST_LISTS {
+        if self.lists.len() > MAX_CACHED_CHANGE_LOGS {
             self.lists.clear();
         }
         let mut lists = Vec::new();
-        for (key, changes) in news {
+        for (key, changes) in new_changes {
             if self.known.refused.contains(&key) {
                 continue;
             }
@@ -331,7 +341,7 @@ impl Announcer {
         Ok(lists)
     }
 
-    fn list_write(&self, key: &str, list: &str) -> WireWrite {
+    fn change_log_write(&self, key: &str, list: &str) -> WireWrite {
         let known = self.lists.get(key).and_then(Option::as_ref);
         WireWrite::Set(SetWrite {
             key: key.to_owned(),
@@ -344,20 +354,20 @@ impl Announcer {
     }
 
     /// Finds out what a refusal is about, so that the next decision can do without.
-    async fn learn(&mut self, batches: &[Batch], error: SdkError) -> Result<(), StoreUnavailable> {
+    async fn handle_rejection(&mut self, batches: &[Batch], error: SdkError) -> Result<(), StoreUnavailable> {
         if error.knows_no_transactions() {
-            self.way = Way::Unknown;
+            self.write_mode = WriteMode::Unknown;
             return Ok(());
         }
         let SdkError::Store { cause, .. } = &error else {
             return Err(StoreUnavailable(error));
         };
-        let names = |key: &str| {
+        let mentions = |key: &str| {
             let rest = cause.strip_prefix(key);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
         };
-        if names(&self.registered.lease.key()) {
-            self.way = Way::Unknown;
+        if mentions(&self.registered.lease.key()) {
+            self.write_mode = WriteMode::Unknown;
             return Ok(());
         }
         if cause.starts_with(berth_wire::cluster::DIRECTORY) {
@@ -366,28 +376,28 @@ impl Announcer {
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
         let lists = changes(&self.prefix, &writes, "").into_keys();
-        if let Some(list) = lists.into_iter().find(|list| names(list)) {
+        if let Some(list) = lists.into_iter().find(|list| mentions(list)) {
             if !is_conflict(&error) {
-                return self.refuse(&list, error);
+                return self.handle_write_error(&list, error);
             }
             // Somebody was faster, and the list is read again; or it is a directory.
-            let is_there = error.store_code() == Some(KEY_EXISTS);
-            if is_there && self.read(&list, GetOptions::default()).await?.is_none() {
+            let exists = error.store_code() == Some(KEY_EXISTS);
+            if exists && self.read(&list, GetOptions::default()).await?.is_none() {
                 self.known.refused.insert(list);
             }
             return Ok(());
         }
-        let named = writes.iter().map(|write| &write.key).filter(|key| names(key));
+        let named = writes.iter().map(|write| &write.key).filter(|key| mentions(key));
         match named.max_by_key(|key| key.len()) {
-            Some(key) if is_conflict(&error) => self.look_for(key).await,
-            Some(key) => self.refuse(key, error),
-            None if writes.len() == 1 => self.refuse(&writes[0].key, error),
-            None => self.commit_apart(batches).await,
+            Some(key) if is_conflict(&error) => self.resync_after_conflict(key).await,
+            Some(key) => self.handle_write_error(key, error),
+            None if writes.len() == 1 => self.handle_write_error(&writes[0].key, error),
+            None => self.commit_individually(batches).await,
         }
     }
 
     /// What the store refuses without saying which key it means is tried key by key, so that only that one is missing.
-    async fn commit_apart(&mut self, batches: &[Batch]) -> Result<(), StoreUnavailable> {
+    async fn commit_individually(&mut self, batches: &[Batch]) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
                 let alone = Batch {
@@ -395,7 +405,7 @@ impl Announcer {
                     writes: vec![write.clone()],
                 };
                 if let Some(error) = self.commit(&[alone]).await? {
-                    self.refuse(&write.key, error)?;
+                    self.handle_write_error(&write.key, error)?;
                 }
             }
         }
@@ -403,7 +413,7 @@ impl Announcer {
     }
 
     /// The value of a key with its index.
-    async fn read(&self, key: &str, options: GetOptions) -> Result<List, StoreUnavailable> {
+    async fn read(&self, key: &str, options: GetOptions) -> Result<CachedChangeLog, StoreUnavailable> {
         match self.store.get(key, options).await {
             Ok(found) => {
                 let node = found.event.node;

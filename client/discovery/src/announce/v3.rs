@@ -16,15 +16,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::key_cache::{ContainerKeys, DesiredKeyCache};
 use super::layouts::v3_keys;
-use super::made::{ContainerKeys, Made};
-use super::{Announcer, FIRST_PAUSE, SHORT_ID};
+use super::{Announcer, INITIAL_BACKOFF, SHORT_ID};
 use crate::layout::RegistryLayout;
 use leased::LeasedKeys;
 
 /// What is to be in v3.
 #[derive(Debug, Clone, Default)]
-struct Order {
+struct DesiredV3State {
     /// The id of the lease; none while the engine has never registered anything.
     lease: Option<i64>,
     containers: Registrations,
@@ -33,32 +33,32 @@ struct Order {
 /// The announcer's end of the task, which ends with it.
 #[derive(Debug)]
 pub(super) struct V3Writer {
-    orders: watch::Sender<Order>,
+    updates: watch::Sender<DesiredV3State>,
     /// Empty if no layout has keys in v3.
     task: JoinSet<()>,
 }
 
 impl V3Writer {
     pub(super) fn start(announcer: &Announcer) -> Self {
-        let (orders, ordered) = watch::channel(Order::default());
+        let (updates, receiver) = watch::channel(DesiredV3State::default());
         let mut task = JoinSet::new();
         let has_keys = |layout: &_| matches!(layout, RegistryLayout::Skydns | RegistryLayout::Traefik);
         if announcer.layouts.iter().any(has_keys) {
-            let rounds = Rounds {
+            let reconciler = V3Reconciler {
                 keys: LeasedKeys::new(announcer.store.clone(), announcer.ttl),
-                period: announcer.period(),
+                period: announcer.refresh_interval(),
                 layouts: announcer.layouts.clone(),
                 advertised: announcer.advertised.clone(),
-                made: Made::default(),
+                key_cache: DesiredKeyCache::default(),
                 is_failing: false,
             };
-            task.spawn(rounds.run(ordered));
+            task.spawn(reconciler.run(receiver));
         }
-        Self { orders, task }
+        Self { updates, task }
     }
 
     /// Has the task write the keys of these containers, and renew them when it is time.
-    pub(super) fn follow(&self, announcer: &Announcer, mut containers: Registrations) {
+    pub(super) fn update(&self, announcer: &Announcer, mut containers: Registrations) {
         if self.task.is_empty() {
             return;
         }
@@ -73,65 +73,67 @@ impl V3Writer {
             containers = Arc::new(containers.iter().filter(is_registered).cloned().collect());
         }
         let lease = announcer.registered.lease.v3_id();
-        self.orders.send_replace(Order { lease, containers });
+        self.updates.send_replace(DesiredV3State { lease, containers });
     }
 
     /// Waits until the last list is carried out, and its keys have their whole time once more.
-    pub(super) async fn end(mut self) {
-        drop(self.orders);
+    pub(super) async fn shutdown(mut self) {
+        drop(self.updates);
         self.task.join_next().await;
     }
 }
 
 #[derive(Debug)]
-struct Rounds {
+struct V3Reconciler {
     keys: LeasedKeys,
     /// The longest time between two lists while the store is there.
     period: Duration,
     layouts: Vec<RegistryLayout>,
     advertised: Option<String>,
-    made: Made,
+    key_cache: DesiredKeyCache,
     is_failing: bool,
 }
 
-impl Rounds {
-    async fn run(mut self, mut orders: watch::Receiver<Order>) {
-        while orders.changed().await.is_ok() {
-            let order = orders.borrow_and_update().clone();
-            let given = Instant::now();
-            let mut pause = FIRST_PAUSE;
+impl V3Reconciler {
+    async fn run(mut self, mut updates: watch::Receiver<DesiredV3State>) {
+        while updates.changed().await.is_ok() {
+            let desired = updates.borrow_and_update().clone();
+            let received_at = Instant::now();
+            let mut backoff = INITIAL_BACKOFF;
             // Half a period, so that a list that comes a little early does not put the renewal off.
-            while let Err(error) = self.round(&order, self.period / 2).await
+            while let Err(error) = self.reconcile(&desired, self.period / 2).await
                 && error.may_pass()
             {
-                sleep(pause).await;
-                pause *= 2;
-                if given.elapsed() + pause > self.period || !matches!(orders.has_changed(), Ok(false)) {
+                sleep(backoff).await;
+                backoff *= 2;
+                if received_at.elapsed() + backoff > self.period
+                    || !matches!(updates.has_changed(), Ok(false))
+                {
                     break;
                 }
             }
         }
-        let last = orders.borrow().clone();
+        let last = updates.borrow().clone();
         // What stays goes with the lease.
-        drop(self.round(&last, Duration::ZERO).await);
+        drop(self.reconcile(&last, Duration::ZERO).await);
     }
 
     /// Brings the keys up to date, and renews them if that was last done at least `renew_after` ago. Logs what goes wrong.
-    async fn round(&mut self, order: &Order, renew_after: Duration) -> Result<(), V3Error> {
-        let Some(lease) = order.lease else {
+    async fn reconcile(&mut self, desired: &DesiredV3State, renew_after: Duration) -> Result<(), V3Error> {
+        let Some(lease) = desired.lease else {
             return Ok(());
         };
-        let make = |container: &Registration| {
+        let build_keys = |container: &Registration| {
             let container = std::slice::from_ref(container);
             let own = v3_keys(container, &self.layouts, self.advertised.as_deref());
             let instances = Vec::new();
             ContainerKeys { instances, own }
         };
-        self.made.update(&order.containers, true, make);
-        let own = self.made.all().iter().flat_map(|keys| &keys.own);
+        self.key_cache.update(&desired.containers, true, build_keys);
+        let own = self.key_cache.all().iter().flat_map(|keys| &keys.own);
         let wanted = own.map(|own| (own.key.as_str(), own.value.as_str())).collect();
-        let kept = self.keys.keep(lease, &wanted, renew_after).await;
-        match (&kept, std::mem::replace(&mut self.is_failing, kept.is_err())) {
+        let result = self.keys.sync(lease, &wanted, renew_after).await;
+        match (&result, std::mem::replace(&mut self.is_failing, result.is_err())) {
             (Err(error), false) => tracing::warn!(
                 error = error.chain(),
                 "the store does not take the keys for CoreDNS and traefik 2 and 3 in v3, trying again; v2 is not affected"
@@ -139,6 +141,6 @@ impl Rounds {
             (Ok(()), true) => tracing::info!("the keys in v3 are up to date"),
             (Err(_), true) | (Ok(()), false) => {}
         }
-        kept
+        result
     }
 }

@@ -11,49 +11,49 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long addresses are taken for the same, and that there are none.
-const FRESH: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// Longest time of a look-up; a client of DNS waits for 5 s as a rule. The name has no address then.
-const LONGEST: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Names whose addresses are kept; with one more all are looked up anew.
-const MOST_NAMES: usize = 1024;
+const MAX_CACHED_NAMES: usize = 1024;
 
 type Addresses = Arc<[IpAddr]>;
 
 /// What the host's own resolver says of names, its file of hosts included.
 #[derive(Debug, Default)]
-pub(super) struct Hosts {
-    known: Mutex<HashMap<Name, (Instant, Addresses)>>,
+pub(super) struct HostnameCache {
+    entries: Mutex<HashMap<Name, (Instant, Addresses)>>,
     /// A name is looked up once at a time: where the host's resolver asks us for it in turn, that ends here.
-    asked: Mutex<HashMap<Name, Arc<tokio::sync::Mutex<()>>>>,
+    in_flight: Mutex<HashMap<Name, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-impl Hosts {
-    fn known(&self) -> MutexGuard<'_, HashMap<Name, (Instant, Addresses)>> {
+impl HostnameCache {
+    fn entries(&self) -> MutexGuard<'_, HashMap<Name, (Instant, Addresses)>> {
         // The map is changed by whole entries only.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The addresses of now or of some seconds ago; none when they have to be looked up.
     pub(super) fn get(&self, name: &Name) -> Option<Addresses> {
-        let known = self.known();
-        let (since, addresses) = known.get(name)?;
-        (since.elapsed() < FRESH).then(|| Arc::clone(addresses))
+        let entries = self.entries();
+        let (since, addresses) = entries.get(name)?;
+        (since.elapsed() < CACHE_TTL).then(|| Arc::clone(addresses))
     }
 
     pub(super) fn put(&self, name: Name, addresses: &[IpAddr]) {
-        let mut known = self.known();
-        if known.len() >= MOST_NAMES {
-            known.clear();
+        let mut entries = self.entries();
+        if entries.len() >= MAX_CACHED_NAMES {
+            entries.clear();
         }
-        known.insert(name, (Instant::now(), addresses.into()));
+        entries.insert(name, (Instant::now(), addresses.into()));
     }
 
     /// Without an answer the last one still holds.
-    fn keep(&self, name: Name) {
+    fn keep_previous(&self, name: Name) {
         let old = self
-            .known()
+            .entries()
             .get(&name)
             .map(|(_, addresses)| Arc::clone(addresses));
         self.put(name, &old.unwrap_or_default());
@@ -61,26 +61,26 @@ impl Hosts {
 
     /// Looks all of them up. Afterwards each is known, if only to have no address.
     pub(super) async fn look_up(self: Arc<Self>, names: Vec<Name>) {
-        let mut asked = JoinSet::new();
+        let mut lookups = JoinSet::new();
         for name in names {
             let hosts = Arc::clone(&self);
-            asked.spawn(async move {
-                if timeout(LONGEST, hosts.ask(&name)).await.is_err() {
+            lookups.spawn(async move {
+                if timeout(LOOKUP_TIMEOUT, hosts.resolve(&name)).await.is_err() {
                     tracing::debug!(%name, "the address of a host was not found in time");
-                    hosts.keep(name);
+                    hosts.keep_previous(name);
                 }
             });
         }
-        asked.join_all().await;
+        lookups.join_all().await;
     }
 
-    async fn ask(&self, name: &Name) {
-        let turn = {
-            let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-            asked.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(asked.entry(name.clone()).or_default())
+    async fn resolve(&self, name: &Name) {
+        let lock = {
+            let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+            in_flight.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(in_flight.entry(name.clone()).or_default())
         };
-        let _turn = turn.lock().await;
+        let _guard = lock.lock().await;
         if self.get(name).is_some() {
             return;
         }
@@ -94,7 +94,7 @@ impl Hosts {
             }
             Err(error) => {
                 tracing::debug!(%name, %error, "the address of a host was not found");
-                self.keep(name.clone());
+                self.keep_previous(name.clone());
             }
         }
     }
@@ -105,8 +105,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_name_is_known_afterwards() {
-        let hosts = Arc::new(Hosts::default());
+    async fn lookup_caches_every_name() {
+        let hosts = Arc::new(HostnameCache::default());
         // The file of hosts has the first one, and numbers are asked of nobody.
         let names = ["localhost.", "127.0.0.9."].map(|name| Name::from_ascii(name).expect("a name"));
         assert!(names.iter().all(|name| hosts.get(name).is_none()));

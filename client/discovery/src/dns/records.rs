@@ -9,125 +9,130 @@ use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::rdata::{A, AAAA, CNAME, PTR, SRV};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::answer::{QuestionContext, TTL, start_of_authority};
-use super::texts;
-use crate::services::{Endpoint, Host, Instance, Service, Services, Turns};
+use super::answer::{QueryContext, TTL, start_of_authority};
+use super::txt;
+use crate::services::{Endpoint, Host, Instance, RoundRobinCounters, Service, Services};
 
 /// Names of one address that are told; a host with published ports may have any number.
-const MOST_POINTERS: usize = 8;
+const MAX_PTR_RECORDS: usize = 8;
 
 /// What is known of a name.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum LookupResult {
     /// The name is there; of the type that was asked for there may be nothing.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
         /// Why there is no answer although there are instances.
-        remark: Option<String>,
+        extended_error: Option<String>,
     },
     /// There is no such name.
-    Nothing,
+    NxDomain,
     /// Somebody else may know.
-    Elsewhere,
+    Forward,
     /// The addresses of these hosts have to be looked up first.
-    Hosts(Vec<Name>),
+    ResolveHosts(Vec<Name>),
 }
 
 /// A port of an instance, and where the asker reaches it.
-struct ReachedPort<'a> {
+struct ReachableEndpoint<'a> {
     endpoint: &'a Endpoint,
     host: Host,
     port: u16,
 }
 
-pub(super) fn find(services: Option<&Services>, query: &Query, manner: &QuestionContext<'_>) -> Found {
+pub(super) fn find(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
     if query.query_class != DNSClass::IN {
-        return Found::Elsewhere;
+        return LookupResult::Forward;
     }
-    let Some(names) = manner.zone.strip(&query.name) else {
+    let Some(names) = context.zone.strip(&query.name) else {
         return match services {
-            Some(services) if query.query_type == RecordType::PTR => pointers(services, query, manner),
-            Some(_) | None => Found::Elsewhere,
+            Some(services) if query.query_type == RecordType::PTR => ptr_records(services, query, context),
+            Some(_) | None => LookupResult::Forward,
         };
     };
     match names.as_slice() {
         [] => {
-            let is_asked = matches!(query.query_type, RecordType::SOA | RecordType::ANY);
-            let records = is_asked.then(|| start_of_authority(manner.zone));
-            found(records.into_iter().collect())
+            let is_requested = matches!(query.query_type, RecordType::SOA | RecordType::ANY);
+            let records = is_requested.then(|| start_of_authority(context.zone));
+            with_answers(records.into_iter().collect())
         }
-        [name] if name.eq_ignore_ascii_case(texts::STATUS) => found(texts::status(query, services)),
-        [before @ .., name] => {
+        [name] if name.eq_ignore_ascii_case(txt::STATUS_LABEL) => with_answers(txt::status(query, services)),
+        [prefix @ .., name] => {
             let Some(services) = services else {
-                return Found::Nothing;
+                return LookupResult::NxDomain;
             };
             match services.find(name) {
-                Some(service) => below(services, (*name, service), before, query, manner),
-                None => Found::Nothing,
+                Some(service) => find_in_service(services, (*name, service), prefix, query, context),
+                None => LookupResult::NxDomain,
             }
         }
     }
 }
 
-fn below(
+fn find_in_service(
     services: &Services,
     (name, service): (&[u8], &Service),
-    before: &[&[u8]],
+    prefix: &[&[u8]],
     query: &Query,
-    manner: &QuestionContext<'_>,
-) -> Found {
+    context: &QueryContext<'_>,
+) -> LookupResult {
     let instances = || services.instances(name);
-    match before {
-        [] => records(service.endpoints(), instances(), query, manner),
+    match prefix {
+        [] => records(service.endpoints(), instances(), query, context),
         [protocol]
             if service
                 .endpoints()
                 .any(|endpoint| is_protocol(endpoint, protocol)) =>
         {
-            found(Vec::new())
+            with_answers(Vec::new())
         }
-        [label] => match read_address(label) {
+        [label] => match label_to_address(label) {
             Some(address) => {
-                let there = instances().flat_map(|instance| &instance.endpoints);
-                one_address(query, service.endpoints().chain(there), address, manner)
+                let instance_endpoints = instances().flat_map(|instance| &instance.endpoints);
+                resolve_srv_target(
+                    query,
+                    service.endpoints().chain(instance_endpoints),
+                    address,
+                    context,
+                )
             }
             None => {
-                let chosen = choose(instances, label);
+                let chosen = select_instances(instances, label);
                 if chosen.is_empty() {
-                    return Found::Nothing;
+                    return LookupResult::NxDomain;
                 }
                 let endpoints = chosen.iter().flat_map(|instance| &instance.endpoints);
-                records(endpoints, chosen.iter().copied(), query, manner)
+                records(endpoints, chosen.iter().copied(), query, context)
             }
         },
         [port, protocol] => {
             let fits = |endpoint: &&Endpoint| is_port(endpoint, port) && is_protocol(endpoint, protocol);
             if !service.endpoints().any(|endpoint| fits(&endpoint)) {
-                Found::Nothing
+                LookupResult::NxDomain
             } else if query.query_type == RecordType::SRV {
                 let endpoints = service.endpoints().filter(fits);
-                records(endpoints, instances(), query, manner)
+                records(endpoints, instances(), query, context)
             } else {
-                found(Vec::new())
+                with_answers(Vec::new())
             }
         }
-        _ => Found::Nothing,
+        _ => LookupResult::NxDomain,
     }
 }
 
 /// The instance with this name or id, or else all with this tag.
-fn choose<'a, I: Iterator<Item = &'a Instance>>(
+fn select_instances<'a, I: Iterator<Item = &'a Instance>>(
     instances: impl Fn() -> I,
     label: &[u8],
 ) -> Vec<&'a Instance> {
-    let is = |text: &String| text.as_bytes().eq_ignore_ascii_case(label);
+    let matches_label = |text: &String| text.as_bytes().eq_ignore_ascii_case(label);
     let named: Vec<_> = instances()
-        .filter(|instance| is(&instance.name) || is(&instance.id))
+        .filter(|instance| matches_label(&instance.name) || matches_label(&instance.id))
         .collect();
     if named.is_empty() {
         instances()
-            .filter(|instance| instance.tags.iter().any(is))
+            .filter(|instance| instance.tags.iter().any(matches_label))
             .collect()
     } else {
         named
@@ -138,36 +143,36 @@ fn records<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
     instances: impl Iterator<Item = &'a Instance>,
     query: &Query,
-    manner: &QuestionContext<'_>,
-) -> Found {
+    context: &QueryContext<'_>,
+) -> LookupResult {
     if query.query_type == RecordType::TXT {
-        return found(texts::of_instances(query, instances));
+        return with_answers(txt::instance_records(query, instances));
     }
-    let unknown = unknown_hosts(endpoints.clone(), query, manner);
+    let unknown = unknown_hosts(endpoints.clone(), query, context);
     if !unknown.is_empty() {
-        return Found::Hosts(unknown);
+        return LookupResult::ResolveHosts(unknown);
     }
     let found = if query.query_type == RecordType::SRV {
-        ports(query, endpoints.clone(), manner)
+        srv_records(query, endpoints.clone(), context)
     } else {
-        found(addresses(
+        with_answers(addresses(
             query,
-            &direct(seen(endpoints.clone(), manner), manner),
-            manner,
+            &prefer_container_ips(reachable_endpoints(endpoints.clone(), context), context),
+            context,
         ))
     };
-    explained(found, endpoints, query, manner)
+    explain_unreachable(found, endpoints, query, context)
 }
 
 /// The hosts whose addresses belong into the answer and are not known.
 fn unknown_hosts<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     query: &Query,
-    manner: &QuestionContext<'_>,
+    context: &QueryContext<'_>,
 ) -> Vec<Name> {
     let has_addresses = [RecordType::A, RecordType::AAAA, RecordType::SRV, RecordType::ANY];
     let names = endpoints.filter_map(|endpoint| match &endpoint.host {
-        Host::Name(name) if addresses_of(name, manner).is_none() => Some(name.clone()),
+        Host::Name(name) if addresses_of(name, context).is_none() => Some(name.clone()),
         Host::Name(_) | Host::Address(_) => None,
     });
     let names: BTreeSet<Name> = names
@@ -177,30 +182,34 @@ fn unknown_hosts<'a>(
 }
 
 /// The addresses of a host; none when they have to be looked up.
-fn addresses_of(name: &Name, manner: &QuestionContext<'_>) -> Option<Arc<[IpAddr]>> {
-    if manner.zone.strip(name).is_some() {
+fn addresses_of(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
+    if context.zone.strip(name).is_some() {
         // It would be asked of us.
         return Some(Arc::default());
     }
-    manner.hosts?.get(name)
+    context.hosts?.get(name)
 }
 
 /// The same, and where no instance is reached from here, why. The log says so once.
-fn explained<'a>(
-    mut found: Found,
+fn explain_unreachable<'a>(
+    mut found: LookupResult,
     mut endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
     query: &Query,
-    manner: &QuestionContext<'_>,
-) -> Found {
-    if let Found::Records { answers, remark, .. } = &mut found
+    context: &QueryContext<'_>,
+) -> LookupResult {
+    if let LookupResult::Records {
+        answers,
+        extended_error: remark,
+        ..
+    } = &mut found
         && answers.is_empty()
-        && manner.is_here
+        && context.is_local
         && endpoints
             .clone()
-            .all(|endpoint| !endpoint.is_reached(manner.home))
-        && let Some((why, is_news)) = endpoints.next().and_then(Endpoint::why_not)
+            .all(|endpoint| !endpoint.is_reachable(context.local_containers))
+        && let Some((why, is_first_report)) = endpoints.next().and_then(Endpoint::unreachable_reason)
     {
-        if is_news {
+        if is_first_report {
             tracing::warn!(name = %query.name, "a client asks for a service that this host cannot reach: {why}");
         }
         *remark = Some(why);
@@ -208,53 +217,57 @@ fn explained<'a>(
     found
 }
 
-fn found(answers: Vec<Record>) -> Found {
-    Found::Records {
+fn with_answers(answers: Vec<Record>) -> LookupResult {
+    LookupResult::Records {
         answers,
         additionals: Vec::new(),
-        remark: None,
+        extended_error: None,
     }
 }
 
 /// Those that the asker reaches, and where.
-fn seen<'a>(
+fn reachable_endpoints<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
-    manner: &QuestionContext<'_>,
-) -> Vec<ReachedPort<'a>> {
-    let endpoints = endpoints.filter(|endpoint| !manner.is_here || endpoint.is_reached(manner.home));
-    let one = |endpoint: &'a Endpoint| {
-        let (host, port) = match (&endpoint.host, manner.reach) {
+    context: &QueryContext<'_>,
+) -> Vec<ReachableEndpoint<'a>> {
+    let endpoints =
+        endpoints.filter(|endpoint| !context.is_local || endpoint.is_reachable(context.local_containers));
+    let translate = |endpoint: &'a Endpoint| {
+        let (host, port) = match (&endpoint.host, context.reach) {
             (Host::Address(address), Some(reach)) => {
-                let place = reach(SocketAddr::new(*address, endpoint.host_port))?;
-                (Host::Address(place.ip()), place.port())
+                let translated = reach(SocketAddr::new(*address, endpoint.host_port))?;
+                (Host::Address(translated.ip()), translated.port())
             }
             (host, _) => (host.clone(), endpoint.host_port),
         };
-        Some(ReachedPort { endpoint, host, port })
+        Some(ReachableEndpoint { endpoint, host, port })
     };
-    endpoints.filter_map(one).collect()
+    endpoints.filter_map(translate).collect()
 }
 
 /// For an address record: the container's own address, where the client reaches it. The client then uses the port inside the
 /// container, so instances that publish another port are left out.
-fn direct<'a>(mut seen: Vec<ReachedPort<'a>>, manner: &QuestionContext<'_>) -> Vec<ReachedPort<'a>> {
-    let reached = |one: &ReachedPort<'_>| {
-        let own = one.endpoint.direct.filter(|_| manner.is_here)?;
-        manner
+fn prefer_container_ips<'a>(
+    mut reachable: Vec<ReachableEndpoint<'a>>,
+    context: &QueryContext<'_>,
+) -> Vec<ReachableEndpoint<'a>> {
+    let reached = |entry: &ReachableEndpoint<'_>| {
+        let own = entry.endpoint.direct.filter(|_| context.is_local)?;
+        context
             .reach
             .is_none_or(|reach| reach(own) == Some(own))
             .then_some(own.ip())
     };
-    if seen.iter().any(|one| reached(one).is_some()) {
-        seen.retain_mut(|one| match reached(one) {
+    if reachable.iter().any(|entry| reached(entry).is_some()) {
+        reachable.retain_mut(|entry| match reached(entry) {
             Some(address) => {
-                (one.host, one.port) = (Host::Address(address), one.endpoint.host_port);
+                (entry.host, entry.port) = (Host::Address(address), entry.endpoint.host_port);
                 true
             }
-            None => one.endpoint.host_port == one.endpoint.port,
+            None => entry.endpoint.host_port == entry.endpoint.port,
         });
     }
-    seen
+    reachable
 }
 
 fn is_port(endpoint: &Endpoint, label: &[u8]) -> bool {
@@ -267,7 +280,7 @@ fn is_protocol(endpoint: &Endpoint, label: &[u8]) -> bool {
 }
 
 /// Whether addresses of this family are asked for.
-fn is_asked(query: &Query, address: IpAddr) -> bool {
+fn is_requested(query: &Query, address: IpAddr) -> bool {
     let family = if address.is_ipv4() {
         RecordType::A
     } else {
@@ -286,38 +299,42 @@ fn address_record(name: Name, address: IpAddr) -> Record {
 
 /// All addresses of a service. Where it has names of hosts only, one of these and its addresses, as more than one cannot stand
 /// for a name.
-fn addresses(query: &Query, seen: &[ReachedPort<'_>], manner: &QuestionContext<'_>) -> Vec<Record> {
+fn addresses(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &QueryContext<'_>) -> Vec<Record> {
     let (mut addresses, mut names) = (BTreeSet::new(), BTreeSet::new());
-    let (mut turns_of_addresses, mut turns_of_names) = (None, None);
-    let is_alias = !seen.iter().any(|seen| matches!(seen.host, Host::Address(_)));
+    let (mut address_counters, mut name_counters) = (None, None);
+    let is_alias = !reachable
+        .iter()
+        .any(|reachable| matches!(reachable.host, Host::Address(_)));
     // An address alone has to lead to the port that everybody knows.
-    let there = seen.iter().filter(|seen| seen.port == seen.endpoint.host_port);
-    for ReachedPort { endpoint, host, .. } in there {
+    let same_port = reachable
+        .iter()
+        .filter(|reachable| reachable.port == reachable.endpoint.host_port);
+    for ReachableEndpoint { endpoint, host, .. } in same_port {
         let found: Arc<[IpAddr]> = match host {
             Host::Address(address) => [*address].into(),
             Host::Name(name) if is_alias => {
                 names.insert(name);
-                turns_of_names.get_or_insert(&endpoint.turns);
+                name_counters.get_or_insert(&endpoint.round_robin);
                 continue;
             }
-            Host::Name(name) => addresses_of(name, manner).unwrap_or_default(),
+            Host::Name(name) => addresses_of(name, context).unwrap_or_default(),
         };
-        for address in found.iter().filter(|address| is_asked(query, **address)) {
+        for address in found.iter().filter(|address| is_requested(query, **address)) {
             addresses.insert(*address);
-            turns_of_addresses.get_or_insert(&endpoint.turns);
+            address_counters.get_or_insert(&endpoint.round_robin);
         }
     }
     if is_alias {
-        let turn = turn_of(turns_of_names, |turns| &turns.of_addresses, manner.turn);
-        return alias(query, &turned(names, turn), manner);
+        let rotation = next_rotation(name_counters, |turns| &turns.address_queries, context.rotation);
+        return cname_records(query, &rotated(names, rotation), context);
     }
-    let turn = turn_of(turns_of_addresses, |turns| &turns.of_addresses, manner.turn);
+    let rotation = next_rotation(address_counters, |turns| &turns.address_queries, context.rotation);
     let record = |address| address_record(query.name.clone(), address);
-    turned(addresses, turn).into_iter().map(record).collect()
+    rotated(addresses, rotation).into_iter().map(record).collect()
 }
 
 /// The first host that has an address, or the first one where none has: whoever asks may know more.
-fn alias(query: &Query, names: &[&Name], manner: &QuestionContext<'_>) -> Vec<Record> {
+fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> Vec<Record> {
     let kinds = [
         RecordType::A,
         RecordType::AAAA,
@@ -329,7 +346,7 @@ fn alias(query: &Query, names: &[&Name], manner: &QuestionContext<'_>) -> Vec<Re
     }
     let with_addresses = names
         .iter()
-        .map(|name| (*name, addresses_of(name, manner).unwrap_or_default()));
+        .map(|name| (*name, addresses_of(name, context).unwrap_or_default()));
     let with_addresses: Vec<_> = with_addresses.collect();
     let has_one = |(_, addresses): &&(&Name, Arc<[IpAddr]>)| !addresses.is_empty();
     let chosen = with_addresses.iter().find(has_one).or(with_addresses.first());
@@ -338,65 +355,75 @@ fn alias(query: &Query, names: &[&Name], manner: &QuestionContext<'_>) -> Vec<Re
     };
     let data = RData::CNAME(CNAME((*name).clone()));
     let mut records = vec![Record::from_rdata(query.name.clone(), TTL, data)];
-    let asked = addresses.iter().filter(|address| is_asked(query, **address));
-    records.extend(asked.map(|address| address_record((*name).clone(), *address)));
+    let requested = addresses.iter().filter(|address| is_requested(query, **address));
+    records.extend(requested.map(|address| address_record((*name).clone(), *address)));
     records
 }
 
 /// The place in the list that an answer begins with: the one after that of the last answer, unless it is given.
-fn turn_of(turns: Option<&Turns>, kind: impl FnOnce(&Turns) -> &AtomicUsize, given: Option<usize>) -> usize {
-    let next = || turns.map_or(0, |turns| kind(turns).fetch_add(1, Ordering::Relaxed));
+fn next_rotation(
+    counters: Option<&RoundRobinCounters>,
+    kind: impl FnOnce(&RoundRobinCounters) -> &AtomicUsize,
+    given: Option<usize>,
+) -> usize {
+    let next = || counters.map_or(0, |counters| kind(counters).fetch_add(1, Ordering::Relaxed));
     given.unwrap_or_else(next)
 }
 
-fn turned<T>(list: BTreeSet<T>, turn: usize) -> Vec<T> {
+fn rotated<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
     let mut list: Vec<T> = list.into_iter().collect();
-    let first = turn.checked_rem(list.len()).unwrap_or_default();
+    let first = rotation.checked_rem(list.len()).unwrap_or_default();
     list.rotate_left(first);
     list
 }
 
-/// The instance that a target of [`ports`] stands for.
-fn one_address<'a>(
+/// The instance that a target of [`srv_records`] stands for.
+fn resolve_srv_target<'a>(
     query: &Query,
     endpoints: impl Iterator<Item = &'a Endpoint>,
     address: IpAddr,
-    manner: &QuestionContext<'_>,
-) -> Found {
+    context: &QueryContext<'_>,
+) -> LookupResult {
     let host = Host::Address(address);
-    if !seen(endpoints, manner).iter().any(|seen| seen.host == host) {
-        return Found::Nothing;
+    if !reachable_endpoints(endpoints, context)
+        .iter()
+        .any(|reachable| reachable.host == host)
+    {
+        return LookupResult::NxDomain;
     }
-    let record = is_asked(query, address).then(|| address_record(query.name.clone(), address));
-    found(record.into_iter().collect())
+    let record = is_requested(query, address).then(|| address_record(query.name.clone(), address));
+    with_answers(record.into_iter().collect())
 }
 
 /// Where the ports are reached, with the addresses of the targets.
-fn ports<'a>(
+fn srv_records<'a>(
     query: &Query,
     endpoints: impl Iterator<Item = &'a Endpoint>,
-    manner: &QuestionContext<'_>,
-) -> Found {
-    let seen = seen(endpoints, manner);
-    let turns = seen.first().map(|seen| &seen.endpoint.turns);
-    let places: BTreeSet<(&Host, u16)> = seen.iter().map(|seen| (&seen.host, seen.port)).collect();
+    context: &QueryContext<'_>,
+) -> LookupResult {
+    let reachable = reachable_endpoints(endpoints, context);
+    let counters = reachable.first().map(|reachable| &reachable.endpoint.round_robin);
+    let host_ports: BTreeSet<(&Host, u16)> = reachable
+        .iter()
+        .map(|reachable| (&reachable.host, reachable.port))
+        .collect();
     // Targets are below the service, whatever was asked for.
-    let service_name = query.name.trim_to(manner.zone.name().iter().count() + 1);
+    let service_name = query.name.trim_to(context.zone.name().iter().count() + 1);
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
     let (mut targets, mut named) = (BTreeSet::new(), BTreeSet::new());
-    let turn = turn_of(turns, |turns| &turns.of_ports, manner.turn);
-    for (host, port) in turned(places, turn) {
+    let rotation = next_rotation(counters, |turns| &turns.srv_queries, context.rotation);
+    for (host, port) in rotated(host_ports, rotation) {
         let target = match host {
             Host::Name(name) => {
                 if named.insert(name) {
-                    let found = addresses_of(name, manner).unwrap_or_default();
+                    let found = addresses_of(name, context).unwrap_or_default();
                     additionals.extend(found.iter().map(|address| address_record(name.clone(), *address)));
                 }
                 name.clone()
             }
             Host::Address(address) => {
                 // Only a name that is too long has no room for the address.
-                let Ok(target) = service_name.prepend_label(write_address(*address).as_bytes()) else {
+                let Ok(target) = service_name.prepend_label(address_to_label(*address).as_bytes()) else {
                     continue;
                 };
                 if targets.insert(address) {
@@ -409,52 +436,54 @@ fn ports<'a>(
         let data = RData::SRV(SRV::new(0, 1, port, target));
         answers.push(Record::from_rdata(query.name.clone(), TTL, data));
     }
-    Found::Records {
+    LookupResult::Records {
         answers,
         additionals,
-        remark: None,
+        extended_error: None,
     }
 }
 
 /// What an address is called: the instance and its service where that is known, or else the service.
-fn pointers(services: &Services, query: &Query, manner: &QuestionContext<'_>) -> Found {
+fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -> LookupResult {
     let network = query.name.parse_arpa_name().ok();
     let network = network.filter(|network| network.prefix_len() == network.max_prefix_len());
     let Some(host) = network.map(|network| Host::Address(network.addr())) else {
-        return Found::Elsewhere;
+        return LookupResult::Forward;
     };
-    let is_there = |endpoints: &mut dyn Iterator<Item = &Endpoint>| {
-        seen(endpoints, manner).iter().any(|seen| seen.host == host)
+    let has_address = |endpoints: &mut dyn Iterator<Item = &Endpoint>| {
+        reachable_endpoints(endpoints, context)
+            .iter()
+            .any(|reachable| reachable.host == host)
     };
     let with_address = services
         .all()
-        .filter(|(_, service)| is_there(&mut service.endpoints()));
-    let names = with_address.take(MOST_POINTERS).filter_map(|(service, _)| {
+        .filter(|(_, service)| has_address(&mut service.endpoints()));
+    let names = with_address.take(MAX_PTR_RECORDS).filter_map(|(service, _)| {
         let instance = services
             .instances(service)
-            .find(|instance| is_there(&mut instance.endpoints.iter()));
+            .find(|instance| has_address(&mut instance.endpoints.iter()));
         let own = instance.map(|instance| instance.name.as_bytes());
         let own = own.filter(|name| !name.eq_ignore_ascii_case(service));
-        let whole = own.and_then(|own| manner.zone.name_of(&[own, service]));
-        whole.or_else(|| manner.zone.name_of(&[service]))
+        let full_name = own.and_then(|own| context.zone.name_of(&[own, service]));
+        full_name.or_else(|| context.zone.name_of(&[service]))
     });
     let record = |name| Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
     let answers: Vec<Record> = names.map(record).collect();
     if answers.is_empty() {
-        return Found::Elsewhere;
+        return LookupResult::Forward;
     }
-    found(answers)
+    with_answers(answers)
 }
 
 /// An address as a label: its numbers with dashes between them.
-fn write_address(address: IpAddr) -> String {
+fn address_to_label(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => address.to_string().replace('.', "-"),
         IpAddr::V6(address) => address.segments().map(|part| format!("{part:x}")).join("-"),
     }
 }
 
-fn read_address(label: &[u8]) -> Option<IpAddr> {
+fn label_to_address(label: &[u8]) -> Option<IpAddr> {
     let label = std::str::from_utf8(label).ok()?;
     let v4 = label.replace('-', ".").parse::<Ipv4Addr>().map(IpAddr::V4);
     let address = v4.or_else(|_| label.replace('-', ":").parse::<Ipv6Addr>().map(IpAddr::V6));

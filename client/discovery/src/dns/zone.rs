@@ -9,15 +9,15 @@ pub struct Zone(Name);
 
 impl Zone {
     /// Reads it; an empty text is none.
-    pub fn read(text: &str) -> anyhow::Result<Option<Self>> {
+    pub fn parse(text: &str) -> anyhow::Result<Option<Self>> {
         let bare = text.trim().trim_matches('.').to_ascii_lowercase();
         if bare.is_empty() {
             return Ok(None);
         }
-        let fits = |letter: u8| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter);
+        let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
         let name = Name::from_labels(bare.split('.').map(str::as_bytes));
         match name {
-            Ok(name) if bare.bytes().all(fits) => Ok(Some(Self(name))),
+            Ok(name) if bare.bytes().all(is_valid) => Ok(Some(Self(name))),
             Ok(_) | Err(_) => bail!("--dns-suffix {text:?}: not a domain, such as berth or services.example"),
         }
     }
@@ -49,8 +49,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn domains() {
-        let read = |text| Zone::read(text).expect("a domain");
+    fn parses_and_strips_zone_suffix() {
+        let read = |text| Zone::parse(text).expect("a domain");
         assert_eq!((read(""), read(" . ")), (None, None));
         let zone = read("Svc.example.").expect("a domain");
         let strip = |name: &str| {
@@ -62,7 +62,7 @@ mod tests {
             [Some(2), Some(0), None, None]
         );
         for text in ["a b", "a..b", "é", &"a".repeat(64)] {
-            let error = Zone::read(text).expect_err("no domain").to_string();
+            let error = Zone::parse(text).expect_err("no domain").to_string();
             assert!(error.starts_with("--dns-suffix"), "{error}");
         }
     }

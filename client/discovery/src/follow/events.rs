@@ -12,17 +12,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::error_codes::{HISTORY_CLEARED, KEY_NOT_FOUND};
 
 /// Longest wait for an event; then it is waited for anew. A member that vanished without a word ends no connection.
-const LONGEST_WATCH: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Most seconds between two notices of progress: the store's history has 1,000 events, and a hundred hosts make 45 a second.
-const LONGEST_PROGRESS: u64 = 10;
+const MAX_PROGRESS_INTERVAL_SECS: u64 = 10;
 
 /// The action of a notice of progress.
 const PROGRESS: &str = "progress";
 
 /// How the next event comes.
 #[derive(Debug)]
-enum Way {
+enum WatchMode {
     LongPoll,
     /// A member has just told of its progress.
     NewStream,
@@ -32,7 +32,7 @@ enum Way {
 
 /// A watch of a key that goes on after every failure.
 #[derive(Debug)]
-pub struct Events {
+pub struct ResumableWatch {
     store: EtcdClient,
     key: String,
     /// Everything below the key, too.
@@ -40,16 +40,16 @@ pub struct Events {
     /// The first index of interest; none is from now on.
     next: Option<u64>,
     /// The store has come so far.
-    reached: u64,
+    last_index: u64,
     /// The last request failed: the store may be another one by now.
     has_failed: bool,
     /// Longest silence of a member.
-    patience: Duration,
+    idle_timeout: Duration,
     /// Seconds between two notices of progress; none are asked for without it.
     progress: Option<u64>,
     /// The store sends notices of progress, so a silence is a failure.
     expects_progress: bool,
-    way: Way,
+    mode: WatchMode,
 }
 
 /// What comes next.
@@ -63,7 +63,7 @@ pub enum EventOrGap {
     Gap(String),
 }
 
-impl Events {
+impl ResumableWatch {
     /// Those from the first one that has at least this index, or from now on.
     pub fn new(store: &EtcdClient, key: &str, recursive: bool, from: Option<u64>) -> Self {
         Self {
@@ -71,32 +71,32 @@ impl Events {
             key: key.to_owned(),
             recursive,
             next: from,
-            reached: 0,
+            last_index: 0,
             has_failed: false,
-            patience: LONGEST_WATCH,
+            idle_timeout: WATCH_TIMEOUT,
             progress: None,
             expects_progress: false,
-            way: Way::LongPoll,
+            mode: WatchMode::LongPoll,
         }
     }
 
     /// The same for a reader that stays and keeps up: by a stream where the store is Berth's. After `patience` without a word of
     /// a member it is asked anew.
     #[must_use]
-    pub fn streaming(self, patience: Duration) -> Self {
+    pub fn streaming(self, idle_timeout: Duration) -> Self {
         Self {
-            patience,
-            progress: Some((patience.as_secs() * 2 / 3).clamp(1, LONGEST_PROGRESS)),
+            idle_timeout,
+            progress: Some((idle_timeout.as_secs() * 2 / 3).clamp(1, MAX_PROGRESS_INTERVAL_SECS)),
             ..self
         }
     }
 
     /// The same for a store that is known to be Berth's.
     #[must_use]
-    pub fn streaming_from_berth(self, patience: Duration) -> Self {
+    pub fn streaming_from_berth(self, idle_timeout: Duration) -> Self {
         Self {
             expects_progress: true,
-            ..self.streaming(patience)
+            ..self.streaming(idle_timeout)
         }
     }
 
@@ -105,9 +105,9 @@ impl Events {
         loop {
             if self.has_failed || self.next.is_none() {
                 let now = index(&self.store, &self.key).await?;
-                let is_another = now < self.reached;
-                self.reached = now;
-                if is_another {
+                let was_reset = now < self.last_index;
+                self.last_index = now;
+                if was_reset {
                     (self.next, self.has_failed) = (Some(now + 1), false);
                     return Ok(EventOrGap::Gap("the store has begun anew".to_owned()));
                 }
@@ -116,19 +116,19 @@ impl Events {
                     return Ok(EventOrGap::Resumed);
                 }
             }
-            match self.hear().await {
+            match self.receive().await {
                 Ok(Some(notice)) if notice.event.action == PROGRESS => {
                     self.expects_progress = true;
                     // A member that is behind tells of less than was seen.
-                    self.reached = self.reached.max(notice.event.node.modified_index);
+                    self.last_index = self.last_index.max(notice.event.node.modified_index);
                     self.next = self.next.max(Some(notice.event.node.modified_index + 1));
-                    if matches!(self.way, Way::LongPoll) {
-                        self.way = Way::NewStream;
+                    if matches!(self.mode, WatchMode::LongPoll) {
+                        self.mode = WatchMode::NewStream;
                     }
                 }
                 Ok(Some(event)) => {
-                    self.reached = event.event.node.modified_index;
-                    self.next = Some(self.reached + 1);
+                    self.last_index = event.event.node.modified_index;
+                    self.next = Some(self.last_index + 1);
                     return Ok(EventOrGap::Event(Box::new(event)));
                 }
                 Ok(None) => {}
@@ -150,31 +150,31 @@ impl Events {
 
     /// An event or a notice of progress; none if the store has to be asked anew. Whatever ends a stream, a long poll follows, which
     /// tries all members and learns what the store has to say.
-    async fn hear(&mut self) -> Result<Option<KeyAnswer>, Failures> {
-        match &mut self.way {
-            Way::LongPoll => {
-                let heard = timeout(self.patience, self.store.send(&self.call())).await;
-                self.has_failed = heard.is_err() && self.expects_progress;
-                return heard.ok().transpose();
+    async fn receive(&mut self) -> Result<Option<KeyAnswer>, Failures> {
+        match &mut self.mode {
+            WatchMode::LongPoll => {
+                let received = timeout(self.idle_timeout, self.store.send(&self.call())).await;
+                self.has_failed = received.is_err() && self.expects_progress;
+                return received.ok().transpose();
             }
-            Way::NewStream => {
-                let opened = timeout(self.patience, self.store.stream(self.call())).await;
+            WatchMode::NewStream => {
+                let opened = timeout(self.idle_timeout, self.store.stream(self.call())).await;
                 self.has_failed = opened.is_err();
-                self.way = match opened {
-                    Ok(Ok(stream)) => Way::Stream(stream, Instant::now()),
-                    Ok(Err(_)) | Err(_) => Way::LongPoll,
+                self.mode = match opened {
+                    Ok(Ok(stream)) => WatchMode::Stream(stream, Instant::now()),
+                    Ok(Err(_)) | Err(_) => WatchMode::LongPoll,
                 };
             }
-            Way::Stream(stream, heard) => {
-                match timeout_at(*heard + self.patience, stream.next()).await {
-                    Ok(Ok(Some(answer))) => {
-                        *heard = Instant::now();
-                        return Ok(Some(answer));
+            WatchMode::Stream(stream, received) => {
+                match timeout_at(*received + self.idle_timeout, stream.next()).await {
+                    Ok(Ok(Some(response))) => {
+                        *received = Instant::now();
+                        return Ok(Some(response));
                     }
                     // The next connection may lead to a store that was recovered or restored, and has another history.
                     Ok(Ok(None) | Err(_)) | Err(_) => self.has_failed = true,
                 }
-                self.way = Way::LongPoll;
+                self.mode = WatchMode::LongPoll;
             }
         }
         Ok(None)
@@ -184,8 +184,8 @@ impl Events {
 /// The index of the store, read so that no member tells an older one than another did before.
 async fn index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
     match store.send(&KeysCall::get(key, false, false, true)).await {
-        Ok(answer) => Ok(answer.index),
-        Err(failures) => missing_at(&failures).ok_or(failures),
+        Ok(response) => Ok(response.index),
+        Err(failures) => not_found_index(&failures).ok_or(failures),
     }
 }
 
@@ -195,7 +195,7 @@ pub fn code(failures: &Failures) -> Option<u16> {
 }
 
 /// The index of the store that does not have a key; none for other failures.
-pub fn missing_at(failures: &Failures) -> Option<u64> {
+pub fn not_found_index(failures: &Failures) -> Option<u64> {
     if let SdkError::Store {
         code: KEY_NOT_FOUND,
         index,
@@ -220,16 +220,16 @@ mod tests {
     use super::*;
 
     /// Lets the events run until they have come so far; none of them is due.
-    async fn hear_up_to(events: &mut Events, index: u64) {
+    async fn poll_until_index(events: &mut ResumableWatch, index: u64) {
         let deadline = Instant::now() + Duration::from_secs(20);
-        while events.reached < index || !matches!(events.way, Way::Stream(..)) {
-            let heard = timeout(Duration::from_millis(50), events.next()).await;
-            assert!(heard.is_err() && Instant::now() < deadline, "{heard:?}");
+        while events.last_index < index || !matches!(events.mode, WatchMode::Stream(..)) {
+            let received = timeout(Duration::from_millis(50), events.next()).await;
+            assert!(received.is_err() && Instant::now() < deadline, "{received:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_quiet_key_outlasts_the_history_without_a_request() {
+    async fn idle_watch_outlives_event_history_without_reconnecting() {
         let data = tempfile::tempdir().expect("a directory");
         let config = NodeConfig {
             client_listen: vec!["127.0.0.1:0".parse().expect("an address")],
@@ -242,9 +242,9 @@ mod tests {
         let observed = store.clone().with_observer(move |_, _, _| {
             counted.fetch_add(1, Ordering::Relaxed);
         });
-        let mut events = Events::new(&observed, "/quiet", true, None).streaming(LONGEST_WATCH);
+        let mut events = ResumableWatch::new(&observed, "/quiet", true, None).streaming(WATCH_TIMEOUT);
         events.progress = Some(1);
-        hear_up_to(&mut events, 0).await;
+        poll_until_index(&mut events, 0).await;
         let before = requests.load(Ordering::Relaxed);
         let write = Write::Set(SetWrite {
             key: "/busy".to_owned(),
@@ -258,17 +258,17 @@ mod tests {
         for _ in 0..11 {
             index = store.transaction(&hundred).await.expect("writes").index;
         }
-        hear_up_to(&mut events, index).await;
+        poll_until_index(&mut events, index).await;
         assert_eq!(requests.load(Ordering::Relaxed), before);
         for value in ["by the stream", "after its end"] {
             let written = store.set("/quiet/key", value, &SetOptions::default()).await;
             let written = written.expect("a write").event;
-            let heard = events.next().await;
+            let received = events.next().await;
             assert!(
-                matches!(&heard, Ok(EventOrGap::Event(heard)) if heard.event == written),
-                "{heard:?}"
+                matches!(&received, Ok(EventOrGap::Event(received)) if received.event == written),
+                "{received:?}"
             );
-            events.way = Way::LongPoll;
+            events.mode = WatchMode::LongPoll;
         }
         member.shutdown().await;
     }

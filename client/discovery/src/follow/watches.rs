@@ -9,27 +9,27 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{EventOrGap, Events, Wait};
+use super::{Debounce, EventOrGap, ResumableWatch};
 
 /// Most watches at a time, each of which is a connection. Beyond it directories are watched in place of what is in them.
-const MOST_WATCHES: usize = 64;
+const MAX_WATCHES: usize = 64;
 
 /// Pause before all is read anew when a watch has failed: a store that can be read and not be watched is not asked all the time.
-const AFTER_FAILURE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Most keys whose end is remembered until somebody asks.
-const MOST_EXPIRED: usize = 10_000;
+const MAX_EXPIRED_KEYS: usize = 10_000;
 
 /// Watches of what was read. They end with it.
 #[derive(Debug)]
 pub struct Watches {
     /// Ends the tasks when it goes.
     _tasks: JoinSet<()>,
-    seen: Arc<WatchNews>,
+    state: Arc<WatchState>,
 }
 
 #[derive(Debug, Default)]
-struct WatchNews {
+struct WatchState {
     changed: Notify,
     /// Keys that went because their time was over.
     expired: Mutex<Vec<String>>,
@@ -38,74 +38,74 @@ struct WatchNews {
 impl Watches {
     /// Watches keys and everything below them, each from the first change after an index.
     pub fn new(store: &EtcdClient, keys: BTreeMap<String, u64>) -> Self {
-        let seen = Arc::<WatchNews>::default();
+        let state = Arc::<WatchState>::default();
         let mut tasks = JoinSet::new();
-        for (key, index) in few(keys) {
-            tasks.spawn(follow(store.clone(), key, index, Arc::clone(&seen)));
+        for (key, index) in coalesce_keys(keys) {
+            tasks.spawn(follow(store.clone(), key, index, Arc::clone(&state)));
         }
-        Self { _tasks: tasks, seen }
+        Self { _tasks: tasks, state }
     }
 
     /// Returns when something has changed and it is quiet again.
-    pub async fn changed(&self, wait: Wait) {
+    pub async fn changed(&self, debounce: Debounce) {
         self.changes().await;
-        self.is_quiet(wait).await;
+        self.wait_until_quiet(debounce).await;
     }
 
     /// Returns when something has changed.
     pub(super) async fn changes(&self) {
-        self.seen.changed.notified().await;
+        self.state.changed.notified().await;
     }
 
     /// Returns when nothing more changes, or after the longest wait for that.
-    pub(super) async fn is_quiet(&self, wait: Wait) {
-        let changed = &self.seen.changed;
-        let end = Instant::now() + wait.longest;
-        while let Ok(Ok(())) = timeout_at(end, timeout(wait.quiet, changed.notified())).await {}
+    pub(super) async fn wait_until_quiet(&self, debounce: Debounce) {
+        let changed = &self.state.changed;
+        let deadline = Instant::now() + debounce.max_delay;
+        while let Ok(Ok(())) = timeout_at(deadline, timeout(debounce.quiet, changed.notified())).await {}
     }
 
     /// The keys that went because their time was over.
     pub fn expired(&self) -> Vec<String> {
-        let mut expired = self.seen.expired.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut expired = self.state.expired.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *expired)
     }
 }
 
 /// Tells of each change. It ends when all has to be read anew: the store is away, or its history does not reach back.
-async fn follow(store: EtcdClient, key: String, index: u64, seen: Arc<WatchNews>) {
-    let mut events = Events::new(&store, &key, true, Some(index + 1));
+async fn follow(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
+    let mut events = ResumableWatch::new(&store, &key, true, Some(index + 1));
     loop {
         match events.next().await {
-            Ok(EventOrGap::Event(answer)) => {
-                let mut expired = seen.expired.lock().unwrap_or_else(PoisonError::into_inner);
-                if answer.event.action == "expire" && expired.len() < MOST_EXPIRED {
-                    expired.push(answer.event.node.key);
+            Ok(EventOrGap::Event(response)) => {
+                let mut expired = state.expired.lock().unwrap_or_else(PoisonError::into_inner);
+                if response.event.action == "expire" && expired.len() < MAX_EXPIRED_KEYS {
+                    expired.push(response.event.node.key);
                 }
             }
             Ok(EventOrGap::Gap(_) | EventOrGap::Resumed) => break,
             Err(_) => {
-                sleep(AFTER_FAILURE).await;
+                sleep(RETRY_DELAY).await;
                 break;
             }
         }
-        seen.changed.notify_one();
+        state.changed.notify_one();
     }
-    seen.changed.notify_one();
+    state.changed.notify_one();
 }
 
 /// The same keys, or directories that have them. What is hidden would not be seen from above.
-fn few(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
-    while keys.len() > MOST_WATCHES {
-        let depth = |key: &String| above(key).map(|_| key.matches('/').count());
+fn coalesce_keys(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    while keys.len() > MAX_WATCHES {
+        let depth = |key: &String| visible_parent(key).map(|_| key.matches('/').count());
         let Some(deepest) = keys.keys().filter_map(depth).max() else {
             break;
         };
         let mut fewer: BTreeMap<String, u64> = BTreeMap::new();
         for (key, index) in keys {
             let is_deepest = depth(&key) == Some(deepest);
-            let lifted = above(&key).filter(|_| is_deepest).map(str::to_owned);
-            let known = fewer.entry(lifted.unwrap_or(key)).or_insert(index);
-            *known = index.min(*known);
+            let lifted = visible_parent(&key).filter(|_| is_deepest).map(str::to_owned);
+            let min_index = fewer.entry(lifted.unwrap_or(key)).or_insert(index);
+            *min_index = index.min(*min_index);
         }
         keys = fewer;
     }
@@ -113,10 +113,10 @@ fn few(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
 }
 
 /// The directory from which a key is seen.
-fn above(key: &str) -> Option<&str> {
+fn visible_parent(key: &str) -> Option<&str> {
     let (above, name) = key.rsplit_once('/')?;
-    let is_seen = !name.is_empty() && !name.starts_with('_');
-    is_seen.then_some(if above.is_empty() { "/" } else { above })
+    let is_visible = !name.is_empty() && !name.starts_with('_');
+    is_visible.then_some(if above.is_empty() { "/" } else { above })
 }
 
 #[cfg(test)]
@@ -129,23 +129,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_change_is_told_also_after_somebody_stopped_waiting_for_the_quiet() {
+    async fn change_survives_cancellation_during_debounce() {
         const LONG: Duration = Duration::from_secs(3600);
         let endpoints = parse_endpoints("http://127.0.0.1:1", None).expect("an endpoint");
         let store = EtcdClient::new(endpoints).expect("a client");
-        let wait = Wait {
+        let debounce = Debounce {
             quiet: LONG,
-            longest: LONG,
+            max_delay: LONG,
         };
         // Without a directory nobody is asked.
-        let mut follower = Follower::new(&store, Vec::new(), wait);
+        let mut follower = Follower::new(&store, Vec::new(), debounce);
         drop(follower.next().await.expect("a list"));
         let watches = follower.watches.as_ref().expect("watches");
-        watches.seen.changed.notify_one();
+        watches.state.changed.notify_one();
         assert!(timeout(Duration::ZERO, follower.next()).await.is_err());
-        let told = timeout(Duration::from_secs(10), follower.next()).await;
-        let told = told.expect("the change").expect("a list");
-        assert!(told.files.is_empty());
+        let change = timeout(Duration::from_secs(10), follower.next()).await;
+        let change = change.expect("the change").expect("a list");
+        assert!(change.files.is_empty());
     }
 
     #[test]
@@ -155,15 +155,15 @@ mod tests {
             keys.collect()
         };
         let few_keys: BTreeMap<String, u64> = keys("/a", 60).into_iter().collect();
-        assert_eq!(few(few_keys.clone()), few_keys);
+        assert_eq!(coalesce_keys(few_keys.clone()), few_keys);
         let mut many = keys("/a/b", 60);
         many.extend(keys("/a/_c", 60));
         many.push(("/d".to_owned(), 1));
         let wanted = [("/a/_c", 5), ("/a/b", 5), ("/d", 1)];
         let wanted = wanted.map(|(key, index)| (key.to_owned(), index));
-        assert_eq!(few(many.into_iter().collect()), BTreeMap::from(wanted));
-        let top = few(keys("", 100).into_iter().collect());
+        assert_eq!(coalesce_keys(many.into_iter().collect()), BTreeMap::from(wanted));
+        let top = coalesce_keys(keys("", 100).into_iter().collect());
         assert_eq!(top, BTreeMap::from([("/".to_owned(), 5)]));
-        assert_eq!(few(keys("/_x", 100).into_iter().collect()).len(), 1);
+        assert_eq!(coalesce_keys(keys("/_x", 100).into_iter().collect()).len(), 1);
     }
 }

@@ -8,138 +8,150 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::watch;
 
-use crate::announce::is_of_service;
-use crate::reach::{Leads, why_not};
+use crate::announce::belongs_to_service;
+use crate::reachability::{Reachability, unreachable_message};
 
 /// Who has an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub(crate) enum AddressOwner {
     /// Whoever wrote it by hand, or for a process that is no container, is believed.
     #[default]
-    Believed,
+    Trusted,
     /// One of these containers, by their short ids.
     Containers(Vec<String>),
     /// A container of this service, of which no engine tells more.
-    OneOf(String),
+    AnyOfService(String),
 }
 
 /// What is known of an address beside itself.
 #[derive(Debug, Default)]
 pub(crate) struct Claim {
-    pub holder: Holder,
-    pub leads: Leads,
+    pub owner: AddressOwner,
+    pub reachability: Reachability,
     /// The name of its host, for people.
     pub host: String,
     /// It was said that the address does not lead there.
-    is_told: AtomicBool,
+    is_reported: AtomicBool,
 }
 
 /// Tells the id of the container that has an address in this process's engine, in whatever network.
-pub type ResidentAt = Arc<dyn Fn(IpAddr) -> Option<String> + Send + Sync>;
+pub type ContainerByAddress = Arc<dyn Fn(IpAddr) -> Option<String> + Send + Sync>;
 
 /// The containers of the engine in this process.
 #[derive(Clone)]
-pub struct Home {
+pub struct LocalContainers {
     /// Who has an address.
-    pub resident_at: ResidentAt,
+    pub container_at: ContainerByAddress,
     /// Tells when that has changed.
     pub changes: watch::Receiver<()>,
     /// What is told of these containers.
     pub registrations: watch::Receiver<Registrations>,
 }
 
-impl fmt::Debug for Home {
+impl fmt::Debug for LocalContainers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Home")
     }
 }
 
 impl Claim {
-    pub(crate) fn new(holder: Holder, leads: Leads, host: &str) -> Self {
+    pub(crate) fn new(owner: AddressOwner, reachability: Reachability, host: &str) -> Self {
         Self {
-            holder,
-            leads,
+            owner,
+            reachability,
             host: host.to_owned(),
-            is_told: AtomicBool::new(false),
+            is_reported: AtomicBool::new(false),
         }
     }
 
     /// What the documents about an address come to for a key with it, which may name its container. `service` is that of a key
     /// that engines write.
-    pub(super) fn of(told: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
-        let is_meant = |claim: &&&Self| match (&claim.holder, id) {
-            (Holder::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
+    pub(super) fn merge(claims: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
+        let is_match = |claim: &&&Self| match (&claim.owner, id) {
+            (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
             _ => true,
         };
-        let meant = told.iter().filter(is_meant);
-        let Some(best) = meant.clone().min_by_key(|claim| claim.leads) else {
-            let holder = match (id, service) {
-                (Some(id), Some(_)) => Holder::Containers(vec![id.to_owned()]),
-                (None, Some(service)) => Holder::OneOf(service.to_owned()),
-                (_, None) => Holder::Believed,
+        let matching = claims.iter().filter(is_match);
+        let Some(best) = matching.clone().min_by_key(|claim| claim.reachability) else {
+            let owner = match (id, service) {
+                (Some(id), Some(_)) => AddressOwner::Containers(vec![id.to_owned()]),
+                (None, Some(service)) => AddressOwner::AnyOfService(service.to_owned()),
+                (_, None) => AddressOwner::Trusted,
             };
-            return Self::new(holder, Leads::ToIt, "");
+            return Self::new(owner, Reachability::Reachable, "");
         };
         let mut ids = Vec::new();
-        for claim in meant {
-            match &claim.holder {
-                Holder::Containers(more) => ids.extend(more.iter().cloned()),
-                Holder::Believed | Holder::OneOf(_) => {
-                    return Self::new(Holder::Believed, best.leads, &best.host);
+        for claim in matching {
+            match &claim.owner {
+                AddressOwner::Containers(more) => ids.extend(more.iter().cloned()),
+                AddressOwner::Trusted | AddressOwner::AnyOfService(_) => {
+                    return Self::new(AddressOwner::Trusted, best.reachability, &best.host);
                 }
             }
         }
-        Self::new(Holder::Containers(ids), best.leads, &best.host)
+        Self::new(AddressOwner::Containers(ids), best.reachability, &best.host)
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        (&self.holder, self.leads, &self.host) == (&other.holder, other.leads, &other.host)
+        (&self.owner, self.reachability, &self.host) == (&other.owner, other.reachability, &other.host)
     }
 
     /// Whether the address leads to who has it.
-    pub(super) fn holds(&self, address: IpAddr, home: Option<&Home>) -> bool {
-        self.leads == Leads::ToIt && home.is_none_or(|home| home.agrees(address, &self.holder))
+    pub(super) fn reaches_owner(&self, address: IpAddr, local_containers: Option<&LocalContainers>) -> bool {
+        self.reachability == Reachability::Reachable
+            && local_containers
+                .is_none_or(|local_containers| local_containers.is_consistent_with(address, &self.owner))
     }
 
     /// Why it does not; only the first who asks has something to tell.
-    pub(super) fn complaint(&self, address: SocketAddr) -> (String, bool) {
-        let is_news = !self.is_told.swap(true, Ordering::Relaxed);
-        (why_not(&self.host, &address.to_string()), is_news)
+    pub(super) fn unreachable_reason(&self, address: SocketAddr) -> (String, bool) {
+        let is_first_report = !self.is_reported.swap(true, Ordering::Relaxed);
+        (
+            unreachable_message(&self.host, &address.to_string()),
+            is_first_report,
+        )
     }
 }
 
-impl Home {
+impl LocalContainers {
     /// Whether an address is that of a container here.
-    pub fn has(&self, address: IpAddr) -> bool {
-        (self.resident_at)(address).is_some()
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        (self.container_at)(address).is_some()
     }
 
     /// Whether an address is nobody's here, or that of the one who is said to have it.
-    fn agrees(&self, address: IpAddr, holder: &Holder) -> bool {
-        let resident = (self.resident_at)(address);
-        resident.is_none_or(|resident| has_it(&resident, &self.registrations.borrow(), address, holder))
+    fn is_consistent_with(&self, address: IpAddr, owner: &AddressOwner) -> bool {
+        let container_id = (self.container_at)(address);
+        container_id.is_none_or(|container_id| {
+            is_registered_owner(&container_id, &self.registrations.borrow(), address, owner)
+        })
     }
 }
 
 /// Whether the container that has an address here is the one who is said to have it.
-fn has_it(resident: &str, registered: &[Arc<Registration>], address: IpAddr, holder: &Holder) -> bool {
-    match holder {
-        Holder::Believed => true,
-        Holder::Containers(ids) => {
+fn is_registered_owner(
+    container_id: &str,
+    registered: &[Arc<Registration>],
+    address: IpAddr,
+    owner: &AddressOwner,
+) -> bool {
+    match owner {
+        AddressOwner::Trusted => true,
+        AddressOwner::Containers(ids) => {
             // Several containers may share an address.
-            let is_here = |id: &String| {
-                let mut here = registered.iter();
-                resident.starts_with(id) || here.any(|found| found.container_id.starts_with(id))
+            let is_local = |id: &String| {
+                let mut local = registered.iter();
+                container_id.starts_with(id) || local.any(|found| found.container_id.starts_with(id))
             };
-            ids.iter().any(is_here)
+            ids.iter().any(is_local)
         }
-        Holder::OneOf(service) => registered
+        AddressOwner::AnyOfService(service) => registered
             .iter()
-            .any(|container| is_at(container, address) && is_of_service(container, service)),
+            .any(|container| has_address(container, address) && belongs_to_service(container, service)),
     }
 }
 
-fn is_at(container: &Registration, address: IpAddr) -> bool {
+fn has_address(container: &Registration, address: IpAddr) -> bool {
     let addresses = container
         .endpoints
         .iter()
@@ -149,8 +161,8 @@ fn is_at(container: &Registration, address: IpAddr) -> bool {
 }
 
 /// The short id that a key has behind the port, if it has one that a container may have.
-pub(super) fn id_of(place: &str) -> Option<&str> {
-    let (_, id) = place.split_once('.')?;
+pub(super) fn id_of(key_name: &str) -> Option<&str> {
+    let (_, id) = key_name.split_once('.')?;
     (id.len() == crate::announce::SHORT_ID).then_some(id)
 }
 
@@ -161,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_a_container_here_is_nobody_elses() {
+    fn local_container_address_must_match_registered_owner() {
         let registered = [Arc::new(Registration {
             container_id: "aaaaaaaaaaaa1111".to_owned(),
             name: "Web".to_owned(),
@@ -173,8 +185,9 @@ mod tests {
             }],
             ..Registration::default()
         })];
-        let containers = |ids: &[&str]| Holder::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
-        for (resident, holder, wanted) in [
+        let containers =
+            |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
+        for (container_id, owner, wanted) in [
             ("aaaaaaaaaaaa1111", containers(&["aaaaaaaaaaaa"]), true),
             ("aaaaaaaaaaaa1111", containers(&["bbbbbbbbbbbb"]), false),
             (
@@ -184,47 +197,70 @@ mod tests {
             ),
             // It has the network of another one.
             ("cccccccccccc1111", containers(&["aaaaaaaaaaaa"]), true),
-            ("aaaaaaaaaaaa1111", Holder::OneOf("web".to_owned()), true),
-            ("aaaaaaaaaaaa1111", Holder::OneOf("db".to_owned()), false),
-            ("aaaaaaaaaaaa1111", Holder::Believed, true),
+            (
+                "aaaaaaaaaaaa1111",
+                AddressOwner::AnyOfService("web".to_owned()),
+                true,
+            ),
+            (
+                "aaaaaaaaaaaa1111",
+                AddressOwner::AnyOfService("db".to_owned()),
+                false,
+            ),
+            ("aaaaaaaaaaaa1111", AddressOwner::Trusted, true),
         ] {
             let address = IpAddr::from([10, 0, 0, 2]);
             assert_eq!(
-                has_it(resident, &registered, address, &holder),
+                is_registered_owner(container_id, &registered, address, &owner),
                 wanted,
-                "{holder:?}"
+                "{owner:?}"
             );
         }
     }
 
     #[test]
-    fn documents_say_whose_a_key_is() {
-        let claim = |id: &str, leads| Claim::new(Holder::Containers(vec![id.to_owned()]), leads, id);
-        let (here, there) = (claim("a", Leads::ToIt), claim("b", Leads::ToAnother));
-        let both = [&here, &there];
-        let of = |told: &[&Claim], id, service| {
-            let claim = Claim::of(told, id, service);
-            (claim.holder, claim.leads)
+    fn instance_documents_determine_key_owner() {
+        let claim = |id: &str, reachability| {
+            Claim::new(AddressOwner::Containers(vec![id.to_owned()]), reachability, id)
         };
-        let containers = |ids: &[&str]| Holder::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
+        let (local, remote) = (
+            claim("a", Reachability::Reachable),
+            claim("b", Reachability::Shadowed),
+        );
+        let both = [&local, &remote];
+        let of = |claims: &[&Claim], id, service| {
+            let claim = Claim::merge(claims, id, service);
+            (claim.owner, claim.reachability)
+        };
+        let containers =
+            |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
         assert_eq!(
             of(&both, Some("b"), Some("web")),
-            (containers(&["b"]), Leads::ToAnother)
+            (containers(&["b"]), Reachability::Shadowed)
         );
         assert_eq!(
             of(&both, None, Some("web")),
-            (containers(&["a", "b"]), Leads::ToIt)
+            (containers(&["a", "b"]), Reachability::Reachable)
         );
-        assert_eq!(of(&[], Some("c"), Some("web")), (containers(&["c"]), Leads::ToIt));
+        assert_eq!(
+            of(&[], Some("c"), Some("web")),
+            (containers(&["c"]), Reachability::Reachable)
+        );
         assert_eq!(
             of(&[], None, Some("web")),
-            (Holder::OneOf("web".to_owned()), Leads::ToIt)
+            (
+                AddressOwner::AnyOfService("web".to_owned()),
+                Reachability::Reachable
+            )
         );
-        assert_eq!(of(&[], None, None), (Holder::Believed, Leads::ToIt));
+        assert_eq!(
+            of(&[], None, None),
+            (AddressOwner::Trusted, Reachability::Reachable)
+        );
         let process = Claim::default();
         assert_eq!(
             of(&[&process], Some("c"), Some("web")),
-            (Holder::Believed, Leads::ToIt)
+            (AddressOwner::Trusted, Reachability::Reachable)
         );
     }
 }

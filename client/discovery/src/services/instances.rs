@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use berth_wire::etcd::Node;
 
-use super::claims::{Claim, Holder};
-use super::copy::{Endpoint, Host, endpoint};
+use super::cache::{Endpoint, Host, endpoint};
+use super::claims::{AddressOwner, Claim};
 use crate::announce::{HEALTHY, InstanceDocument, PortDocument};
-use crate::reach::{Leads, on_bridges_of, own_network};
+use crate::reachability::{Reachability, bridge_reachability, own_network};
 
 /// An instance of a service that is found.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct Instance {
 }
 
 /// Where addresses on bridges of other hosts lead, by the name of their network and by address.
-pub(super) type Ways = BTreeMap<(String, Ipv4Addr), Leads>;
+pub(super) type ReachabilityMap = BTreeMap<(String, Ipv4Addr), Reachability>;
 
 /// The instances of all services, by key.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ pub(super) type Documents = Vec<(String, String, Instance)>;
 
 impl Instances {
     /// Those of a service, whose name is in small letters.
-    pub(super) fn of<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
+    pub(super) fn of_service<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
         self.by_service
             .get(service)
             .into_iter()
@@ -52,11 +52,11 @@ impl Instances {
     }
 
     /// Those that have a name, be it their own or that of their service.
-    pub(super) fn called<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
+    pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
         let services = self.by_name.get(name).into_iter().flatten();
         let others = services.filter(move |service| *service != name);
-        let others = others.flat_map(|service| self.of(service));
-        self.of(name)
+        let others = others.flat_map(|service| self.of_service(service));
+        self.of_service(name)
             .chain(others.filter(move |instance| instance.name.eq_ignore_ascii_case(name)))
     }
 
@@ -80,19 +80,19 @@ impl Instances {
     /// Forgets a key and all below it. Returns the names that this is about.
     pub(super) fn remove(&mut self, directory: &str, key: &str) -> Vec<String> {
         let below = format!("{}/", key.trim_end_matches('/'));
-        let goes = |known: &str| known == key || known.starts_with(&below);
+        let is_removed = |stored_key: &str| stored_key == key || stored_key.starts_with(&below);
         let mut names = Vec::new();
-        let one = service_of(directory, key).map(str::to_ascii_lowercase);
-        let services = match &one {
+        let only_service = service_of(directory, key).map(str::to_ascii_lowercase);
+        let services = match &only_service {
             Some(service) => self.by_service.range_mut(service.clone()..=service.clone()),
             None => self.by_service.range_mut(String::new()..),
         };
         for (service, instances) in services {
-            instances.retain(|known, instance| {
-                if goes(known) {
+            instances.retain(|stored_key, instance| {
+                if is_removed(stored_key) {
                     names.extend([service.clone(), instance.name.to_ascii_lowercase()]);
                 }
-                !goes(known)
+                !is_removed(stored_key)
             });
         }
         self.by_service.retain(|_, instances| !instances.is_empty());
@@ -100,12 +100,12 @@ impl Instances {
             let Some(services) = self.by_name.get_mut(name) else {
                 continue;
             };
-            let is_left = |service: &String| {
+            let has_instance = |service: &String| {
                 let instances = self.by_service.get(service);
                 let mut instances = instances.into_iter().flat_map(BTreeMap::values);
                 instances.any(|instance| instance.name.eq_ignore_ascii_case(name))
             };
-            services.retain(is_left);
+            services.retain(has_instance);
             if services.is_empty() {
                 self.by_name.remove(name);
             }
@@ -114,23 +114,23 @@ impl Instances {
     }
 
     /// All addresses on bridges, with the names of the networks that these are in.
-    pub(super) fn bridged(&self) -> BTreeSet<(String, Ipv4Addr)> {
+    pub(super) fn bridge_addresses(&self) -> BTreeSet<(String, Ipv4Addr)> {
         let instances = self.by_service.values().flat_map(BTreeMap::values);
-        instances.flat_map(Instance::bridged).collect()
+        instances.flat_map(Instance::bridge_addresses).collect()
     }
 
     /// Notes where these lead. True when that is news.
-    pub(super) fn lead(&mut self, ways: &Ways) -> bool {
-        let mut is_news = false;
+    pub(super) fn update_reachability(&mut self, routes: &ReachabilityMap) -> bool {
+        let mut changed = false;
         for instance in self.by_service.values_mut().flat_map(BTreeMap::values_mut) {
-            is_news |= instance.lead(ways);
+            changed |= instance.update_reachability(routes);
         }
-        is_news
+        changed
     }
 }
 
 impl Instance {
-    fn bridged(&self) -> impl Iterator<Item = (String, Ipv4Addr)> {
+    fn bridge_addresses(&self) -> impl Iterator<Item = (String, Ipv4Addr)> {
         let endpoints = self.endpoints.iter().filter(|_| !self.network.is_empty());
         endpoints.filter_map(|endpoint| match endpoint.host {
             Host::Address(IpAddr::V4(address)) if endpoint.on_bridge => Some((self.network.clone(), address)),
@@ -138,47 +138,51 @@ impl Instance {
         })
     }
 
-    fn lead(&mut self, ways: &Ways) -> bool {
-        let mut is_news = false;
+    fn update_reachability(&mut self, routes: &ReachabilityMap) -> bool {
+        let mut changed = false;
         for endpoint in self.endpoints.iter_mut().filter(|endpoint| endpoint.on_bridge) {
             let Host::Address(IpAddr::V4(address)) = endpoint.host else {
                 continue;
             };
-            if let Some(leads) = ways.get(&(self.network.clone(), address)) {
-                is_news |= std::mem::replace(&mut endpoint.claim.leads, *leads) != *leads;
+            if let Some(reachability) = routes.get(&(self.network.clone(), address)) {
+                changed |=
+                    std::mem::replace(&mut endpoint.claim.reachability, *reachability) != *reachability;
             }
         }
-        is_news
+        changed
     }
 }
 
 /// Asks this host where such addresses lead.
-pub(super) fn survey(bridged: BTreeSet<(String, Ipv4Addr)>) -> Ways {
+pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>) -> ReachabilityMap {
     let mut networks: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-    for (network, address) in bridged {
+    for (network, address) in bridge_addresses {
         networks.entry(network).or_default().push(address);
     }
-    let ways = networks.into_iter().flat_map(|(network, addresses)| {
-        let leads = on_bridges_of(&network, &addresses);
-        let ways = addresses.into_iter().zip(leads);
-        ways.map(move |(address, leads)| ((network.clone(), address), leads))
+    let routes = networks.into_iter().flat_map(|(network, addresses)| {
+        let reachability = bridge_reachability(&network, &addresses);
+        let routes = addresses.into_iter().zip(reachability);
+        routes
+            .map(move |(address, reachability)| ((network.clone(), address), reachability))
             .collect::<Vec<_>>()
     });
-    ways.collect()
+    routes.collect()
 }
 
 /// What some keys say of instances that are found, with where their addresses lead.
-pub(super) fn read<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> Documents {
+pub(super) fn parse_documents<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> Documents {
     let mut documents: Documents = nodes
         .filter_map(|node| {
             let service = service_of(directory, &node.key)?.to_ascii_lowercase();
             Some((service, node.key.clone(), instance(node.value.as_deref()?)?))
         })
         .collect();
-    let bridged = documents.iter().flat_map(|(_, _, instance)| instance.bridged());
-    let ways = survey(bridged.collect());
+    let bridge_addresses = documents
+        .iter()
+        .flat_map(|(_, _, instance)| instance.bridge_addresses());
+    let routes = check_reachability(bridge_addresses.collect());
     for (_, _, instance) in &mut documents {
-        instance.lead(&ways);
+        instance.update_reachability(&routes);
     }
     documents
 }
@@ -192,7 +196,7 @@ fn service_of<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
 fn instance(text: &str) -> Option<Instance> {
     let document: InstanceDocument = serde_json::from_str(text).ok()?;
     let ports = document.ports.iter();
-    let endpoints = ports.filter_map(|port| place(&document, port)).collect();
+    let endpoints = ports.filter_map(|port| port_endpoint(&document, port)).collect();
     (document.state == HEALTHY).then_some(Instance {
         endpoints,
         name: document.name,
@@ -203,16 +207,16 @@ fn instance(text: &str) -> Option<Instance> {
     })
 }
 
-fn place(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
+fn port_endpoint(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     let place = format!("{}-{}", port.port, port.protocol);
     let mut endpoint = endpoint(&place, Some(port.address.as_str()))?;
     // A process that is no container has no image.
-    let holder = if document.image.is_empty() {
-        Holder::Believed
+    let owner = if document.image.is_empty() {
+        AddressOwner::Trusted
     } else {
-        Holder::Containers(vec![document.id.clone()])
+        AddressOwner::Containers(vec![document.id.clone()])
     };
-    endpoint.claim = Claim::new(holder, Leads::ToIt, &document.host);
+    endpoint.claim = Claim::new(owner, Reachability::Reachable, &document.host);
     endpoint.on_bridge = port.bridge;
     endpoint.direct = port
         .direct

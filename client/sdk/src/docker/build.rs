@@ -64,7 +64,7 @@ impl EngineClient {
         query.flag("nocache", options.no_cache);
         query.flag("pull", options.pull);
         query.optional("platform", options.platform.as_deref());
-        let mut call = Call::new(Method::POST, query.onto(&format!("{API}/build")));
+        let mut call = Call::new(Method::POST, query.append_to(&format!("{API}/build")));
         let headers = [
             ("x-registry-config", &options.registries),
             ("x-berth-secrets", &options.secrets),

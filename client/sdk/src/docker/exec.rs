@@ -3,7 +3,7 @@
 use berth_wire::docker::{ExecConfig, ExecInspect, ExecStart, IdResponse};
 use http::Method;
 
-use super::{API, EngineClient, escape, refuse, to_json};
+use super::{API, EngineClient, check_status, escape, to_json};
 use crate::console::Size;
 use crate::error::SdkError;
 use crate::etcd::Query;
@@ -18,8 +18,8 @@ impl EngineClient {
     pub async fn create_exec(&self, container: &str, config: &ExecConfig) -> Result<String, SdkError> {
         let path = format!("{API}/containers/{}/exec", escape(container));
         let call = Call::new(Method::POST, path).body("application/json", to_json(config)?);
-        let made: IdResponse = self.ask(call).await?;
-        Ok(made.id)
+        let created: IdResponse = self.request_json(call).await?;
+        Ok(created.id)
     }
 
     /// Starts a prepared process and attaches to it.
@@ -42,8 +42,8 @@ impl EngineClient {
         };
         let call = Call::new(Method::POST, format!("{API}/exec/{}/start", escape(id)));
         let call = call.body("application/json", to_json(&start)?);
-        let answer = self.transport.send(call).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(call).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// What became of a process.
@@ -60,7 +60,8 @@ impl EngineClient {
     /// # Errors
     /// As every request; 409 when it does not run or has none.
     pub async fn resize(&self, container: &str, size: Size) -> Result<(), SdkError> {
-        self.order(container, "/resize", &size_query(size)).await
+        self.container_action(container, "/resize", &size_query(size))
+            .await
     }
 
     /// Gives the terminal of a further process another size.
@@ -68,9 +69,9 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn resize_exec(&self, id: &str, size: Size) -> Result<(), SdkError> {
-        let path = size_query(size).onto(&format!("{API}/exec/{}/resize", escape(id)));
-        let answer = self.transport.send(Call::new(Method::POST, path)).await?;
-        refuse(&self.transport, &answer)
+        let path = size_query(size).append_to(&format!("{API}/exec/{}/resize", escape(id)));
+        let reply = self.transport.send(Call::new(Method::POST, path)).await?;
+        check_status(&self.transport, &reply)
     }
 }
 

@@ -4,14 +4,14 @@ use berth_wire::docker::{FileChange, IdResponse, PathStat};
 use http::Method;
 use tokio::io::AsyncRead;
 
-use super::{API, EngineClient, document, escape, refuse};
+use super::{API, EngineClient, check_status, escape, parse_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::ArchiveStream;
 use crate::transport::Call;
 
 /// The header that tells what is at a path: a document in base64.
-const STAT: &str = "x-docker-container-path-stat";
+const PATH_STAT_HEADER: &str = "x-docker-container-path-stat";
 
 /// How a container becomes an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,22 +36,25 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn stat(&self, container: &str, path: &str) -> Result<Option<PathStat>, SdkError> {
-        let answer = self
+        let reply = self
             .transport
             .send(Call::new(Method::HEAD, archive_path(container, path, &[])))
             .await?;
-        let header = answer.headers.get(STAT).and_then(|value| value.to_str().ok());
+        let header = reply
+            .headers
+            .get(PATH_STAT_HEADER)
+            .and_then(|value| value.to_str().ok());
         match header {
             Some(text) => {
-                let bytes = base64(text).ok_or_else(|| self.transport.unexpected(&answer))?;
+                let bytes = base64(text).ok_or_else(|| self.transport.unexpected(&reply))?;
                 let stat = serde_json::from_slice(&bytes);
-                stat.map(Some).map_err(|_| self.transport.unexpected(&answer))
+                stat.map(Some).map_err(|_| self.transport.unexpected(&reply))
             }
             // An answer to HEAD has no words; that the container is there is for the caller to know.
-            None if answer.status == http::StatusCode::NOT_FOUND => Ok(None),
+            None if reply.status == http::StatusCode::NOT_FOUND => Ok(None),
             None => {
-                refuse(&self.transport, &answer)?;
-                Err(self.transport.unexpected(&answer))
+                check_status(&self.transport, &reply)?;
+                Err(self.transport.unexpected(&reply))
             }
         }
     }
@@ -80,13 +83,13 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let mut more = vec!["noOverwriteDirNonDir"];
+        let mut flags = vec!["noOverwriteDirNonDir"];
         if own {
-            more.push("copyUIDGID");
+            flags.push("copyUIDGID");
         }
-        let call = Call::new(Method::PUT, archive_path(container, path, &more));
-        let answer = self.send_archive(call, archive).await?;
-        refuse(&self.transport, &answer)
+        let call = Call::new(Method::PUT, archive_path(container, path, &flags));
+        let reply = self.send_archive(call, archive).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// A tar archive of all files of a container.
@@ -127,11 +130,11 @@ impl EngineClient {
         if !options.pause {
             query.pair("pause", "0");
         }
-        let call = Call::new(Method::POST, query.onto(&format!("{API}/commit")));
-        let answer = self.transport.send(call.body("application/json", "{}")).await?;
-        refuse(&self.transport, &answer)?;
-        let made: IdResponse = document(&self.transport, &answer)?;
-        Ok(made.id)
+        let call = Call::new(Method::POST, query.append_to(&format!("{API}/commit")));
+        let reply = self.transport.send(call.body("application/json", "{}")).await?;
+        check_status(&self.transport, &reply)?;
+        let created: IdResponse = parse_json(&self.transport, &reply)?;
+        Ok(created.id)
     }
 }
 
@@ -141,7 +144,7 @@ fn archive_path(container: &str, path: &str, flags: &[&str]) -> String {
     for flag in flags {
         query.flag(flag, true);
     }
-    query.onto(&format!("{API}/containers/{}/archive", escape(container)))
+    query.append_to(&format!("{API}/containers/{}/archive", escape(container)))
 }
 
 /// The bytes of a text in base64 with padding (RFC 4648, section 4); `None` when it is none.
@@ -176,7 +179,7 @@ mod tests {
     use super::base64;
 
     #[test]
-    fn base64_is_that_of_the_rfc() {
+    fn base64_decoding_follows_rfc_4648() {
         for (coded, plain) in [
             ("", Some("")),
             ("Zg==", Some("f")),

@@ -5,7 +5,7 @@ use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{API, EngineClient, escape, refuse, to_json};
+use super::{API, EngineClient, check_status, escape, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -18,7 +18,8 @@ impl EngineClient {
     pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
         let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
         let call = Call::new(Method::POST, format!("{API}/swarm/init"));
-        self.ask(call.body("application/json", body.to_string())).await
+        self.request_json(call.body("application/json", body.to_string()))
+            .await
     }
 
     /// What lets other hosts join.
@@ -40,8 +41,8 @@ impl EngineClient {
     pub async fn withdraw_join_token(&self) -> Result<(), SdkError> {
         let path = format!("{API}/swarm/update?version=1&rotateWorkerToken=true");
         let call = Call::new(Method::POST, path).body("application/json", "{}");
-        let answer = self.transport.send(call).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(call).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// Replaces the cluster's authority and its token. Returns the names of the hosts that were off, and have to join again.
@@ -49,7 +50,7 @@ impl EngineClient {
     /// # Errors
     /// As every request. The cluster works on after one, and the request can be repeated.
     pub async fn replace_authority(&self) -> Result<Vec<String>, SdkError> {
-        self.ask(Call::new(Method::POST, format!("{API}/berth/authority")))
+        self.request_json(Call::new(Method::POST, format!("{API}/berth/authority")))
             .await
     }
 
@@ -66,14 +67,14 @@ impl EngineClient {
     /// # Errors
     /// As every request; the text says what speaks against it.
     pub async fn join(&self, request: &JoinRequest) -> Result<(), SdkError> {
-        self.tell("/swarm/join", request).await
+        self.post_json("/swarm/join", request).await
     }
 
-    async fn tell(&self, path: &str, document: &impl Serialize) -> Result<(), SdkError> {
+    async fn post_json(&self, path: &str, document: &impl Serialize) -> Result<(), SdkError> {
         let call =
             Call::new(Method::POST, format!("{API}{path}")).body("application/json", to_json(document)?);
-        let answer = self.transport.send(call).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(call).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// The hosts that `berth machine` has set up, by their names.
@@ -89,7 +90,7 @@ impl EngineClient {
     /// # Errors
     /// As every request; 409 when another one has its name.
     pub async fn add_machine(&self, machine: &Machine) -> Result<(), SdkError> {
-        self.tell("/berth/machines", machine).await
+        self.post_json("/berth/machines", machine).await
     }
 
     /// Removes the record of a machine.
@@ -98,8 +99,8 @@ impl EngineClient {
     /// As every request.
     pub async fn remove_machine(&self, name: &str) -> Result<(), SdkError> {
         let path = format!("{API}/berth/machines/{}", escape(name));
-        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// Changes the labels or the availability of a host.
@@ -107,7 +108,8 @@ impl EngineClient {
     /// # Errors
     /// As every request; 404 for an unknown host.
     pub async fn change_host(&self, host: &str, change: &SettingsChange) -> Result<(), SdkError> {
-        self.tell(&format!("/berth/hosts/{}", escape(host)), change).await
+        self.post_json(&format!("/berth/hosts/{}", escape(host)), change)
+            .await
     }
 
     /// Says which of several hosts that fit gets a container from now on.
@@ -115,7 +117,7 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn set_strategy(&self, strategy: Strategy) -> Result<(), SdkError> {
-        self.tell("/berth/strategy", &strategy).await
+        self.post_json("/berth/strategy", &strategy).await
     }
 
     /// Where the cluster has put its containers, and why; with a name or an id that one only, or the last refusal of that name.
@@ -140,7 +142,7 @@ impl EngineClient {
     /// # Errors
     /// As every request; 404 for an unknown container or host.
     pub async fn order_move(&self, wanted: &MoveRow) -> Result<(), SdkError> {
-        self.tell("/berth/moves", wanted).await
+        self.post_json("/berth/moves", wanted).await
     }
 
     /// Has the host leave its cluster; with `force` also when the others cannot be told.
@@ -158,7 +160,7 @@ impl EngineClient {
     pub async fn leave_with_notes(&self, force: bool) -> Result<Vec<String>, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/swarm/leave?force={force}"));
         let response = self.transport.send(call).await?;
-        refuse(&self.transport, &response)?;
+        check_status(&self.transport, &response)?;
         let mut document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let notes = document.get_mut("Notes").map(Value::take).unwrap_or_default();
         Ok(serde_json::from_value(notes).unwrap_or_default())
@@ -179,8 +181,8 @@ impl EngineClient {
     pub async fn remove_host(&self, host: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
-        let path = query.onto(&format!("{API}/nodes/{}", escape(host)));
-        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
-        refuse(&self.transport, &answer)
+        let path = query.append_to(&format!("{API}/nodes/{}", escape(host)));
+        let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        check_status(&self.transport, &reply)
     }
 }

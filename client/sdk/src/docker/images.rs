@@ -7,7 +7,7 @@ use berth_wire::docker::{
 use http::{HeaderName, HeaderValue, Method};
 use tokio::io::AsyncRead;
 
-use super::{API, EngineClient, escape, filters, refuse, to_json};
+use super::{API, EngineClient, check_status, escape, filters, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::{ArchiveStream, LineStream};
@@ -65,9 +65,9 @@ impl EngineClient {
         let mut query = Query::new();
         query.pair("repo", repository);
         query.pair("tag", tag);
-        let path = query.onto(&format!("{API}/images/{}/tag", escape(image)));
-        let answer = self.transport.send(Call::new(Method::POST, path)).await?;
-        refuse(&self.transport, &answer)
+        let path = query.append_to(&format!("{API}/images/{}/tag", escape(image)));
+        let reply = self.transport.send(Call::new(Method::POST, path)).await?;
+        check_status(&self.transport, &reply)
     }
 
     /// Takes a name from an image, and removes the image with its last name.
@@ -77,8 +77,8 @@ impl EngineClient {
     pub async fn remove_image(&self, image: &str, force: bool) -> Result<Vec<ImageDeleteItem>, SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
-        let path = query.onto(&format!("{API}/images/{}", escape(image)));
-        self.ask(Call::new(Method::DELETE, path)).await
+        let path = query.append_to(&format!("{API}/images/{}", escape(image)));
+        self.request_json(Call::new(Method::DELETE, path)).await
     }
 
     /// Gets an image from its registry; the lines say how far it is, and the last one may be a failure.
@@ -93,7 +93,7 @@ impl EngineClient {
             query.pair("tag", version.unwrap_or("latest"));
         }
         query.optional("platform", options.platform.as_deref());
-        let call = Call::new(Method::POST, query.onto(&format!("{API}/images/create")));
+        let call = Call::new(Method::POST, query.append_to(&format!("{API}/images/create")));
         self.stream(with_credentials(call, options.credentials.as_deref()))
             .await
             .map(LineStream::new)
@@ -114,7 +114,7 @@ impl EngineClient {
         if !all_tags {
             query.pair("tag", version.unwrap_or("latest"));
         }
-        let path = query.onto(&format!("{API}/images/{}/push", escape(name)));
+        let path = query.append_to(&format!("{API}/images/{}/push", escape(name)));
         let call = Call::new(Method::POST, path);
         self.stream(with_credentials(call, credentials))
             .await
@@ -128,7 +128,7 @@ impl EngineClient {
     /// As every request; 401 when it does not.
     pub async fn login(&self, credentials: &serde_json::Value) -> Result<LoginResponse, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/auth"));
-        self.ask(call.body("application/json", to_json(credentials)?))
+        self.request_json(call.body("application/json", to_json(credentials)?))
             .await
     }
 
@@ -148,8 +148,8 @@ impl EngineClient {
         query.pair("term", term);
         query.pair("limit", &limit.to_string());
         query.optional("filters", filters(wanted)?);
-        let call = Call::new(Method::GET, query.onto(&format!("{API}/images/search")));
-        self.ask(with_credentials(call, credentials)).await
+        let call = Call::new(Method::GET, query.append_to(&format!("{API}/images/search")));
+        self.request_json(with_credentials(call, credentials)).await
     }
 
     /// How an image came about, the newest step first.
@@ -170,9 +170,12 @@ impl EngineClient {
         for image in images {
             query.pair("names", image);
         }
-        self.stream(Call::new(Method::GET, query.onto(&format!("{API}/images/get"))))
-            .await
-            .map(ArchiveStream::new)
+        self.stream(Call::new(
+            Method::GET,
+            query.append_to(&format!("{API}/images/get")),
+        ))
+        .await
+        .map(ArchiveStream::new)
     }
 
     /// Makes images of an archive of images; the lines name them.
@@ -185,7 +188,7 @@ impl EngineClient {
     {
         let mut query = Query::new();
         query.flag("quiet", quiet);
-        let call = Call::new(Method::POST, query.onto(&format!("{API}/images/load")));
+        let call = Call::new(Method::POST, query.append_to(&format!("{API}/images/load")));
         self.stream_archive(call, archive).await.map(LineStream::new)
     }
 
@@ -197,9 +200,9 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let answer = self.send_archive(import_from("-", options), archive).await?;
-        refuse(&self.transport, &answer)?;
-        imported(&self.transport, &answer)
+        let reply = self.send_archive(import_from("-", options), archive).await?;
+        check_status(&self.transport, &reply)?;
+        parse_import_result(&self.transport, &reply)
     }
 
     /// The same of an archive on a web server, which the engine fetches itself.
@@ -208,8 +211,8 @@ impl EngineClient {
     /// As every request.
     pub async fn import_url(&self, url: &str, options: &ImportOptions) -> Result<String, SdkError> {
         let response = self.stream(import_from(url, options)).await?;
-        let answer = self.transport.collect(response).await?;
-        imported(&self.transport, &answer)
+        let reply = self.transport.collect(response).await?;
+        parse_import_result(&self.transport, &reply)
     }
 }
 
@@ -221,7 +224,7 @@ fn import_from(source: &str, options: &ImportOptions) -> Call {
     for change in &options.changes {
         query.pair("changes", change);
     }
-    Call::new(Method::POST, query.onto(&format!("{API}/images/create")))
+    Call::new(Method::POST, query.append_to(&format!("{API}/images/create")))
 }
 
 /// The name of a repository, and the tag or digest behind it.
@@ -244,19 +247,18 @@ fn with_credentials(call: Call, credentials: Option<&str>) -> Call {
 }
 
 /// The id in the lines of an import, or its failure: those come with status 200.
-fn imported(transport: &Transport, answer: &Answer) -> Result<String, SdkError> {
-    let text = answer.text();
+fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, SdkError> {
+    let text = reply.text();
     let mut id = None;
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let message: ProgressMessage =
-            serde_json::from_str(line).map_err(|_| transport.unexpected(answer))?;
+        let message: ProgressMessage = serde_json::from_str(line).map_err(|_| transport.unexpected(reply))?;
         if let Some(message) = message.error {
             return Err(SdkError::Engine {
-                status: answer.status.as_u16(),
+                status: reply.status.as_u16(),
                 message,
             });
         }
         id = message.status.or(id);
     }
-    id.ok_or_else(|| transport.unexpected(answer))
+    id.ok_or_else(|| transport.unexpected(reply))
 }

@@ -10,7 +10,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{API, EngineClient, escape, filters, refuse, to_json};
+use super::{API, EngineClient, check_status, escape, filters, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -49,7 +49,7 @@ pub struct ConnectOptions {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Pruned {
+struct PruneNetworksBody {
     networks_deleted: Option<Vec<String>>,
 }
 
@@ -61,7 +61,7 @@ impl EngineClient {
     pub async fn rename(&self, container: &str, name: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.pair("name", name);
-        self.order(container, "/rename", &query).await
+        self.container_action(container, "/rename", &query).await
     }
 
     /// Changes limits and the restart policy of a container; what is 0 or empty stays as it is.
@@ -71,7 +71,8 @@ impl EngineClient {
     pub async fn update(&self, container: &str, changes: &HostConfig) -> Result<UpdateResponse, SdkError> {
         let path = format!("{API}/containers/{}/update", escape(container));
         let call = Call::new(Method::POST, path);
-        self.ask(call.body("application/json", to_json(changes)?)).await
+        self.request_json(call.body("application/json", to_json(changes)?))
+            .await
     }
 
     /// Lists volumes.
@@ -100,7 +101,8 @@ impl EngineClient {
     /// As every request.
     pub async fn create_volume(&self, request: &VolumeCreate) -> Result<VolumeResource, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/volumes/create"));
-        self.ask(call.body("application/json", to_json(request)?)).await
+        self.request_json(call.body("application/json", to_json(request)?))
+            .await
     }
 
     /// Removes a volume.
@@ -110,7 +112,7 @@ impl EngineClient {
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.flag("force", force);
-        self.delete(query.onto(&format!("{API}/volumes/{}", escape(name))))
+        self.delete(query.append_to(&format!("{API}/volumes/{}", escape(name))))
             .await
     }
 
@@ -151,10 +153,10 @@ impl EngineClient {
             "Labels": options.labels,
         });
         let call = Call::new(Method::POST, format!("{API}/networks/create"));
-        let made: berth_wire::docker::IdResponse = self
-            .ask(call.body("application/json", to_json(&request)?))
+        let created: berth_wire::docker::IdResponse = self
+            .request_json(call.body("application/json", to_json(&request)?))
             .await?;
-        Ok(made.id)
+        Ok(created.id)
     }
 
     /// Makes a network of whatever the API has for one, and gives its id.
@@ -163,9 +165,10 @@ impl EngineClient {
     /// As [`Self::create_network`].
     pub async fn create_network_of(&self, request: &NetworkCreate) -> Result<String, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/networks/create"));
-        let made: berth_wire::docker::IdResponse =
-            self.ask(call.body("application/json", to_json(request)?)).await?;
-        Ok(made.id)
+        let created: berth_wire::docker::IdResponse = self
+            .request_json(call.body("application/json", to_json(request)?))
+            .await?;
+        Ok(created.id)
     }
 
     /// Removes a network.
@@ -254,30 +257,30 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn prune_networks(&self, wanted: &[(String, String)]) -> Result<Vec<String>, SdkError> {
-        let pruned: Pruned = self.prune("networks", wanted).await?;
+        let pruned: PruneNetworksBody = self.prune("networks", wanted).await?;
         Ok(pruned.networks_deleted.unwrap_or_default())
     }
 
     async fn prune<T: serde::de::DeserializeOwned>(
         &self,
-        what: &str,
+        resource: &str,
         wanted: &[(String, String)],
     ) -> Result<T, SdkError> {
         let mut query = Query::new();
         query.optional("filters", filters(wanted)?);
-        let path = query.onto(&format!("{API}/{what}/prune"));
-        self.ask(Call::new(Method::POST, path)).await
+        let path = query.append_to(&format!("{API}/{resource}/prune"));
+        self.request_json(Call::new(Method::POST, path)).await
     }
 
     async fn delete(&self, path: String) -> Result<(), SdkError> {
-        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        check_status(&self.transport, &reply)
     }
 
     async fn post(&self, path: String, request: &Value) -> Result<(), SdkError> {
         let call = Call::new(Method::POST, path).body("application/json", to_json(request)?);
-        let answer = self.transport.send(call).await?;
-        refuse(&self.transport, &answer)
+        let reply = self.transport.send(call).await?;
+        check_status(&self.transport, &reply)
     }
 }
 

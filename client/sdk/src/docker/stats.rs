@@ -12,7 +12,7 @@ impl EngineClient {
     /// # Errors
     /// As every request; 409 when it is paused already or does not run.
     pub async fn pause(&self, container: &str) -> Result<(), SdkError> {
-        self.order(container, "/pause", &Query::new()).await
+        self.container_action(container, "/pause", &Query::new()).await
     }
 
     /// Lets the processes of a paused container go on.
@@ -20,7 +20,7 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn unpause(&self, container: &str) -> Result<(), SdkError> {
-        self.order(container, "/unpause", &Query::new()).await
+        self.container_action(container, "/unpause", &Query::new()).await
     }
 
     /// The processes of a container in the columns that these arguments of `ps` ask for; `-ef` unless given.

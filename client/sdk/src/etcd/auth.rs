@@ -5,7 +5,7 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{EtcdClient, FORM, Failures, JSON_TYPE, MembersError, Outgoing};
+use super::{EtcdClient, FORM_ENCODE_SET, Failures, JSON_TYPE, MembersError, OutgoingRequest};
 use crate::transport::Answer;
 
 /// A user with its roles in full, as the store shows it.
@@ -37,13 +37,13 @@ struct RolesBody {
 }
 
 #[derive(Debug, Deserialize)]
-struct SwitchBody {
+struct AuthEnabledBody {
     enabled: bool,
 }
 
 /// The body of a refusal.
 #[derive(Debug, Deserialize)]
-struct Refusal {
+struct AuthErrorBody {
     message: String,
 }
 
@@ -64,8 +64,8 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::set_auth`].
     pub async fn auth_enabled(&self) -> Result<bool, MembersError> {
-        let answer = self.auth_request(&Method::GET, "/v2/auth/enable", None).await?;
-        Ok(self.decode::<SwitchBody>(&answer)?.enabled)
+        let reply = self.auth_request(&Method::GET, "/v2/auth/enable", None).await?;
+        Ok(self.decode::<AuthEnabledBody>(&reply)?.enabled)
     }
 
     /// All users, by name.
@@ -73,8 +73,8 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::set_auth`].
     pub async fn users(&self) -> Result<Vec<User>, MembersError> {
-        let answer = self.auth_request(&Method::GET, "/v2/auth/users", None).await?;
-        let body: UsersBody = self.decode(&answer)?;
+        let reply = self.auth_request(&Method::GET, "/v2/auth/users", None).await?;
+        let body: UsersBody = self.decode(&reply)?;
         Ok(body.users.into_iter().flatten().map(User::from).collect())
     }
 
@@ -83,10 +83,10 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::set_auth`]; a user with a role that is not there is refused.
     pub async fn user(&self, name: &str) -> Result<User, MembersError> {
-        let answer = self
+        let reply = self
             .auth_request(&Method::GET, &path("users", name), None)
             .await?;
-        self.decode::<FullUser>(&answer).map(User::from)
+        self.decode::<FullUser>(&reply).map(User::from)
     }
 
     /// Makes a user, or changes one.
@@ -95,7 +95,7 @@ impl EtcdClient {
     /// As [`EtcdClient::set_auth`].
     pub async fn put_user(&self, change: &UserChange) -> Result<(), MembersError> {
         let path = path("users", &change.user);
-        self.auth_request(&Method::PUT, &path, document(change))
+        self.auth_request(&Method::PUT, &path, to_json(change))
             .await
             .map(drop)
     }
@@ -115,8 +115,8 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::set_auth`].
     pub async fn roles(&self) -> Result<Vec<Role>, MembersError> {
-        let answer = self.auth_request(&Method::GET, "/v2/auth/roles", None).await?;
-        let body: RolesBody = self.decode(&answer)?;
+        let reply = self.auth_request(&Method::GET, "/v2/auth/roles", None).await?;
+        let body: RolesBody = self.decode(&reply)?;
         Ok(body.roles.unwrap_or_default())
     }
 
@@ -125,10 +125,10 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::set_auth`].
     pub async fn role(&self, name: &str) -> Result<Role, MembersError> {
-        let answer = self
+        let reply = self
             .auth_request(&Method::GET, &path("roles", name), None)
             .await?;
-        self.decode(&answer)
+        self.decode(&reply)
     }
 
     /// Makes a role.
@@ -140,7 +140,7 @@ impl EtcdClient {
             role: name.to_owned(),
             permissions,
         };
-        self.auth_request(&Method::PUT, &path("roles", name), document(&role))
+        self.auth_request(&Method::PUT, &path("roles", name), to_json(&role))
             .await
             .map(drop)
     }
@@ -151,8 +151,8 @@ impl EtcdClient {
     /// As [`EtcdClient::set_auth`].
     pub async fn change_role(&self, change: &RoleChange) -> Result<Role, MembersError> {
         let path = path("roles", &change.role);
-        let answer = self.auth_request(&Method::PUT, &path, document(change)).await?;
-        self.decode(&answer)
+        let reply = self.auth_request(&Method::PUT, &path, to_json(change)).await?;
+        self.decode(&reply)
     }
 
     /// Removes a role.
@@ -171,44 +171,44 @@ impl EtcdClient {
         path: &str,
         document: Option<String>,
     ) -> Result<Answer, MembersError> {
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method,
             path,
             body: document.as_deref().map(|text| (JSON_TYPE, text)),
         };
-        let answer = self.attempt(&outgoing).await?;
-        if answer.status.is_success() {
-            return Ok(answer);
+        let reply = self.send_with_failover(&outgoing).await?;
+        if reply.status.is_success() {
+            return Ok(reply);
         }
-        if super::no_leader(answer.status) {
-            return Err(self.strange(&answer));
+        if super::no_leader(reply.status) {
+            return Err(self.unexpected_auth_response(&reply));
         }
-        let refusal = serde_json::from_slice(&answer.body).unwrap_or_else(|_| Refusal {
-            message: answer.text().trim().to_owned(),
+        let error = serde_json::from_slice(&reply.body).unwrap_or_else(|_| AuthErrorBody {
+            message: reply.text().trim().to_owned(),
         });
         Err(MembersError::Refused {
-            status: answer.status.as_u16(),
-            message: refusal.message,
+            status: reply.status.as_u16(),
+            message: error.message,
         })
     }
 
-    fn decode<T: DeserializeOwned>(&self, answer: &Answer) -> Result<T, MembersError> {
-        serde_json::from_slice(&answer.body).map_err(|_| self.strange(answer))
+    fn decode<T: DeserializeOwned>(&self, reply: &Answer) -> Result<T, MembersError> {
+        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_auth_response(reply))
     }
 
-    fn strange(&self, answer: &Answer) -> MembersError {
+    fn unexpected_auth_response(&self, reply: &Answer) -> MembersError {
         let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
-        MembersError::Unanswered(Failures::from(member.unexpected(answer)))
+        MembersError::Unanswered(Failures::from(member.unexpected(reply)))
     }
 }
 
 /// Names from a person may hold anything.
 fn path(kind: &str, name: &str) -> String {
-    let name: String = percent_encoding::utf8_percent_encode(name, FORM).collect();
+    let name: String = percent_encoding::utf8_percent_encode(name, FORM_ENCODE_SET).collect();
     format!("/v2/auth/{kind}/{name}")
 }
 
 /// Texts and lists of texts always can be written.
-fn document(value: &impl Serialize) -> Option<String> {
+fn to_json(value: &impl Serialize) -> Option<String> {
     serde_json::to_string(value).ok()
 }

@@ -9,11 +9,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::timeout;
 
-use super::{EtcdClient, Outgoing};
+use super::{EtcdClient, OutgoingRequest};
 use crate::error::SdkError;
 
 /// Longest wait for the next piece of a backup: the member makes them as fast as they are read.
-const PIECE_LIMIT: Duration = Duration::from_secs(60);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A backup that is coming in.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl BackupStream {
     /// A broken connection, or nothing for a minute.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
-            let frame = timeout(PIECE_LIMIT, self.body.frame()).await;
+            let frame = timeout(CHUNK_TIMEOUT, self.body.frame()).await;
             match frame.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(error)),
@@ -57,14 +57,14 @@ impl EtcdClient {
         } else {
             "/berth/backup"
         };
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: &Method::GET,
             path,
             body: None,
         };
         let mut errors = Vec::new();
         for member in self.members.iter() {
-            let response = match member.open(self.prepared(member, &outgoing)).await {
+            let response = match member.open(self.build_call(member, &outgoing)).await {
                 Ok(response) => response,
                 Err(error) => {
                     errors.push(error);
@@ -78,7 +78,7 @@ impl EtcdClient {
                 });
             }
             match member.collect(response).await {
-                Ok(answer) => errors.push(member.unexpected(&answer)),
+                Ok(reply) => errors.push(member.unexpected(&reply)),
                 Err(error) => errors.push(error),
             }
         }

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use http::Method;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
-use super::{EtcdClient, FORM, FORM_TYPE, KeyAnswer, Outgoing, PATH, no_leader};
+use super::{EtcdClient, FORM_ENCODE_SET, FORM_TYPE, KeyAnswer, OutgoingRequest, PATH_ENCODE_SET, no_leader};
 use crate::error::SdkError;
 use crate::transport::Answer;
 
 /// What etcd's client leaves as it is in a path.
-const GO_PATH: &AsciiSet = &PATH
+const GO_PATH_ENCODE_SET: &AsciiSet = &PATH_ENCODE_SET
     .remove(b'$')
     .remove(b'&')
     .remove(b'+')
@@ -170,7 +170,7 @@ impl KeysCall {
 
     pub(super) fn path(&self) -> String {
         let mut path = String::from("/v2/keys");
-        path.extend(utf8_percent_encode(&canonical(&self.key), GO_PATH));
+        path.extend(utf8_percent_encode(&canonical(&self.key), GO_PATH_ENCODE_SET));
         if !self.query.is_empty() {
             path.push('?');
             path.push_str(&encoded(&self.query));
@@ -209,11 +209,11 @@ fn encoded(pairs: &BTreeMap<&'static str, String>) -> String {
         }
         text.push_str(name);
         text.push('=');
-        for (at, piece) in value.split(' ').enumerate() {
+        for (at, part) in value.split(' ').enumerate() {
             if at > 0 {
                 text.push('+');
             }
-            text.extend(utf8_percent_encode(piece, FORM));
+            text.extend(utf8_percent_encode(part, FORM_ENCODE_SET));
         }
     }
     text
@@ -246,19 +246,19 @@ impl EtcdClient {
     pub async fn send(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
         let path = call.path();
         let form = call.form.as_ref().map(encoded);
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: &call.method,
             path: &path,
             body: form.as_deref().map(|form| (FORM_TYPE, form)),
         };
         let waits = call.query.contains_key("wait");
         loop {
-            let answer = self.attempt(&outgoing).await?;
+            let reply = self.send_with_failover(&outgoing).await?;
             // A server that ends a wait without an event wants to be asked again.
-            if !(waits && answer.status.is_success() && answer.body.is_empty()) {
-                let understood = self.understand(&answer).map_err(Failures::from);
-                self.pass_over(&answer);
-                return understood;
+            if !(waits && reply.status.is_success() && reply.body.is_empty()) {
+                let parsed = self.parse_key_response(&reply).map_err(Failures::from);
+                self.rotate_if_unavailable(&reply);
+                return parsed;
             }
         }
     }
@@ -268,19 +268,19 @@ impl EtcdClient {
     /// # Errors
     /// One error for each member tried.
     pub async fn request(&self, method: Method, path: &str) -> Result<Answer, Failures> {
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: &method,
             path,
             body: None,
         };
-        let answer = self.attempt(&outgoing).await?;
-        self.pass_over(&answer);
-        Ok(answer)
+        let reply = self.send_with_failover(&outgoing).await?;
+        self.rotate_if_unavailable(&reply);
+        Ok(reply)
     }
 
     /// A member that cannot serve is not the first to be asked next time: the others may have a leader.
-    pub(super) fn pass_over(&self, answer: &Answer) {
-        if no_leader(answer.status) {
+    pub(super) fn rotate_if_unavailable(&self, reply: &Answer) {
+        if no_leader(reply.status) {
             self.preferred.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_those_of_etcds_client() {
+    fn paths_match_etcd_go_client() {
         for (key, wanted) in [
             ("", "/v2/keys"),
             ("/", "/v2/keys/"),

@@ -7,7 +7,7 @@ use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{EtcdClient, Failures, JSON_TYPE, Outgoing};
+use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
 use crate::transport::{Answer, Call, Transport};
@@ -36,14 +36,14 @@ impl From<Failures> for MembersError {
 
 /// The body of a refusal.
 #[derive(Debug, Default, Deserialize)]
-struct Refusal {
+struct MembersErrorBody {
     message: String,
 }
 
 /// What `/health` says: the word of 2.x and 3.x, or the truth value of some proxies.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum HealthWords {
+enum HealthBody {
     Word(Health),
     Truth { health: bool },
 }
@@ -54,7 +54,7 @@ impl EtcdClient {
     /// # Errors
     /// What the store refuses, or no member that answers.
     pub async fn members(&self) -> Result<Vec<Member>, MembersError> {
-        let body: MembersBody = self.ask("/v2/members").await?;
+        let body: MembersBody = self.get_members_json("/v2/members").await?;
         Ok(body.members)
     }
 
@@ -63,7 +63,7 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::members`]; etcd itself does not know the question.
     pub async fn standings(&self) -> Result<Vec<Standing>, MembersError> {
-        let body: StandingsBody = self.ask("/berth/members").await?;
+        let body: StandingsBody = self.get_members_json("/berth/members").await?;
         Ok(body.members)
     }
 
@@ -72,7 +72,7 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::members`]; during an election there is none.
     pub async fn leader(&self) -> Result<Member, MembersError> {
-        self.ask("/v2/members/leader").await
+        self.get_members_json("/v2/members/leader").await
     }
 
     /// Adds a member that the others reach at these URLs.
@@ -80,8 +80,10 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::members`].
     pub async fn add_member(&self, peer_urls: &[String]) -> Result<Member, MembersError> {
-        let answer = self.change(&Method::POST, "/v2/members", Some(peer_urls)).await?;
-        self.document(&answer)
+        let reply = self
+            .members_request(&Method::POST, "/v2/members", Some(peer_urls))
+            .await?;
+        self.parse_members_json(&reply)
     }
 
     /// Removes a member for good.
@@ -89,7 +91,7 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::members`].
     pub async fn remove_member(&self, id: &str) -> Result<(), MembersError> {
-        self.change(&Method::DELETE, &member_path(id), None)
+        self.members_request(&Method::DELETE, &member_path(id), None)
             .await
             .map(drop)
     }
@@ -99,7 +101,7 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::members`].
     pub async fn update_member(&self, id: &str, peer_urls: &[String]) -> Result<(), MembersError> {
-        self.change(&Method::PUT, &member_path(id), Some(peer_urls))
+        self.members_request(&Method::PUT, &member_path(id), Some(peer_urls))
             .await
             .map(drop)
     }
@@ -111,7 +113,7 @@ impl EtcdClient {
     /// As [`EtcdClient::members`].
     pub async fn move_leader(&self, id: Option<&str>) -> Result<(), MembersError> {
         let text = serde_json::json!({ "id": id }).to_string();
-        self.send_document(&Method::PUT, "/v2/members/leader", Some(&text))
+        self.send_json(&Method::PUT, "/v2/members/leader", Some(&text))
             .await
             .map(drop)
     }
@@ -123,11 +125,11 @@ impl EtcdClient {
     pub async fn health(&self, endpoint: &Endpoint) -> Result<bool, SdkError> {
         let member = Transport::new(endpoint.clone()).with_tls(self.tls.clone());
         let call = Call::new(Method::GET, "/health").within(self.limit);
-        let answer = member.send(call).await?;
-        match serde_json::from_slice(&answer.body) {
-            Ok(HealthWords::Word(word)) => Ok(word.health == "true"),
-            Ok(HealthWords::Truth { health }) => Ok(health),
-            Err(_) => Err(member.unexpected(&answer)),
+        let reply = member.send(call).await?;
+        match serde_json::from_slice(&reply.body) {
+            Ok(HealthBody::Word(body)) => Ok(body.health == "true"),
+            Ok(HealthBody::Truth { health }) => Ok(health),
+            Err(_) => Err(member.unexpected(&reply)),
         }
     }
 
@@ -138,7 +140,7 @@ impl EtcdClient {
     /// No answer.
     pub async fn cluster_id(&self, endpoint: Option<&Endpoint>) -> Result<Option<String>, SdkError> {
         let path = "/v2/members";
-        let answer = match endpoint {
+        let reply = match endpoint {
             // An observer is shown what the caller asks, and this is beside it.
             None => {
                 let quiet = Self {
@@ -154,64 +156,65 @@ impl EtcdClient {
                     .await?
             }
         };
-        let id = answer.headers.get("x-etcd-cluster-id");
+        let id = reply.headers.get("x-etcd-cluster-id");
         Ok(id.and_then(|id| id.to_str().ok()).map(str::to_owned))
     }
 
-    async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<T, MembersError> {
-        let answer = self.change(&Method::GET, path, None).await?;
-        self.document(&answer)
+    async fn get_members_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, MembersError> {
+        let reply = self.members_request(&Method::GET, path, None).await?;
+        self.parse_members_json(&reply)
     }
 
-    async fn change(
+    async fn members_request(
         &self,
         method: &Method,
         path: &str,
         peer_urls: Option<&[String]>,
     ) -> Result<Answer, MembersError> {
         let text = peer_urls.map(|urls| serde_json::json!({ "peerURLs": urls }).to_string());
-        self.send_document(method, path, text.as_deref()).await
+        self.send_json(method, path, text.as_deref()).await
     }
 
-    async fn send_document(
+    async fn send_json(
         &self,
         method: &Method,
         path: &str,
         text: Option<&str>,
     ) -> Result<Answer, MembersError> {
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method,
             path,
             body: text.map(|text| (JSON_TYPE, text)),
         };
-        let answer = self.attempt(&outgoing).await?;
-        if answer.status.is_success() {
-            return Ok(answer);
+        let reply = self.send_with_failover(&outgoing).await?;
+        if reply.status.is_success() {
+            return Ok(reply);
         }
-        if super::no_leader(answer.status) {
-            return Err(self.odd(&answer));
+        if super::no_leader(reply.status) {
+            return Err(self.unexpected_members_response(&reply));
         }
-        let refusal: Refusal = serde_json::from_slice(&answer.body).unwrap_or_else(|_| Refusal {
-            message: answer.text().trim().to_owned(),
-        });
+        let error: MembersErrorBody =
+            serde_json::from_slice(&reply.body).unwrap_or_else(|_| MembersErrorBody {
+                message: reply.text().trim().to_owned(),
+            });
         Err(MembersError::Refused {
-            status: answer.status.as_u16(),
-            message: refusal.message,
+            status: reply.status.as_u16(),
+            message: error.message,
         })
     }
 
-    fn document<T: DeserializeOwned>(&self, answer: &Answer) -> Result<T, MembersError> {
-        serde_json::from_slice(&answer.body).map_err(|_| self.odd(answer))
+    fn parse_members_json<T: DeserializeOwned>(&self, reply: &Answer) -> Result<T, MembersError> {
+        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_members_response(reply))
     }
 
-    fn odd(&self, answer: &Answer) -> MembersError {
+    fn unexpected_members_response(&self, reply: &Answer) -> MembersError {
         let member = self.member(self.preferred.load(Ordering::Relaxed));
-        MembersError::Unanswered(Failures::from(member.unexpected(answer)))
+        MembersError::Unanswered(Failures::from(member.unexpected(reply)))
     }
 }
 
 /// An id from a person may hold anything.
 fn member_path(id: &str) -> String {
-    let id: String = percent_encoding::utf8_percent_encode(id, super::FORM).collect();
+    let id: String = percent_encoding::utf8_percent_encode(id, super::FORM_ENCODE_SET).collect();
     format!("/v2/members/{id}")
 }

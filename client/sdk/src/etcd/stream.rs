@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use berth_wire::etcd::Event;
 use http::{Method, StatusCode};
 
-use super::{EtcdClient, KeyAnswer, KeysCall, Outgoing};
+use super::{EtcdClient, KeyAnswer, KeysCall, OutgoingRequest};
 use crate::error::SdkError;
 use crate::streams::LineStream;
 
@@ -42,15 +42,15 @@ impl EtcdClient {
     /// # Errors
     /// What that member refuses, or its silence.
     pub async fn stream(&self, watch: KeysCall) -> Result<EventStream, SdkError> {
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: &Method::GET,
             path: &watch.query("stream", true).path(),
             body: None,
         };
         let member = self.member(self.preferred.load(Ordering::Relaxed));
-        let response = member.open(self.prepared(member, &outgoing)).await?;
+        let response = member.open(self.build_call(member, &outgoing)).await?;
         if response.status() != StatusCode::OK {
-            return Err(self.refusal(&member.collect(response).await?));
+            return Err(self.parse_error(&member.collect(response).await?));
         }
         Ok(EventStream {
             lines: LineStream::new(response),

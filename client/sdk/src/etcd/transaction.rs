@@ -3,11 +3,11 @@
 use berth_wire::transaction::{Transaction, TransactionAnswer};
 use http::{Method, StatusCode};
 
-use super::{EtcdClient, Failures, JSON_TYPE, Outgoing};
+use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::error::SdkError;
 
 /// The number of the refusal while a member of an early version is in the cluster.
-const UNKNOWN_TO_MEMBER: u16 = 302;
+const UNSUPPORTED_BY_MEMBER: u16 = 302;
 
 impl EtcdClient {
     /// Makes all writes in order, or none of them.
@@ -18,21 +18,24 @@ impl EtcdClient {
     pub async fn transaction(&self, transaction: &Transaction) -> Result<TransactionAnswer, SdkError> {
         // Documents of strings and numbers can always be written.
         let text = serde_json::to_string(transaction).unwrap_or_default();
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: &Method::POST,
             path: "/berth/transaction",
             body: Some((JSON_TYPE, &text)),
         };
-        let answer = self.attempt(&outgoing).await.map_err(Failures::into_error)?;
-        if answer.status.is_success() {
-            return serde_json::from_slice(&answer.body).map_err(|_| self.unexpected(&answer));
+        let reply = self
+            .send_with_failover(&outgoing)
+            .await
+            .map_err(Failures::into_error)?;
+        if reply.status.is_success() {
+            return serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply));
         }
-        let refusal = self.refusal(&answer);
-        if refusal.store_code() == Some(0) {
+        let error = self.parse_error(&reply);
+        if error.store_code() == Some(0) {
             // Without a number the document is of another API.
-            return Err(self.unexpected(&answer));
+            return Err(self.unexpected(&reply));
         }
-        Err(refusal)
+        Err(error)
     }
 }
 
@@ -49,7 +52,7 @@ impl SdkError {
         ];
         match self {
             Self::Unexpected { status, .. } => unknown.iter().any(|known| known.as_u16() == *status),
-            Self::Store { code, .. } => *code == UNKNOWN_TO_MEMBER,
+            Self::Store { code, .. } => *code == UNSUPPORTED_BY_MEMBER,
             Self::Endpoint(_)
             | Self::Connect { .. }
             | Self::Tls { .. }

@@ -5,14 +5,14 @@ use http::header::HeaderValue;
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::{EtcdClient, Failures, JSON_TYPE, Outgoing};
+use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::error::SdkError;
 use crate::streams::LineStream;
 use crate::transport::Transport;
 
 /// Longest answer within a stream; a longer one breaks it. A fragment of a watch has 2 MiB as protobuf, and small events take
 /// six times as much as JSON.
-const LONGEST_LINE: usize = 64 << 20;
+const MAX_LINE_BYTES: usize = 64 << 20;
 
 /// Why a call of v3 failed.
 #[derive(Debug, thiserror::Error)]
@@ -106,17 +106,17 @@ impl EtcdClient {
     /// # Errors
     /// What the store says, or no member that answers. After an error that [`V3Error::may_pass`], a write may have been made.
     pub async fn v3<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
-        let (path, text) = parts(path, request);
-        let answer = self.attempt(&post(&path, &text)).await;
-        let answer = answer.map_err(Failures::into_error)?;
-        self.pass_over(&answer);
-        let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let (path, text) = path_and_body(path, request);
+        let reply = self.send_with_failover(&post(&path, &text)).await;
+        let reply = reply.map_err(Failures::into_error)?;
+        self.rotate_if_unavailable(&reply);
+        let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         if let Some(failure) = failure(&document) {
             return Err(failure);
         }
         let message = json::from_value(document.get("result").unwrap_or(&document)).ok();
-        let message = message.filter(|_| answer.status == StatusCode::OK);
-        Ok(message.ok_or_else(|| self.unexpected(&answer))?)
+        let message = message.filter(|_| reply.status == StatusCode::OK);
+        Ok(message.ok_or_else(|| self.unexpected(&reply))?)
     }
 
     /// Calls a method with many answers, such as `watch`, at the member that answered last.
@@ -124,27 +124,27 @@ impl EtcdClient {
     /// # Errors
     /// What the store says, or no answer.
     pub async fn v3_stream(&self, path: &str, request: &impl Json) -> Result<V3Stream, V3Error> {
-        let (path, text) = parts(path, request);
+        let (path, text) = path_and_body(path, request);
         let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
-        let response = member.open(self.prepared(member, &post(&path, &text))).await?;
+        let response = member.open(self.build_call(member, &post(&path, &text))).await?;
         if response.status() != StatusCode::OK {
-            let answer = member.collect(response).await?;
-            let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-            return Err(failure(&document).unwrap_or_else(|| member.unexpected(&answer).into()));
+            let reply = member.collect(response).await?;
+            let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+            return Err(failure(&document).unwrap_or_else(|| member.unexpected(&reply).into()));
         }
         Ok(V3Stream {
-            lines: LineStream::new(response).with_longest(LONGEST_LINE),
+            lines: LineStream::new(response).with_max_line_bytes(MAX_LINE_BYTES),
             member: member.clone(),
         })
     }
 }
 
-fn parts(path: &str, request: &impl Json) -> (String, String) {
+fn path_and_body(path: &str, request: &impl Json) -> (String, String) {
     (format!("/v3/{path}"), json::to_string(request))
 }
 
-fn post<'a>(path: &'a str, text: &'a str) -> Outgoing<'a> {
-    Outgoing {
+fn post<'a>(path: &'a str, text: &'a str) -> OutgoingRequest<'a> {
+    OutgoingRequest {
         method: &Method::POST,
         path,
         body: Some((JSON_TYPE, text)),

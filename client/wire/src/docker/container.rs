@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_the_command_line_client_is_read() {
+    fn parses_docker_cli_create_request() {
         let request = parse(
             r#"{"Hostname":"","Tty":false,"AttachStdout":true,"Cmd":["echo","hi"],"Entrypoint":null,"Image":"app",
             "Env":null,"Volumes":{},"OnBuild":null,"Labels":{"a":"b"},"ExposedPorts":{"80/tcp":{}},"StopTimeout":3,
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn create_request_round_trips() {
         let mut request = parse(r#"{"Image":"app","Cmd":["a"],"Labels":{"k":"v"}}"#);
         request.host_config.port_bindings.insert("1/udp".into(), None);
         let text = serde_json::to_string(&request).expect("json");

@@ -5,7 +5,7 @@ use std::fmt;
 /// Largest payload a decoder accepts. Docker's daemon never writes frames near this; a larger one is a broken stream.
 pub const MAX_FRAME_PAYLOAD: usize = 16 * 1024 * 1024;
 
-const HEADER: usize = 8;
+const HEADER_LEN: usize = 8;
 
 /// Where a frame's bytes were written to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -79,7 +79,7 @@ impl std::error::Error for FrameError {}
 
 /// The header of a frame. The length is cut to 32 bits; callers send pieces far below that.
 #[must_use]
-pub fn frame_header(stream: Stream, length: usize) -> [u8; HEADER] {
+pub fn frame_header(stream: Stream, length: usize) -> [u8; HEADER_LEN] {
     let length = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [stream.code(), 0, 0, 0, length[0], length[1], length[2], length[3]]
 }
@@ -94,12 +94,12 @@ pub fn encode_frame(stream: Stream, payload: &[u8], out: &mut Vec<u8>) {
 #[must_use]
 pub fn whole_frames(bytes: &[u8]) -> usize {
     let mut end = 0;
-    while let Some((header, rest)) = bytes[end..].split_first_chunk::<HEADER>() {
+    while let Some((header, rest)) = bytes[end..].split_first_chunk::<HEADER_LEN>() {
         let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
         if rest.len() < length {
             break;
         }
-        end += HEADER + length;
+        end += HEADER_LEN + length;
     }
     end
 }
@@ -131,7 +131,7 @@ impl FrameDecoder {
     /// A header that no daemon writes; the stream cannot be read on then.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let rest = &self.buffer[self.read..];
-        let Some((header, rest)) = rest.split_first_chunk::<HEADER>() else {
+        let Some((header, rest)) = rest.split_first_chunk::<HEADER_LEN>() else {
             return Ok(None);
         };
         let stream = Stream::from_code(header[0]).ok_or(FrameError::UnknownStream(header[0]))?;
@@ -143,7 +143,7 @@ impl FrameDecoder {
             return Ok(None);
         };
         let payload = payload.to_vec();
-        self.read += HEADER + length;
+        self.read += HEADER_LEN + length;
         Ok(Some(Frame { stream, payload }))
     }
 
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_any_cut() {
+    fn decodes_frames_split_at_any_offset() {
         let mut bytes = Vec::new();
         encode_frame(Stream::Stdout, b"hello\n", &mut bytes);
         encode_frame(Stream::Stderr, b"", &mut bytes);
@@ -174,11 +174,11 @@ mod tests {
             let whole = [14, 22, 34].into_iter().rfind(|end| *end <= cut);
             assert_eq!(whole_frames(&bytes[..cut]), whole.unwrap_or(0));
             let mut decoder = FrameDecoder::new();
-            let mut seen = Vec::new();
+            let mut decoded = Vec::new();
             for part in [&bytes[..cut], &bytes[cut..]] {
                 decoder.push(part);
                 while let Some(frame) = decoder.next_frame().expect("a frame") {
-                    seen.push((frame.stream, frame.payload));
+                    decoded.push((frame.stream, frame.payload));
                 }
             }
             assert_eq!(decoder.finish(), Ok(()));
@@ -187,15 +187,15 @@ mod tests {
                 (Stream::Stderr, b""),
                 (Stream::Stderr, b"oops"),
             ];
-            assert_eq!(seen.len(), wanted.len());
-            for ((stream, payload), (wanted_stream, wanted_payload)) in seen.iter().zip(wanted) {
+            assert_eq!(decoded.len(), wanted.len());
+            for ((stream, payload), (wanted_stream, wanted_payload)) in decoded.iter().zip(wanted) {
                 assert_eq!((*stream, payload.as_slice()), (wanted_stream, wanted_payload));
             }
         }
     }
 
     #[test]
-    fn broken_headers_are_refused() {
+    fn invalid_headers_are_rejected() {
         let mut decoder = FrameDecoder::new();
         decoder.push(&[9, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(decoder.next_frame(), Err(FrameError::UnknownStream(9)));

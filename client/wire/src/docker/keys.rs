@@ -32,17 +32,17 @@ impl DetachKeys {
     /// # Errors
     /// A text that is no such list.
     pub fn parse(text: &str) -> Result<Self, DetachKeysError> {
-        let refused = || DetachKeysError(text.to_owned());
+        let invalid = || DetachKeysError(text.to_owned());
         let keys = match text {
             "" => DEFAULT.to_vec(),
             list => list
                 .split(',')
                 .map(key)
                 .collect::<Option<Vec<u8>>>()
-                .ok_or_else(refused)?,
+                .ok_or_else(invalid)?,
         };
         if keys.len() > MAX_KEYS {
-            return Err(refused());
+            return Err(invalid());
         }
         Ok(Self { keys, typed: 0 })
     }
@@ -89,12 +89,12 @@ mod tests {
     fn typed(keys: &str, input: &[&str]) -> (String, bool) {
         let mut keys = DetachKeys::parse(keys).expect("keys");
         let mut out = Vec::new();
-        let found = input.iter().any(|piece| keys.take(piece.as_bytes(), &mut out));
+        let found = input.iter().any(|chunk| keys.take(chunk.as_bytes(), &mut out));
         (String::from_utf8(out).expect("text"), found)
     }
 
     #[test]
-    fn the_sequence_is_found_and_everything_else_passes() {
+    fn detects_sequence_and_forwards_other_input() {
         for (keys, input, out, found) in [
             ("", vec!["a\x10\x11b"], "a", true),
             ("", vec!["a\x10", "\x11"], "a", true),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn invalid_keys_are_rejected() {
         for text in ["ctrl-", "ctrl-A", "ctrl-aa", "ab", ",", "a,,b"] {
             let error = DetachKeys::parse(text).expect_err(text);
             assert!(error.to_string().contains("detach keys"), "{error}");

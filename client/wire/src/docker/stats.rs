@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Declares a part of the document: every field optional, `null` the same as absent.
-macro_rules! figures {
+macro_rules! stats_structs {
     ($($(#[$meta:meta])* pub struct $name:ident { $($(#[$field_meta:meta])* pub $field:ident: $ty:ty,)* })*) => {$(
         $(#[$meta])*
         #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ macro_rules! figures {
     )*};
 }
 
-figures! {
+stats_structs! {
     /// One look at a container. One that does not run has only its names.
     pub struct ContainerStats {
         pub read: String,

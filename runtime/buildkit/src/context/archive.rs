@@ -12,20 +12,20 @@ use crate::proto::session::Stat;
 use berth_grpc::{Code, Status};
 
 /// Archives are made of these.
-const BLOCK: u64 = 512;
+const BLOCK_SIZE: u64 = 512;
 
 /// Bits of Go's `FileMode`.
 const DIRECTORY: u32 = 1 << 31;
-const LINK: u32 = 1 << 27;
+const SYMLINK: u32 = 1 << 27;
 const DEVICE: u32 = 1 << 26;
 const PIPE: u32 = 1 << 25;
 const SOCKET: u32 = 1 << 24;
-const SET_USER: u32 = 1 << 23;
-const SET_GROUP: u32 = 1 << 22;
-const CHARACTERS: u32 = 1 << 21;
+const SETUID: u32 = 1 << 23;
+const SETGID: u32 = 1 << 22;
+const CHAR_DEVICE: u32 = 1 << 21;
 const STICKY: u32 = 1 << 20;
 const IRREGULAR: u32 = 1 << 19;
-const KINDS: u32 = DIRECTORY | LINK | DEVICE | PIPE | SOCKET | CHARACTERS | IRREGULAR;
+const TYPE_MASK: u32 = DIRECTORY | SYMLINK | DEVICE | PIPE | SOCKET | CHAR_DEVICE | IRREGULAR;
 
 /// The one attribute that means something in an image.
 const CAPABILITIES: &str = "security.capability";
@@ -35,11 +35,11 @@ const NANOSECONDS: i64 = 1_000_000_000;
 impl Stat {
     /// Whether it has contents of its own; further names of a file have none.
     pub(crate) fn is_file(&self) -> bool {
-        self.mode & KINDS == 0 && self.link.is_empty()
+        self.mode & TYPE_MASK == 0 && self.link.is_empty()
     }
 
     pub(super) fn is_link(&self) -> bool {
-        self.mode & LINK != 0
+        self.mode & SYMLINK != 0
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -47,36 +47,36 @@ impl Stat {
     }
 
     /// The same in a directory. A further name of a file says where that is, a symbolic link where it leads from its own place.
-    pub(super) fn below(mut self, directory: &str) -> Self {
+    pub(super) fn with_prefix(mut self, directory: &str) -> Self {
         if directory.is_empty() {
             return self;
         }
-        let within = |path: &[u8]| {
+        let prefixed = |path: &[u8]| {
             let path = path.strip_prefix(b"/").unwrap_or(path);
             [directory.as_bytes(), b"/", path].concat()
         };
-        self.path = within(&self.path);
-        if self.mode & KINDS == 0 && !self.link.is_empty() {
-            self.link = within(&self.link);
+        self.path = prefixed(&self.path);
+        if self.mode & TYPE_MASK == 0 && !self.link.is_empty() {
+            self.link = prefixed(&self.link);
         }
         self
     }
 
     fn permissions(&self) -> u32 {
-        let special = [(SET_USER, 0o4000), (SET_GROUP, 0o2000), (STICKY, 0o1000)];
+        let special = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
         let special = special.iter().filter(|(bit, _)| self.mode & bit != 0);
-        special.fold(self.mode & 0o777, |mode, (_, own)| mode | own)
+        special.fold(self.mode & 0o777, |mode, (_, unix_bit)| mode | unix_bit)
     }
 
     fn kind(&self) -> Option<EntryType> {
-        Some(match self.mode & KINDS {
+        Some(match self.mode & TYPE_MASK {
             0 if self.link.is_empty() => EntryType::Regular,
             0 => EntryType::Link,
             DIRECTORY => EntryType::Directory,
-            LINK => EntryType::Symlink,
+            SYMLINK => EntryType::Symlink,
             PIPE => EntryType::Fifo,
             DEVICE => EntryType::Block,
-            kind if kind & CHARACTERS != 0 => EntryType::Char,
+            kind if kind & CHAR_DEVICE != 0 => EntryType::Char,
             _ => return None,
         })
     }
@@ -86,17 +86,17 @@ impl Stat {
 pub(crate) fn go_mode(kind: EntryType, mode: u32) -> u32 {
     let kinds = [
         (kind.is_dir(), DIRECTORY),
-        (kind.is_symlink(), LINK),
+        (kind.is_symlink(), SYMLINK),
         (kind.is_fifo(), PIPE),
         (kind.is_block_special(), DEVICE),
-        (kind.is_character_special(), DEVICE | CHARACTERS),
+        (kind.is_character_special(), DEVICE | CHAR_DEVICE),
     ];
     let kind = kinds
         .iter()
-        .find(|(is_it, _)| *is_it)
+        .find(|(is_match, _)| *is_match)
         .map_or(0, |(_, bits)| *bits);
-    let special = [(SET_USER, 0o4000), (SET_GROUP, 0o2000), (STICKY, 0o1000)];
-    let special = special.iter().filter(|(_, own)| mode & own != 0);
+    let special = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
+    let special = special.iter().filter(|(_, unix_bit)| mode & unix_bit != 0);
     special.fold(kind | (mode & 0o777), |mode, (bit, _)| mode | bit)
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn go_mode(kind: EntryType, mode: u32) -> u32 {
 pub(super) struct Archive {
     builder: Builder<Vec<u8>>,
     /// Bytes of the file that are still to come.
-    missing: u64,
+    remaining: u64,
     /// Bytes up to a whole block.
     padding: u64,
     name: String,
@@ -114,7 +114,7 @@ impl Default for Archive {
     fn default() -> Self {
         Self {
             builder: Builder::new(Vec::new()),
-            missing: 0,
+            remaining: 0,
             padding: 0,
             name: String::new(),
         }
@@ -129,13 +129,13 @@ impl Archive {
         self.name = path.display().to_string();
         // Nobody can connect to a socket that was copied.
         if let Some(kind) = stat.kind() {
-            self.head(stat, kind, path)
+            self.write_header(stat, kind, path)
                 .map_err(|error| Status::new(Code::InvalidArgument, format!("{}: {error}", self.name)))?;
         }
         Ok(self.take())
     }
 
-    fn head(&mut self, stat: &Stat, kind: EntryType, path: &Path) -> io::Result<()> {
+    fn write_header(&mut self, stat: &Stat, kind: EntryType, path: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_entry_type(kind);
         header.set_mode(stat.permissions());
@@ -157,22 +157,22 @@ impl Archive {
             header.set_device_minor(u32::try_from(stat.minor).unwrap_or(0))?;
         }
         if kind.is_file() {
-            self.missing = stat.length();
-            self.padding = self.missing.next_multiple_of(BLOCK) - self.missing;
-            header.set_size(self.missing);
+            self.remaining = stat.length();
+            self.padding = self.remaining.next_multiple_of(BLOCK_SIZE) - self.remaining;
+            header.set_size(self.remaining);
         }
         self.builder.append_data(&mut header, path, io::empty())
     }
 
     /// A piece of the file. What was written to it since it was told of is left out.
     pub(super) fn data(&mut self, mut data: Bytes) -> Option<Bytes> {
-        data.truncate(usize::try_from(self.missing).unwrap_or(usize::MAX));
-        self.missing -= data.len() as u64;
+        data.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
+        self.remaining -= data.len() as u64;
         Some(data).filter(|data| !data.is_empty())
     }
 
     fn end_file(&mut self) -> Result<(), Status> {
-        if self.missing > 0 {
+        if self.remaining > 0 {
             let reason = format!("{}: it became shorter while it was sent", self.name);
             return Err(Status::new(Code::FailedPrecondition, reason));
         }
@@ -188,7 +188,7 @@ impl Archive {
     }
 
     /// The end of the last entry and of the archive.
-    pub(super) fn end(mut self) -> Result<Bytes, Status> {
+    pub(super) fn finish(mut self) -> Result<Bytes, Status> {
         self.end_file()?;
         let end = self.builder.into_inner();
         end.map(Bytes::from)
@@ -214,22 +214,22 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_of_what_came() {
+    fn builds_tar_from_received_entries() {
         let long = "d/".to_owned() + &"x".repeat(200);
         let mut archive = Archive::default();
         let mut bytes = Vec::new();
-        let mut put = |piece: Option<Bytes>| bytes.extend(piece.into_iter().flatten());
+        let mut put = |chunk: Option<Bytes>| bytes.extend(chunk.into_iter().flatten());
         put(archive
             .entry(&stat("d", DIRECTORY | STICKY | 0o777, 0, ""))
             .unwrap());
-        put(archive.entry(&stat(&long, SET_USER | 0o755, 5, "")).unwrap());
+        put(archive.entry(&stat(&long, SETUID | 0o755, 5, "")).unwrap());
         put(archive.data(Bytes::from_static(b"abc")));
         put(archive.data(Bytes::from_static(b"defg")));
         put(archive.entry(&stat("e", 0o600, 0, "")).unwrap());
-        put(archive.entry(&stat("l", LINK | 0o777, 0, "d")).unwrap());
+        put(archive.entry(&stat("l", SYMLINK | 0o777, 0, "d")).unwrap());
         put(archive.entry(&stat("s", SOCKET | 0o777, 0, "")).unwrap());
         put(archive.entry(&stat("same", 0o755, 0, &long)).unwrap());
-        put(Some(archive.end().unwrap()));
+        put(Some(archive.finish().unwrap()));
         let mut read = tar::Archive::new(bytes.as_slice());
         let entries = read.entries().unwrap().map(|entry| {
             let mut entry = entry.unwrap();
@@ -254,15 +254,19 @@ mod tests {
     }
 
     #[test]
-    fn files_in_a_directory() {
-        for (mode, link, wanted) in [(0o644, "", ""), (0o644, "b", "d/0/b"), (LINK | 0o777, "b", "b")] {
-            let below = stat("a", mode, 0, link).below("d/0");
+    fn prefix_applies_to_paths_and_hard_links() {
+        for (mode, link, wanted) in [
+            (0o644, "", ""),
+            (0o644, "b", "d/0/b"),
+            (SYMLINK | 0o777, "b", "b"),
+        ] {
+            let prefixed = stat("a", mode, 0, link).with_prefix("d/0");
             assert_eq!(
-                (below.path.as_slice(), below.link.as_slice()),
+                (prefixed.path.as_slice(), prefixed.link.as_slice()),
                 (&b"d/0/a"[..], wanted.as_bytes())
             );
         }
-        assert_eq!(stat("a", 0o644, 0, "").below("").path, b"a");
+        assert_eq!(stat("a", 0o644, 0, "").with_prefix("").path, b"a");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use berth_grpc::Any;
 use berth_grpc::{Code, Status};
 
 /// What clients know a place in a file by.
-const SOURCE: &str = "github.com/moby/buildkit/errdefs.Source+json";
+const SOURCE_TYPE_URL: &str = "github.com/moby/buildkit/errdefs.Source+json";
 
 /// The Dockerfile that a failure is about.
 #[derive(Debug)]
@@ -53,20 +53,20 @@ impl Source {
         };
         let status = Status::new(Code::Unknown, message);
         match (line, &self.text) {
-            (Some(line), Some(text)) => status.with(self.place(line, text)),
+            (Some(line), Some(text)) => status.with_detail(self.location(line, text)),
             _ => status,
         }
     }
 
-    fn place(&self, line: usize, text: &str) -> Any {
+    fn location(&self, line: usize, text: &str) -> Any {
         let position = json!({ "line": line });
-        let place = json!({
+        let permit = json!({
             "info": { "filename": self.name, "data": BASE64_STANDARD.encode(text.as_bytes()), "language": "Dockerfile" },
             "ranges": [{ "start": position, "end": position }],
         });
         Any {
-            type_url: SOURCE.to_owned(),
-            value: place.to_string().into_bytes(),
+            type_url: SOURCE_TYPE_URL.to_owned(),
+            value: permit.to_string().into_bytes(),
         }
     }
 }

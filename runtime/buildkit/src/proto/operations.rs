@@ -8,7 +8,7 @@ use super::Empty;
 use super::control::Definition;
 
 /// What begins the name of an image that was built here.
-const IMAGE: &str = "berth-image://";
+const IMAGE_PREFIX: &str = "berth-image://";
 
 /// `pb.Op`: takes from other operations, or from a source.
 #[derive(Clone, PartialEq, Message)]
@@ -35,10 +35,10 @@ struct Source {
 
 impl Definition {
     /// Stands for an image by its id.
-    pub(crate) fn of_image(id: &str) -> Self {
+    pub(crate) fn from_image(id: &str) -> Self {
         let source = Operation {
             source: Some(Source {
-                name: format!("{IMAGE}{id}"),
+                name: format!("{IMAGE_PREFIX}{id}"),
             }),
             ..Operation::default()
         };
@@ -65,7 +65,7 @@ impl Definition {
             return None;
         };
         let name = Operation::decode(source.as_slice()).ok()?.source?.name;
-        name.strip_prefix(IMAGE).map(ToOwned::to_owned)
+        name.strip_prefix(IMAGE_PREFIX).map(ToOwned::to_owned)
     }
 }
 
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_known_again() {
-        let definition = Definition::of_image("sha256:abc");
+    fn image_id_round_trips() {
+        let definition = Definition::from_image("sha256:abc");
         assert_eq!(definition.image().as_deref(), Some("sha256:abc"));
         assert_eq!(Definition::default().image(), None);
         let other = Operation {

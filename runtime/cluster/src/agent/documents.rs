@@ -10,21 +10,21 @@ pub(crate) const MAX_LISTED: usize = 1_000;
 pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 
 /// Networks that every host has.
-const USUAL_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
+const BUILTIN_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
 
 /// Microseconds of the period that a quota without one refers to.
-const DEFAULT_PERIOD: i64 = 100_000;
+const DEFAULT_CPU_PERIOD_MICROS: i64 = 100_000;
 
 /// Whether this is the name of a user-defined network.
 pub(crate) fn is_user_network(name: &str) -> bool {
-    !USUAL_NETWORKS.contains(&name) && !name.starts_with("container:")
+    !BUILTIN_NETWORKS.contains(&name) && !name.starts_with("container:")
 }
 
 /// Names and ids of a container's user-defined networks.
 pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = (&str, &str)> {
     let networks = container.network_settings.networks.iter();
-    let made = networks.filter(|(name, _)| is_user_network(name));
-    made.map(|(name, endpoint)| (name.as_str(), endpoint.network_id.as_str()))
+    let user_defined = networks.filter(|(name, _)| is_user_network(name));
+    user_defined.map(|(name, endpoint)| (name.as_str(), endpoint.network_id.as_str()))
 }
 
 /// Names or ids of the containers whose namespaces or volumes a container shares, or that it is linked to.
@@ -49,7 +49,7 @@ pub(crate) fn resources(host: &HostConfig) -> Reserved {
     let period = if host.cpu_period > 0 {
         host.cpu_period
     } else {
-        DEFAULT_PERIOD
+        DEFAULT_CPU_PERIOD_MICROS
     };
     let quota = host.cpu_quota.saturating_mul(1_000_000_000) / period;
     Reserved {

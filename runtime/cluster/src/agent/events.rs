@@ -16,13 +16,13 @@ use super::AgentState;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Events of containers that change nothing which the cluster knows of them.
-const IDLE: [&str; 9] = [
+const IGNORED_ACTIONS: [&str; 9] = [
     "exec_", "attach", "resize", "top", "archive", "extract", "export", "copy", "commit",
 ];
 
 /// What has to be looked at again.
 #[derive(Debug, Default)]
-pub(super) struct Changed {
+pub(super) struct PendingChanges {
     /// Events may have been missed.
     pub(super) everything: bool,
     pub(super) images: bool,
@@ -32,43 +32,43 @@ pub(super) struct Changed {
 /// The engine's changes, for the agent and for the task that writes the host's status.
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
-    changed: Mutex<Changed>,
+    changed: Mutex<PendingChanges>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
     /// The store may have another status than the one that was reported last.
-    pub(crate) is_status_in_doubt: AtomicBool,
+    pub(crate) status_may_be_stale: AtomicBool,
 }
 
 impl EngineEvents {
-    fn changed(&self) -> MutexGuard<'_, Changed> {
+    fn changed(&self) -> MutexGuard<'_, PendingChanges> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn note(&self, change: impl FnOnce(&mut Changed)) {
+    pub(super) fn record_change(&self, change: impl FnOnce(&mut PendingChanges)) {
         change(&mut self.changed());
         self.for_agent.notify_one();
         self.for_status.notify_one();
     }
 
-    pub(crate) fn of_container(&self, id: &str) {
-        self.note(|changed| changed.containers.extend([id.to_owned()]));
+    pub(crate) fn mark_container_changed(&self, id: &str) {
+        self.record_change(|changed| changed.containers.extend([id.to_owned()]));
     }
 
-    pub(super) fn take(&self) -> Changed {
+    pub(super) fn take(&self) -> PendingChanges {
         std::mem::take(&mut self.changed())
     }
 
-    pub(super) async fn arrived(&self) {
+    pub(super) async fn wait_for_change(&self) {
         self.for_agent.notified().await;
     }
 
     fn handle(&self, event: &EventMessage) {
         match event.kind.as_str() {
-            "container" if IDLE.iter().any(|idle| event.action.starts_with(idle)) => {}
-            "container" => self.of_container(&event.actor.id),
-            "image" => self.note(|changed| changed.images = true),
+            "container" if IGNORED_ACTIONS.iter().any(|idle| event.action.starts_with(idle)) => {}
+            "container" => self.mark_container_changed(&event.actor.id),
+            "image" => self.record_change(|changed| changed.images = true),
             _ => match event.actor.attributes.get("container") {
-                Some(container) => self.of_container(container),
+                Some(container) => self.mark_container_changed(container),
                 None => self.for_status.notify_one(),
             },
         }
@@ -80,7 +80,7 @@ pub(crate) async fn listen(agent: Arc<AgentState>) {
     let engine = EngineClient::unix(&agent.engines.socket);
     loop {
         if let Ok(mut events) = engine.events_of(&EventsOptions::default()).await {
-            agent.events.note(|changed| changed.everything = true);
+            agent.events.record_change(|changed| changed.everything = true);
             while let Ok(Some(line)) = events.next_line().await {
                 if let Ok(event) = serde_json::from_slice(line.as_ref()) {
                     agent.events.handle(&event);

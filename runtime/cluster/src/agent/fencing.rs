@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::AgentState;
 
 /// Longest wait for the view to show a new lease; after that the next renewal brings the deadlines.
-const SEEN: Duration = Duration::from_secs(1);
+const VIEW_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Times since the boot, by container.
 pub(crate) type Deadlines = BTreeMap<String, Duration>;
@@ -42,8 +42,8 @@ impl Fencing {
     }
 
     /// Whether no container that this view has on this host can have failed over.
-    pub(crate) fn is_certain(&self, view: &State) -> bool {
-        self.lease_clock().is_certain(view, since_boot())
+    pub(crate) fn rules_out_failover(&self, view: &State) -> bool {
+        self.lease_clock().is_guaranteed_valid(view, since_boot())
     }
 
     pub(super) fn release(&self, id: &str) {
@@ -51,8 +51,8 @@ impl Fencing {
     }
 
     /// The store does not have the host's lease.
-    pub(crate) fn lose(&self) {
-        self.lease_clock().lose();
+    pub(crate) fn mark_lease_lost(&self) {
+        self.lease_clock().mark_lost();
     }
 }
 
@@ -60,7 +60,7 @@ impl AgentState {
     /// The host is about to write its lease.
     pub(crate) fn begin_lease_write(&self) -> LeaseWrite {
         let view = self.store.snapshot();
-        self.fencing.lease_clock().begin(&view, since_boot())
+        self.fencing.lease_clock().start_write(&view, since_boot())
     }
 
     /// The store has applied that write at this index: the lease lasts for at least so many seconds.
@@ -69,10 +69,10 @@ impl AgentState {
         self.fencing
             .lease_clock()
             .confirm(write, lease, index, since_boot());
-        let ids = self.records.singles();
+        let ids = self.records.at_most_once_ids();
         if write.is_visible && !ids.is_empty() {
             self.store
-                .until(SEEN, |view| (view.index >= index).then_some(()))
+                .wait_for_view(VIEW_SYNC_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
         }
         self.fencing.lease_clock().retain(|id| ids.contains(id));
@@ -97,7 +97,7 @@ impl AgentState {
     }
 
     /// Returns when a container has no deadline, or one that is still ahead.
-    pub(crate) async fn has_time(&self, id: &str) {
+    pub(crate) async fn wait_until_unfenced(&self, id: &str) {
         let mut renewals = self.fencing.deadlines.subscribe();
         while self.deadline(id).is_some_and(|deadline| deadline <= since_boot()) {
             // This host has the sender.

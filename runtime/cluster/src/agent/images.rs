@@ -20,7 +20,7 @@ const FAILURE_TTL_FACTOR: u32 = 100;
 const MAX_FAILURE_TTL: Duration = Duration::from_secs(600);
 
 /// Whether the engine of this host has an image of this id or name.
-async fn is_here(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
+async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
     Ok(agent.engines.local().image(image).await?.is_some())
 }
 
@@ -30,31 +30,31 @@ pub(super) async fn fetch(
     image: &Image,
     container: &Container,
 ) -> Result<(), ClusterError> {
-    let _alone = agent.fetching.lock(&image.id).await;
-    let mut last = "no host that answers has it".to_owned();
+    let _guard = agent.fetching.lock(&image.id).await;
+    let mut last_error = "no host that answers has it".to_owned();
     let mut sources = sources(agent, image, container).into_iter();
     let mut may_pull = !image.digest.is_empty();
-    while !is_here(agent, &image.id).await? {
+    while !exists_locally(agent, &image.id).await? {
         let fetched = match sources.next() {
             Some(source) => agent.engines.local().copy_image(&source, &image.id).await,
             None if std::mem::take(&mut may_pull) => agent.engines.local().pull(&image.digest).await,
             None => {
                 return Err(ClusterError::unavailable(format!(
-                    "{} lacks the image {}: {last}",
+                    "{} lacks the image {}: {last_error}",
                     agent.identity.name(),
                     image.name
                 )));
             }
         };
         if let Err(error) = fetched {
-            last = error.to_string();
+            last_error = error.to_string();
         }
     }
     agent
         .fetching
         .failures
         .send_if_modified(|failures| failures.remove(&image.id).is_some());
-    agent.events.note(|changed| changed.images = true);
+    agent.events.record_change(|changed| changed.images = true);
     Ok(())
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
 /// Hosts that should have the image, in the order in which they are tried. Their reports may be stale or missing.
 fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
     let view = agent.store.view.borrow();
-    let asked = container.request.as_ref().map(|request| &request.asked);
+    let origin_host = container.request.as_ref().map(|request| &request.asked);
     let holder = container.report.as_ref().map(|report| &report.placement.host);
     let reported = view.hosts.keys().filter(|id| view.has_image(id, &image.id));
     let pinned = container
@@ -88,7 +88,7 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
         holder
             .into_iter()
             .chain(reported)
-            .chain(asked)
+            .chain(origin_host)
             .map(String::as_str),
     ) {
         if source != agent.identity.id
@@ -103,12 +103,12 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
 
 /// Gives an image the name that the client called it by. The image that was tagged last is what a name means in the cluster, so
 /// this is left out wherever it would change the meaning of a name, or bring back one that was removed before a move.
-pub(super) async fn name(
+pub(super) async fn tag(
     agent: &AgentState,
     image: &Image,
     container: &Container,
 ) -> Result<(), ClusterError> {
-    let name = familiar(&image.name);
+    let name = familiar_name(&image.name);
     let is_in_use = agent.store.view.borrow().status.values().any(|status| {
         status
             .inventory
@@ -119,7 +119,7 @@ pub(super) async fn name(
     // The status of a removed host is gone, and tells nothing about its names.
     let from = container.plan.as_ref().filter(|_| container.observed().is_some());
     let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
-    if name.contains('@') || has_moved && !is_in_use || is_here(agent, &name).await? {
+    if name.contains('@') || has_moved && !is_in_use || exists_locally(agent, &name).await? {
         return Ok(());
     }
     let here = agent.engines.local().image(&image.id).await?;
@@ -138,7 +138,7 @@ pub(super) async fn name(
 }
 
 /// A name as engines list it: with a tag, and without Docker Hub's prefixes.
-pub(crate) fn familiar(name: &str) -> String {
+pub(crate) fn familiar_name(name: &str) -> String {
     let name = name
         .trim_start_matches("docker.io/")
         .trim_start_matches("library/");
@@ -148,22 +148,22 @@ pub(crate) fn familiar(name: &str) -> String {
 
 /// The images that this host is fetching, or has failed to.
 #[derive(Debug, Default)]
-pub(crate) struct Fetching {
+pub(crate) struct ImageFetches {
     /// One task fetches an image at a time; the others find it there afterwards.
     locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     /// Until when it counts, and the error, by the image's id.
     pub(crate) failures: watch::Sender<BTreeMap<String, (Instant, String)>>,
 }
 
-impl Fetching {
+impl ImageFetches {
     async fn lock(&self, image: &str) -> tokio::sync::OwnedMutexGuard<()> {
-        let turn = {
+        let mutex = {
             let mut all = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, turn| turn.strong_count() > 0);
-            let turn = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
-            all.insert(image.to_owned(), Arc::downgrade(&turn));
-            turn
+            all.retain(|_, mutex| mutex.strong_count() > 0);
+            let mutex = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
+            all.insert(image.to_owned(), Arc::downgrade(&mutex));
+            mutex
         };
-        turn.lock_owned().await
+        mutex.lock_owned().await
     }
 }

@@ -3,43 +3,43 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::{Instance, Local, Request, RunState, State, Tie};
+use berth_scheduler::{Instance, LocalResource, LocalState, Request, RunState, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
 
 use super::AgentState;
 use super::documents::{network_body, networks_of, ports_of, resources, shared_with};
-use super::events::Changed;
+use super::events::PendingChanges;
 use super::references;
 use super::status::status_of;
-use super::{Outcome, Warnings};
+use super::{StepOutcome, Warnings};
 use crate::error::ClusterError;
 
 /// A container of the host's own socket, as far as it concerns the cluster's.
 #[derive(Debug)]
-struct Neighbour {
+struct LocalContainer {
     name: String,
     reserved: Reserved,
     /// What it shares, and itself.
-    ties: BTreeSet<Tie>,
+    ties: BTreeSet<LocalResource>,
     /// Names and ids of containers that are not in `ties` yet.
     references: Vec<String>,
 }
 
 /// They show what `--volumes-from` shares also after its container was renamed.
-fn volumes_of(seen: &ContainerInspect) -> impl Iterator<Item = Tie> {
-    let volumes = seen.mounts.iter().filter(|mount| !mount.name.is_empty());
-    volumes.map(|mount| Tie::Volume(mount.name.clone()))
+fn volumes_of(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
+    let volumes = inspected.mounts.iter().filter(|mount| !mount.name.is_empty());
+    volumes.map(|mount| LocalResource::Volume(mount.name.clone()))
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Observer {
-    pub(super) local: Local,
+    pub(super) local: LocalState,
     has_observed: bool,
     /// The cluster's containers.
     placed: BTreeMap<String, Arc<ContainerInspect>>,
-    neighbours: BTreeMap<String, Neighbour>,
+    local_containers: BTreeMap<String, LocalContainer>,
     /// Bodies that recreate networks, by their ids.
     networks: BTreeMap<String, Value>,
     warnings: Warnings,
@@ -47,9 +47,9 @@ pub(super) struct Observer {
 
 impl Observer {
     /// A step for a container has ended.
-    pub(super) fn learn(&mut self, agent: &AgentState, id: &str, outcome: Outcome) {
+    pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
-            agent.events.of_container(id);
+            agent.events.mark_container_changed(id);
         }
         self.local
             .completed
@@ -63,12 +63,12 @@ impl Observer {
     }
 
     /// The cluster's containers may have changed.
-    pub(super) fn follow(&mut self, agent: &AgentState, state: &State) {
+    pub(super) fn sync_with_cluster(&mut self, agent: &AgentState, state: &State) {
         let is_placed = |id: &String| state.containers.contains_key(id);
         self.local.failures.retain(|id, _| is_placed(id));
         self.local.completed.retain(|id, _| is_placed(id));
         let strays: BTreeSet<String> = self
-            .neighbours
+            .local_containers
             .keys()
             .filter(|id| is_placed(id))
             .cloned()
@@ -87,18 +87,18 @@ impl Observer {
         }
         let result = self.observe(agent, changed).await;
         if result.is_err() {
-            agent.events.note(|changed| changed.everything = true);
+            agent.events.record_change(|changed| changed.everything = true);
         }
         result.map(|()| true)
     }
 
-    async fn observe(&mut self, agent: &AgentState, mut changed: Changed) -> Result<(), ClusterError> {
+    async fn observe(&mut self, agent: &AgentState, mut changed: PendingChanges) -> Result<(), ClusterError> {
         if changed.everything {
             let all = agent.engines.local().containers().await?;
-            let known = self.placed.keys().chain(self.neighbours.keys()).cloned();
+            let known = self.placed.keys().chain(self.local_containers.keys()).cloned();
             changed.containers.extend(
                 all.into_iter()
-                    .map(|one| one.id)
+                    .map(|entry| entry.id)
                     .chain(known)
                     .chain(agent.records.ids()),
             );
@@ -107,9 +107,9 @@ impl Observer {
             let images = agent.engines.local().images(true).await?;
             self.local.images = images.into_iter().map(|image| image.id).collect();
         }
-        let mut has_other_neighbours = false;
+        let mut local_containers_changed = false;
         for id in &changed.containers {
-            has_other_neighbours |= self.inspect(agent, id).await?;
+            local_containers_changed |= self.inspect(agent, id).await?;
         }
         if !std::mem::replace(&mut self.has_observed, true) {
             // The process has ended between the record and the create, or between the removal and the end of the record.
@@ -122,7 +122,7 @@ impl Observer {
                 agent.records.remove(id).await?;
             }
         }
-        if has_other_neighbours {
+        if local_containers_changed {
             self.resolve_references();
             changed.containers.extend(self.placed.keys().cloned());
             agent.set_reserved(self.reserved());
@@ -132,12 +132,12 @@ impl Observer {
         });
         let dependents: Vec<String> = dependents.map(|(id, _)| id.clone()).collect();
         for id in changed.containers.iter().chain(&dependents) {
-            self.describe(agent, id);
+            self.update_instance(agent, id);
         }
         let used: BTreeSet<&str> = self
             .placed
             .values()
-            .flat_map(|seen| networks_of(seen))
+            .flat_map(|inspected| networks_of(inspected))
             .map(|(_, id)| id)
             .collect();
         self.networks.retain(|id, _| used.contains(id.as_str()));
@@ -146,72 +146,77 @@ impl Observer {
 
     /// True if it is, or was, a container of the host's own socket.
     async fn inspect(&mut self, agent: &AgentState, id: &str) -> Result<bool, ClusterError> {
-        let seen = agent.engines.local().container(id).await?;
-        let was_neighbour = self.neighbours.remove(id).is_some();
+        let inspected = agent.engines.local().container(id).await?;
+        let was_neighbour = self.local_containers.remove(id).is_some();
         self.placed.remove(id);
-        let Some(seen) = seen else {
+        let Some(inspected) = inspected else {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
-            self.neighbours.insert(id.to_owned(), Self::neighbour(&seen));
+            self.local_containers
+                .insert(id.to_owned(), Self::local_container(&inspected));
             return Ok(true);
         }
-        for (_, network) in networks_of(&seen) {
+        for (_, network) in networks_of(&inspected) {
             if !self.networks.contains_key(network)
                 && let Some(document) = agent.engines.local().network(network).await?
             {
                 self.networks.insert(network.to_owned(), network_body(&document));
             }
         }
-        self.placed.insert(id.to_owned(), Arc::new(seen));
+        self.placed.insert(id.to_owned(), Arc::new(inspected));
         Ok(was_neighbour)
     }
 
     /// Ties the neighbours that were just inspected to the placed containers that they name. A name wins over a short id.
     fn resolve_references(&mut self) {
-        let names: BTreeSet<String> = self.neighbours.values().map(|one| one.name.clone()).collect();
-        for neighbour in self.neighbours.values_mut() {
+        let names: BTreeSet<String> = self
+            .local_containers
+            .values()
+            .map(|entry| entry.name.clone())
+            .collect();
+        for neighbour in self.local_containers.values_mut() {
             for reference in neighbour
                 .references
                 .drain(..)
                 .filter(|name| !names.contains(name))
             {
                 let placed = || self.placed.values();
-                let by_name = placed().find(|one| one.name.trim_start_matches('/') == reference);
-                let found = by_name.or_else(|| placed().find(|one| one.id.starts_with(&reference)));
+                let by_name = placed().find(|entry| entry.name.trim_start_matches('/') == reference);
+                let found = by_name.or_else(|| placed().find(|entry| entry.id.starts_with(&reference)));
                 neighbour
                     .ties
-                    .extend(found.map(|one| Tie::Container(one.id.clone())));
+                    .extend(found.map(|entry| LocalResource::Container(entry.id.clone())));
             }
         }
     }
 
-    fn neighbour(seen: &ContainerInspect) -> Neighbour {
-        let networks = networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned()));
+    fn local_container(inspected: &ContainerInspect) -> LocalContainer {
+        let networks = networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned()));
         let reserved = Reserved {
-            ports: ports_of(&seen.network_settings.ports)
+            ports: ports_of(&inspected.network_settings.ports)
                 .map(|(_, port)| port)
                 .collect(),
-            ..resources(&seen.host_config)
+            ..resources(&inspected.host_config)
         };
-        Neighbour {
-            name: seen.name.trim_start_matches('/').to_owned(),
-            reserved: if seen.state.running {
+        LocalContainer {
+            name: inspected.name.trim_start_matches('/').to_owned(),
+            reserved: if inspected.state.running {
                 reserved
             } else {
                 Reserved::default()
             },
             ties: networks
-                .chain(volumes_of(seen))
-                .chain([Tie::Container(seen.id.clone())])
+                .chain(volumes_of(inspected))
+                .chain([LocalResource::Container(inspected.id.clone())])
                 .collect(),
-            references: shared_with(&seen.host_config).map(str::to_owned).collect(),
+            references: shared_with(&inspected.host_config).map(str::to_owned).collect(),
         }
     }
 
     fn reserved(&self) -> Reserved {
         let mut sum = Reserved::default();
-        for Neighbour { reserved, .. } in self.neighbours.values() {
+        for LocalContainer { reserved, .. } in self.local_containers.values() {
             sum.memory = sum.memory.saturating_add(reserved.memory);
             sum.nano_cpus = sum.nano_cpus.saturating_add(reserved.nano_cpus);
             sum.ports.extend(reserved.ports.iter().cloned());
@@ -221,15 +226,15 @@ impl Observer {
 
     /// Why a running container could not start again, on any host: a container whose namespace it shares or that it is linked to
     /// has ended. A link to a removed container is dropped in a move.
-    fn missing_dependency(&self, seen: &ContainerInspect, request: &Request) -> Option<String> {
-        let host = &seen.host_config;
+    fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<String> {
+        let host = &inspected.host_config;
         let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
         // Only those of the default network are shown, and only they need their target.
         let links = request.create["HostConfig"]["Links"]
             .as_array()
             .filter(|_| host.links.is_some());
         let mut targets =
-            references::resolved(request).filter(|_| seen.state.running && !seen.state.restarting);
+            references::resolved(request).filter(|_| inspected.state.running && !inspected.state.restarting);
         targets.find_map(|(reference, id)| {
             let shares = modes
                 .iter()
@@ -241,7 +246,7 @@ impl Observer {
                     "stopped container {}",
                     target.name.trim_start_matches('/')
                 )),
-                None if shares && !self.neighbours.contains_key(id) => {
+                None if shares && !self.local_containers.contains_key(id) => {
                     Some(format!("removed container {reference}"))
                 }
                 Some(_) | None => None,
@@ -250,28 +255,29 @@ impl Observer {
     }
 
     /// Brings what the reconciliation knows of a container up to date.
-    fn describe(&mut self, agent: &AgentState, id: &str) {
+    fn update_instance(&mut self, agent: &AgentState, id: &str) {
         let Some(record) = agent.records.get(id) else {
             self.local.instances.remove(id);
             self.warnings.remove(id);
             return;
         };
-        let observed = self.placed.get(id).map(|seen| {
-            let mut observed = status_of(seen, &record.request, &self.networks);
+        let observed = self.placed.get(id).map(|inspected| {
+            let mut observed = status_of(inspected, &record.request, &self.networks);
             observed.warnings = self.warnings.get(id).cloned().unwrap_or_default();
             if agent.records.is_starting(id) {
                 observed.run_state = RunState::Running;
             }
-            let itself = Tie::Container(id.to_owned());
-            let shares = |one: &&Neighbour| {
-                one.ties.contains(&itself)
-                    || !one.ties.is_disjoint(&observed.requirements.ties)
-                    || volumes_of(seen).any(|volume| one.ties.contains(&volume))
+            let itself = LocalResource::Container(id.to_owned());
+            let shares = |entry: &&LocalContainer| {
+                entry.ties.contains(&itself)
+                    || !entry.ties.is_disjoint(&observed.requirements.ties)
+                    || volumes_of(inspected).any(|volume| entry.ties.contains(&volume))
             };
-            let neighbour = self.neighbours.values().find(shares);
-            let neighbour = neighbour.map(|one| format!("container {} of its own socket", one.name));
+            let neighbour = self.local_containers.values().find(shares);
+            let neighbour = neighbour.map(|entry| format!("container {} of its own socket", entry.name));
             let bound = observed.requirements.bound.take().or(neighbour);
-            observed.requirements.bound = bound.or_else(|| self.missing_dependency(seen, &record.request));
+            observed.requirements.bound =
+                bound.or_else(|| self.missing_dependency(inspected, &record.request));
             observed
         });
         let instance = Instance {

@@ -60,7 +60,7 @@ pub(super) async fn conflict(agent: &AgentState, container: &Container) -> Optio
     let is_published = |port: u16| {
         containers
             .iter()
-            .flat_map(|one| &one.ports)
+            .flat_map(|entry| &entry.ports)
             .any(|published| published.public_port == Some(port))
     };
     let (port, protocol) = bound.into_iter().find(|(port, _)| !is_published(*port))?;

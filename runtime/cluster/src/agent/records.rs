@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_discovery::announce::Fences;
 use berth_scheduler::{
-    Container, Placement, Request, State, Upload, bound_on, dependencies_on, fence, is_superseded,
+    Container, Placement, Request, State, Upload, dependencies_on, fence, is_superseded, pinned_containers_on,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::error::ClusterError;
-use crate::identity::own_host::Folder;
+use crate::identity::local_host::ClusterDir;
 
 /// The version of a record.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The folder, in the cluster's.
-const FOLDER: &str = "containers";
+const RECORDS_DIR: &str = "containers";
 
 /// One container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -46,39 +46,39 @@ pub(crate) struct Record {
 #[derive(Debug)]
 pub(crate) struct Records {
     host: String,
-    folder: Folder,
+    dir: ClusterDir,
     all: Mutex<BTreeMap<String, Record>>,
     /// Containers that the engine is about to start after its own start.
     starting: Mutex<BTreeSet<String>>,
     fences: watch::Sender<Arc<Fences>>,
 }
 
-fn file(id: &str) -> String {
+fn file_name(id: &str) -> String {
     format!("{id}.json")
 }
 
 impl Records {
-    pub(crate) fn open(cluster: &Folder, host: &str) -> Result<Self, ClusterError> {
-        let folder = cluster.below(FOLDER);
+    pub(crate) fn open(cluster: &ClusterDir, host: &str) -> Result<Self, ClusterError> {
+        let dir = cluster.subdir(RECORDS_DIR);
         let mut all = BTreeMap::new();
-        for name in folder.files()? {
+        for name in dir.files()? {
             let Some(id) = name.strip_suffix(".json") else {
                 continue;
             };
-            match serde_json::from_str::<Record>(&folder.read(&name)?) {
-                Ok(record) if record.format <= FORMAT => drop(all.insert(id.to_owned(), record)),
+            match serde_json::from_str::<Record>(&dir.read(&name)?) {
+                Ok(record) if record.format <= FORMAT_VERSION => drop(all.insert(id.to_owned(), record)),
                 Ok(_) | Err(_) => {
                     return Err(ClusterError::bad_request(format!(
                         "{} is damaged, or was written by a newer berth: start that one, or delete the file, which is then \
                          recovered from the store",
-                        folder.path(&name).display()
+                        dir.path(&name).display()
                     )));
                 }
             }
         }
         let records = Self {
             host: host.to_owned(),
-            folder,
+            dir,
             all: Mutex::new(all),
             starting: Mutex::default(),
             fences: watch::Sender::default(),
@@ -96,7 +96,7 @@ impl Records {
     }
 
     /// Those that must never run twice.
-    pub(crate) fn singles(&self) -> BTreeSet<String> {
+    pub(crate) fn at_most_once_ids(&self) -> BTreeSet<String> {
         let all = self.all();
         let singles = all.iter().filter(|(_, record)| record.request.is_single());
         singles.map(|(id, _)| id.clone()).collect()
@@ -115,7 +115,7 @@ impl Records {
     ) -> Result<(), ClusterError> {
         let placement = container.placement.as_ref();
         let record = Record {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             generation: placement.map_or(0, |placement| placement.generation),
             is_bound: request.requirements.bound.is_some(),
             is_dependency: false,
@@ -160,35 +160,39 @@ impl Records {
     }
 
     async fn save(&self, id: &str, record: Record) -> Result<(), ClusterError> {
-        let (name, text) = (file(id), serde_json::to_string(&record).unwrap_or_default());
-        self.on_disk(move |folder| folder.write(&name, &text)).await?;
+        let (name, text) = (file_name(id), serde_json::to_string(&record).unwrap_or_default());
+        self.on_disk(move |dir| dir.write(&name, &text)).await?;
         self.all().insert(id.to_owned(), record);
         Ok(())
     }
 
     pub(super) async fn remove(&self, id: &str) -> Result<(), ClusterError> {
-        let name = file(id);
-        self.on_disk(move |folder| folder.remove_file(&name)).await?;
+        let name = file_name(id);
+        self.on_disk(move |dir| dir.remove_file(&name)).await?;
         self.all().remove(id);
         Ok(())
     }
 
     async fn on_disk(
         &self,
-        work: impl FnOnce(Folder) -> Result<(), ClusterError> + Send + 'static,
+        work: impl FnOnce(ClusterDir) -> Result<(), ClusterError> + Send + 'static,
     ) -> Result<(), ClusterError> {
-        let folder = self.folder.clone();
-        let done = tokio::task::spawn_blocking(move || work(folder)).await;
+        let dir = self.dir.clone();
+        let done = tokio::task::spawn_blocking(move || work(dir)).await;
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
     /// Brings the records of the containers that the state has here up to date, and returns those that have changed. That is seldom.
     pub(super) fn update(&self, state: &State) -> Vec<String> {
-        let (bound, dependencies) = (bound_on(state, &self.host), dependencies_on(state, &self.host));
+        let (bound, dependencies) = (
+            pinned_containers_on(state, &self.host),
+            dependencies_on(state, &self.host),
+        );
         let mut changed = Vec::new();
         for (id, record) in self.all().iter_mut() {
             let container = state.containers.get(id);
-            let Some(container) = container.filter(|one| one.is_settled() && one.host() == Some(&self.host))
+            let Some(container) =
+                container.filter(|entry| entry.is_settled() && entry.host() == Some(&self.host))
             else {
                 continue;
             };
@@ -206,7 +210,7 @@ impl Records {
                 record.uploads = Arc::clone(&uploads.value);
             }
             let text = serde_json::to_string(record).unwrap_or_default();
-            if let Err(error) = self.folder.write(&file(id), &text) {
+            if let Err(error) = self.dir.write(&file_name(id), &text) {
                 tracing::warn!(reason = %error, "the record of a container is out of date");
             }
             changed.push(id.clone());
@@ -216,7 +220,7 @@ impl Records {
 
     /// Whether this host's instance is not the one that a container's name means: it has moved away, has not arrived, or was removed.
     pub(crate) fn is_superseded(&self, state: &State, id: &str) -> bool {
-        let is_holder = state.containers.get(id).and_then(Container::holder) == Some(&self.host);
+        let is_holder = state.containers.get(id).and_then(Container::instance_host) == Some(&self.host);
         self.get(id).is_some_and(|record| {
             record.staged.is_some() && !is_holder || is_superseded(state, id, &self.placement(&record))
         })

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::{Request, Tie};
+use berth_scheduler::{LocalResource, Request};
 use serde_json::{Value, json};
 
 /// Each with the value that gives a namespace of its own to a container whose donor was removed. Only a stopped one moves then.
-const MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
+const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
 /// The description of a pin is this and the reference, as the client wrote it.
 pub(crate) const PIN_PREFIX: &str = "container ";
 
@@ -17,8 +17,8 @@ pub(super) type Replacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 /// Each reference of a request, with the id that it meant when the request was made.
 pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     request.pins.iter().filter_map(|pin| match &pin.tie {
-        Tie::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
-        Tie::Network(_) | Tie::Volume(_) | Tie::Host => None,
+        LocalResource::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
+        LocalResource::Network(_) | LocalResource::Volume(_) | LocalResource::Host => None,
     })
 }
 
@@ -34,7 +34,7 @@ pub(super) fn replace(body: &mut Value, replacements: &Replacements<'_>, anonymo
         return;
     }
     let host = &mut body["HostConfig"];
-    for (mode, own) in MODES {
+    for (mode, own) in NAMESPACE_MODES {
         let name = host[mode]
             .as_str()
             .and_then(|mode| mode.strip_prefix("container:"));

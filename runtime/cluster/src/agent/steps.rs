@@ -8,7 +8,7 @@ use berth_scheduler::{Container, Request, State, needs_subnet};
 use serde_json::Value;
 
 use super::documents::{COMPOSE_PROJECT, networks_of};
-use super::recipe::Changes;
+use super::recreate::ContainerChanges;
 use super::references::{self, Replacements};
 use super::{AgentState, images};
 use crate::error::ClusterError;
@@ -45,7 +45,7 @@ pub(super) async fn create(
         .unwrap_or_default();
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.observed() {
-        let changes: Changes = from_value(&observed.changes)
+        let changes: ContainerChanges = from_value(&observed.changes)
             .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
         changes.apply(
             &mut body,
@@ -58,7 +58,7 @@ pub(super) async fn create(
         references::replace(&mut body, &replacements, &observed.anonymous_volumes);
     }
     images::fetch(agent, &request.image, container).await?;
-    images::name(agent, &request.image, container).await?;
+    images::tag(agent, &request.image, container).await?;
     let options = CreateOptions {
         id,
         name: container.name(),
@@ -111,10 +111,10 @@ async fn undo_create(
     }
     let view = agent.store.snapshot();
     let is_awaited = |volume: &str| {
-        view.containers.iter().any(|(other, one)| {
+        view.containers.iter().any(|(other, entry)| {
             other != id
-                && one.host() == Some(&agent.identity.id)
-                && one
+                && entry.host() == Some(&agent.identity.id)
+                && entry
                     .request
                     .as_ref()
                     .is_some_and(|request| request.volumes.contains_key(volume))
@@ -218,7 +218,7 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
 /// otherwise, or it was created for a planned move that is being aborted and no process can have written to them.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
-    if let Some(seen) = engine.container(id).await? {
+    if let Some(inspected) = engine.container(id).await? {
         // The removal kills a container that cannot be stopped.
         drop(engine.stop(id).await);
         let (view, own) = (agent.store.snapshot(), agent.identity.id.as_str());
@@ -227,21 +227,24 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
             .get(id)
             .is_some_and(|record| record.staged.is_some());
         let is_elsewhere = |host: fn(&Container) -> Option<&str>| {
-            view.containers.get(id).is_some_and(|one| host(one) != Some(own))
+            view.containers
+                .get(id)
+                .is_some_and(|entry| host(entry) != Some(own))
         };
-        let is_aborted = is_staged && is_elsewhere(Container::holder);
+        let is_aborted = is_staged && is_elsewhere(Container::instance_host);
         // A project that was taken down meanwhile could not remove its networks here.
-        let is_down = !view.containers.contains_key(id) && seen.config.labels.contains_key(COMPOSE_PROJECT);
+        let is_down =
+            !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT);
         let eviction = view
             .eviction(own, id)
             .map(|eviction| **eviction)
             .unwrap_or_default();
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
-        let is_unused = is_aborted && seen.state.status == "created" && !shares_volumes(&view, id);
+        let is_unused = is_aborted && inspected.state.status == "created" && !shares_volumes(&view, id);
         engine
             .remove_container(id, is_unused || eviction.with_volumes)
             .await?;
-        for (_, network) in networks_of(&seen) {
+        for (_, network) in networks_of(&inspected) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
             if has_moved
                 || is_down
@@ -255,7 +258,7 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
                 remove_if_unused(agent, network).await;
             }
         }
-        let name = seen.name.trim_start_matches('/');
+        let name = inspected.name.trim_start_matches('/');
         tracing::info!(container = name, "removed: the cluster has moved or removed it");
     }
     agent.records.remove(id).await
@@ -266,9 +269,12 @@ fn shares_volumes(state: &State, id: &str) -> bool {
     let requests = state
         .containers
         .iter()
-        .filter_map(|(heir, one)| Some((heir, one.request.as_ref()?)));
-    let mut heirs = requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
-    heirs.any(|(heir, request)| heir == id || references::resolved(request).any(|(_, target)| target == id))
+        .filter_map(|(consumer, entry)| Some((consumer, entry.request.as_ref()?)));
+    let mut consumers =
+        requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
+    consumers.any(|(consumer, request)| {
+        consumer == id || references::resolved(request).any(|(_, target)| target == id)
+    })
 }
 
 /// Removes a network that has gone to another host, unless a container here names it.

@@ -3,28 +3,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::BEAT;
+use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::keys;
 use berth_sdk::GetOptions;
 use berth_wire::cluster::HostRow;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::Joined;
+use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
-use crate::transport::tls::{Purpose, is_host};
+use crate::transport::tls::{PeerService, is_host};
 
 /// The view is stale when two renewals of the host's lease are missing.
-const STALE_AFTER: Duration = Duration::from_secs(2 * BEAT.as_secs() + 1);
+const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
 /// Longest wait for what the local member knows.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for the list of voters, which a response can do without.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Joined {
+impl JoinedHost {
     /// A host by its id, a prefix of that, its name, or `self`.
-    pub(super) fn row(&self, reference: &str) -> Result<HostRow, ClusterError> {
+    pub(super) fn host_row(&self, reference: &str) -> Result<HostRow, ClusterError> {
         self.store.require_synced()?;
         let rows = self.store.snapshot().rows(&self.identity.id);
         let is_exact = |row: &&HostRow| {
@@ -70,11 +70,11 @@ impl Joined {
         self.store.until_synced().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
         let mut rows = view.rows(&self.identity.id);
-        if view.is_known && age < STALE_AFTER && !self.identity.is_duplicate() {
+        if view.is_synced && age < STALE_AFTER && !self.identity.is_duplicate() {
             return rows;
         }
-        if !view.is_known {
-            let local = timeout(LOCAL_READ_TIMEOUT, View::unconfirmed(&self.store.client)).await;
+        if !view.is_synced {
+            let local = timeout(LOCAL_READ_TIMEOUT, View::read_stale(&self.store.client)).await;
             let mut local = local.ok().flatten().unwrap_or_default();
             local
                 .state
@@ -87,17 +87,17 @@ impl Joined {
             let transport = Arc::clone(&self.transport);
             calls.spawn(async move {
                 let address = host_port(&row.host.address, row.host.port);
-                let responses = !row.is_own
+                let is_reachable = !row.is_own
                     && transport
-                        .call(&address, Purpose::Joining)
+                        .dial(&address, PeerService::Joining)
                         .await
                         .is_ok_and(|stream| is_host(&stream, &row.host.id));
-                row.silent = (!responses).then(|| row.silent.unwrap_or(0).max(age.as_secs()));
+                row.silent = (!is_reachable).then(|| row.silent.unwrap_or(0).max(age.as_secs()));
                 row
             });
         }
         let mut rows = calls.join_all().await;
-        rows.sort_by(|one, other| one.host.name.cmp(&other.host.name));
+        rows.sort_by(|entry, other| entry.host.name.cmp(&other.host.name));
         rows
     }
 }

@@ -12,15 +12,15 @@ use crate::error::ClusterError;
 use crate::state::ClusterStore;
 use crate::state::commit::write_error;
 
-fn away(error: &SdkError) -> ClusterError {
+fn store_unavailable(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
 }
 
 fn key(name: &str) -> Result<String, ClusterError> {
-    let is_name = name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+    let is_name = name.starts_with(|ch: char| ch.is_ascii_alphanumeric())
         && name
             .chars()
-            .all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter));
+            .all(|ch| ch.is_ascii_alphanumeric() || "-.".contains(ch));
     is_name
         .then(|| keys::of("machines", name))
         .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is no name of a machine")))
@@ -58,7 +58,7 @@ impl ClusterStore {
                     .collect())
             }
             Err(error) if error.is_store_refusal() => Ok(Vec::new()),
-            Err(error) => Err(away(&error)),
+            Err(error) => Err(store_unavailable(&error)),
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) async fn list(InCluster(joined): InCluster, Query(query): Query<ListQ
 }
 
 pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiResult {
-    let stored = joined.row(&host)?;
+    let stored = joined.host_row(&host)?;
     joined.store.catch_up_on_settings(&stored.host.id).await;
     let current = joined
         .host_rows()
@@ -55,11 +55,11 @@ pub(super) async fn remove(
     Path(host): Path<String>,
     Query(query): Query<ForceQuery>,
 ) -> ApiResult {
-    let row = joined.row(&host)?;
+    let row = joined.host_row(&host)?;
     if row.is_own {
         return Err(ClusterError::bad_request("this is the host itself: berth leave"));
     }
-    respond(&cluster.forget(&row.host, query.force.0).await?)
+    respond(&cluster.remove_host(&row.host, query.force.0).await?)
 }
 
 pub(super) async fn change_host(
@@ -67,7 +67,7 @@ pub(super) async fn change_host(
     Path(host): Path<String>,
     body: Bytes,
 ) -> ApiResult {
-    let (row, change): (HostRow, SettingsChange) = (joined.row(&host)?, parse(&body)?);
+    let (row, change): (HostRow, SettingsChange) = (joined.host_row(&host)?, parse(&body)?);
     let apply = |settings: &mut HostSettings| {
         settings.availability = change.availability.unwrap_or(settings.availability);
         for (name, value) in &change.labels {
@@ -93,7 +93,7 @@ pub(super) async fn update(
     Query(query): Query<UpdateQuery>,
     body: Bytes,
 ) -> ApiResult {
-    let (row, spec): (HostRow, Value) = (joined.row(&host)?, parse(&body)?);
+    let (row, spec): (HostRow, Value) = (joined.host_row(&host)?, parse(&body)?);
     if spec["Role"].as_str().is_some_and(|role| role != "manager") {
         return Err(ClusterError::bad_request(
             "all hosts are managers: Berth chooses the members of the store by itself",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use berth_scheduler::{Settings, explain, explain_rejection, keys, order, rebalance};
+use berth_scheduler::{Settings, explain, explain_rejection, keys, move_order, rebalance};
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest wait for a quorum read that a response can do without.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Tries to change a host's settings while others do the same.
-const TRIES: usize = 5;
+const MAX_UPDATE_ATTEMPTS: usize = 5;
 /// Bytes of all labels that operators give a host; every host keeps them in memory.
 const MAX_LABEL_BYTES: usize = 64 << 10;
 
@@ -69,7 +69,7 @@ impl ClusterStore {
         .await
         {
             let index = read.event.node.modified_index;
-            self.until(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
+            self.wait_for_view(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
         }
     }
@@ -82,7 +82,7 @@ impl ClusterStore {
         version: Option<u64>,
         change: impl Fn(&mut HostSettings) -> bool,
     ) -> Result<(), ClusterError> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
             let view = self.snapshot();
             if version.is_some_and(|version| version != settings_version(&view, host)) {
                 // Docker's clients look for this text.
@@ -203,12 +203,16 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
 }
 
 /// Asks the scheduler to move a container to a host.
-pub(super) async fn order_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let (view, MoveRow { id, to, .. }) = (joined.store.synced().await?, parse(&body)?);
-    let to = joined.row(&to)?.host.id;
+    let to = joined.host_row(&to)?.host.id;
     let container = view.containers.get(&id);
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
-    match joined.store.write_for_client(&order(&id, container, &to)).await {
+    match joined
+        .store
+        .write_for_client(&move_order(&id, container, &to))
+        .await
+    {
         CommitOutcome::Applied => respond(&()),
         CommitOutcome::Rejected => Err(rejected()),
         CommitOutcome::Unknown => Err(unconfirmed()),

@@ -81,12 +81,12 @@ pub(super) async fn update(
     respond(&())
 }
 
-pub(super) async fn replace_authority(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
-    respond(&cluster.replace_authority().await?)
+pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
+    respond(&cluster.rotate_ca().await?)
 }
 
-pub(super) async fn authority_problem(InCluster(joined): InCluster) -> ApiResult {
-    respond(&joined.authority_problem().await)
+pub(super) async fn ca_problem(InCluster(joined): InCluster) -> ApiResult {
+    respond(&joined.ca_problem().await)
 }
 
 /// Services, tasks, secrets and configs.

@@ -7,10 +7,10 @@ use nix::ifaddrs::getifaddrs;
 use tokio::net::lookup_host;
 
 use crate::error::ClusterError;
-use crate::membership::join::{PORT, address_towards};
+use crate::membership::join::{DEFAULT_CLUSTER_PORT, source_address_for};
 
 /// Interfaces that lead to containers, and to no other host.
-const INNER: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
+const INTERNAL_INTERFACE_PREFIXES: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
 /// Where this host listens and is reached.
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
@@ -30,8 +30,8 @@ pub(super) fn with_port(text: &str, port: u16) -> String {
 }
 
 pub(super) async fn first_address(endpoints: &[String]) -> Option<SocketAddr> {
-    for resolve in endpoints {
-        if let Ok(mut found) = lookup_host(resolve).await
+    for endpoint in endpoints {
+        if let Ok(mut found) = lookup_host(endpoint).await
             && let Some(found) = found.next()
         {
             return Some(found);
@@ -49,7 +49,7 @@ pub(super) async fn resolve(
     bridge: &str,
 ) -> Result<Addresses, ClusterError> {
     let interfaces = interfaces();
-    let everywhere: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
+    let bind_ip: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
         Ipv6Addr::UNSPECIFIED.into()
     } else {
         Ipv4Addr::UNSPECIFIED.into()
@@ -58,7 +58,7 @@ pub(super) async fn resolve(
         let whole = with_port(text, port);
         let (host, port) = whole.rsplit_once(':').unwrap_or((&whole, ""));
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        (host, port.parse::<u16>().unwrap_or(PORT))
+        (host, port.parse::<u16>().unwrap_or(DEFAULT_CLUSTER_PORT))
     };
     let of_interface = |name: &str| {
         interfaces
@@ -66,10 +66,10 @@ pub(super) async fn resolve(
             .find(|(known, _)| known == name)
             .map(|(_, address)| *address)
     };
-    let (host, port) = split(listen, PORT);
+    let (host, port) = split(listen, DEFAULT_CLUSTER_PORT);
     let address = match host.as_str() {
         // What docker's client sends when nothing was said.
-        "" | "0.0.0.0" | "::" => everywhere,
+        "" | "0.0.0.0" | "::" => bind_ip,
         name => of_interface(name).or_else(|| name.parse().ok()).ok_or_else(|| {
             ClusterError::bad_request(format!(
                 "--listen-addr {listen:?}: it must be an address of this host"
@@ -87,7 +87,7 @@ pub(super) async fn resolve(
         });
     }
     let address = if listen.ip().is_unspecified() {
-        own_address(other, bridge)?
+        detect_advertise_address(other, bridge)?
     } else {
         listen.ip()
     };
@@ -111,28 +111,36 @@ fn interfaces() -> Vec<(String, IpAddr)> {
 }
 
 /// Whether an interface of this host has an address. A bind does not tell: with `ip_nonlocal_bind` it succeeds for any.
-pub(super) fn is_own(address: &str) -> bool {
+pub(super) fn is_local_address(address: &str) -> bool {
     address
         .parse::<IpAddr>()
         .is_ok_and(|address| address.is_loopback() || interfaces().iter().any(|(_, own)| *own == address))
 }
 
 /// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.
-pub(super) fn own_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
+pub(super) fn detect_advertise_address(
+    other: Option<SocketAddr>,
+    bridge: &str,
+) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
         // Any other address would be a guess, and would be advertised to the other hosts.
-        return address_towards(other).map_err(|error| {
+        return source_address_for(other).map_err(|error| {
             ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip()))
         });
     }
-    let is_inner = |name: &str| name.starts_with(bridge) || INNER.iter().any(|inner| name.starts_with(inner));
-    let outer = interfaces().into_iter().filter(|(name, _)| !is_inner(name));
-    let outer: Vec<IpAddr> = outer.map(|(_, address)| address).collect();
+    let is_internal = |name: &str| {
+        name.starts_with(bridge)
+            || INTERNAL_INTERFACE_PREFIXES
+                .iter()
+                .any(|inner| name.starts_with(inner))
+    };
+    let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
+    let external: Vec<IpAddr> = external.map(|(_, address)| address).collect();
     // Nothing is sent; the address is reserved for documentation.
-    let routed = address_towards(SocketAddr::from(([203, 0, 113, 1], PORT))).ok();
+    let routed = source_address_for(SocketAddr::from(([203, 0, 113, 1], DEFAULT_CLUSTER_PORT))).ok();
     let found = routed
-        .filter(|address| outer.contains(address))
-        .or_else(|| outer.into_iter().find(IpAddr::is_ipv4));
+        .filter(|address| external.contains(address))
+        .or_else(|| external.into_iter().find(IpAddr::is_ipv4));
     found.ok_or_else(|| {
         ClusterError::bad_request(
             "this host has no address by which others could reach it: name one with --advertise-addr",
@@ -145,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_may_lack_their_port() {
+    fn default_port_is_added_when_missing() {
         for (text, wanted) in [
             ("192.0.2.1", "192.0.2.1:2377"),
             ("192.0.2.1:5", "192.0.2.1:5"),
@@ -154,27 +162,27 @@ mod tests {
             ("[2001:db8::1]:5", "[2001:db8::1]:5"),
             ("host", "host:2377"),
         ] {
-            assert_eq!(with_port(text, PORT), wanted);
+            assert_eq!(with_port(text, DEFAULT_CLUSTER_PORT), wanted);
         }
     }
 
     #[tokio::test]
     async fn the_advertised_address_need_not_be_on_an_interface() {
-        let told = |listen, advertise| async move {
+        let resolved = |listen, advertise| async move {
             let resolve = resolve(listen, advertise, None, "berth0").await?;
             Ok::<_, ClusterError>((resolve.listen.port(), resolve.address, resolve.port))
         };
         let wanted = |listen, address: &str, port| Ok((listen, address.to_owned(), port));
         assert_eq!(
-            told("0.0.0.0:2377", "198.51.100.7").await,
+            resolved("0.0.0.0:2377", "198.51.100.7").await,
             wanted(2377, "198.51.100.7", 2377)
         );
         assert_eq!(
-            told("127.0.0.1:9", "198.51.100.7:10").await,
+            resolved("127.0.0.1:9", "198.51.100.7:10").await,
             wanted(9, "198.51.100.7", 10)
         );
-        assert_eq!(told("127.0.0.1:9", "").await, wanted(9, "127.0.0.1", 9));
-        assert_eq!(told("", "lo").await, wanted(2377, "127.0.0.1", 2377));
-        assert!(told("nonsense", "").await.is_err());
+        assert_eq!(resolved("127.0.0.1:9", "").await, wanted(9, "127.0.0.1", 9));
+        assert_eq!(resolved("", "lo").await, wanted(2377, "127.0.0.1", 2377));
+        assert!(resolved("nonsense", "").await.is_err());
     }
 }

@@ -10,12 +10,12 @@ use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
 use tokio::time::{Instant, sleep};
 
-use super::change::not_joined;
-use super::{Cluster, Joined};
+use super::init_join::not_joined;
+use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::membership::roles::StoreRole;
 use crate::state::commit::{is_conflict, write_error};
-use crate::state::view::Confirmed;
+use crate::state::view::QuorumView;
 
 /// For how long a step is retried: long enough for an election.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,14 +28,14 @@ const MAX_WRITES: usize = 100;
 
 impl Cluster {
     /// Removes another host, which will not come back, or has to join again.
-    pub(crate) async fn forget(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
-        let _changing = self.changing.lock().await;
+    pub(crate) async fn remove_host(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
+        let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
         let failed = |error: SdkError| {
             let reason = error.chain();
             ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
-        let state = retry(|| Confirmed::read(&joined.store.client))
+        let state = retry(|| QuorumView::read(&joined.store.client))
             .await
             .map_err(failed)?;
         let members = joined.store.client.standings().await.unwrap_or_default();
@@ -60,7 +60,7 @@ impl Cluster {
         if host.is_member || !is_name_shared {
             self.remove_member(&joined, &host.name).await?;
         }
-        super::member::remove_unfinished(&joined, &[host]).await?;
+        super::member::remove_incomplete_members(&joined, &[host]).await?;
         retry(|| delete_host(&joined.store.client, &host.id, |_| false))
             .await
             .map_err(|error| write_error(&error))?;
@@ -74,7 +74,7 @@ impl Cluster {
     /// # Errors
     /// When the other hosts cannot be notified, unless `force` is set.
     pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
-        let _changing = self.changing.lock().await;
+        let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
         let mut warning = None;
         let was_last = match self.deregister(&joined, force).await {
@@ -92,8 +92,8 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        let alone = self.continue_alone(&joined, was_last).await;
-        let kept = self.half.take_set_aside().into_iter();
+        let alone = self.become_standalone(&joined, was_last).await;
+        let kept = self.store_control.take_archived_dirs().into_iter();
         let kept = kept.map(|path| {
             format!(
                 "store data that is no longer in use is kept in {}",
@@ -115,20 +115,21 @@ impl Cluster {
     }
 
     /// Gives the host a store of its own. The last host keeps the cluster's keys.
-    async fn continue_alone(&self, joined: &Joined, was_last: bool) -> Result<(), ClusterError> {
+    async fn become_standalone(&self, joined: &JoinedHost, was_last: bool) -> Result<(), ClusterError> {
         joined.remove_foreign_containers(&joined.store.snapshot()).await?;
-        let holds_member =
-            joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
+        let holds_member = joined.identity.own().is_member
+            || self.store_control.has_saved_store()
+            || self.store_control.was_removed();
         if holds_member && !was_last {
-            return self.fall_back(StoreRole::Restored).await;
+            return self.revert_to_standalone(StoreRole::Restored).await;
         }
-        let alone = self.fall_back(StoreRole::Alone).await;
-        self.half.retire_saved_store()?;
+        let alone = self.revert_to_standalone(StoreRole::Standalone).await;
+        self.store_control.archive_saved_store()?;
         alone
     }
 
     /// Removes this host from the cluster's store; true if it was the last one. With `force` a move only delays that.
-    async fn deregister(&self, joined: &Arc<Joined>, force: bool) -> Result<bool, ClusterError> {
+    async fn deregister(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
             ClusterError::unavailable(format!(
                 "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
@@ -139,7 +140,7 @@ impl Cluster {
         if joined.identity.is_duplicate() {
             return Ok(false);
         }
-        let read = || retry(|| Confirmed::read(&joined.store.client));
+        let read = || retry(|| QuorumView::read(&joined.store.client));
         let mut state = read().await.map_err(no_majority)?;
         let own = joined.identity.own();
         if let Some(recorded) = state.hosts.get(&own.id)
@@ -152,15 +153,15 @@ impl Cluster {
         } else if check_no_move(&state, &own.id).is_err() {
             joined
                 .store
-                .until(MOVE_TIMEOUT, |view| check_no_move(view, &own.id).ok())
+                .wait_for_view(MOVE_TIMEOUT, |view| check_no_move(view, &own.id).ok())
                 .await;
         }
-        let is_alone = |state: &Confirmed| state.hosts.keys().all(|id| *id == own.id);
+        let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
             // A forced leave continues after an error, so one here would skip handing over the vote.
             if !force {
-                self.folder.check_space()?;
+                self.dir.check_space()?;
             }
             if let Err(error) = self.remove_member(joined, &own.name).await {
                 let stays = || ClusterError::unavailable(format!("the host stays in its cluster: {error}"));
@@ -194,7 +195,7 @@ impl Cluster {
                 "the host stays in its cluster, which another host has just joined: try again",
             );
         }
-        let kept = self.half.take_set_aside().into_iter();
+        let kept = self.store_control.take_archived_dirs().into_iter();
         let kept: String = kept
             .map(|path| format!(" Its member's data is kept in {}.", path.display()))
             .collect();
@@ -205,7 +206,7 @@ impl Cluster {
         ))
     }
 
-    fn restart_agents(&self, joined: &Arc<Joined>) {
+    fn restart_agents(&self, joined: &Arc<JoinedHost>) {
         let agents = self.start_agents(joined);
         if let Some(running) = self.running().as_mut() {
             running.agents = agents;
@@ -213,9 +214,9 @@ impl Cluster {
     }
 }
 
-impl Joined {
+impl JoinedHost {
     /// Deletes this host's records; the last host deletes those of the whole cluster.
-    async fn delete_records(&self, state: &Confirmed, is_last: bool) -> Result<(), SdkError> {
+    async fn delete_records(&self, state: &QuorumView, is_last: bool) -> Result<(), SdkError> {
         if is_last {
             let transaction = Transaction {
                 conditions: vec![state.no_host_joined()],
@@ -241,7 +242,7 @@ impl Joined {
             let is_elsewhere = view
                 .containers
                 .get(&id)
-                .is_some_and(|one| one.holder() != Some(&self.identity.id));
+                .is_some_and(|container| container.instance_host() != Some(&self.identity.id));
             if self.identity.is_duplicate() || is_evicted || record.staged.is_some() && is_elsewhere {
                 crate::agent::steps::remove(&self.agent, &id).await?;
             }
@@ -252,15 +253,17 @@ impl Joined {
 
 /// In the middle of a move a container may be stopped on one host and not yet started on the other.
 fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
-    let is_moving = |one: &&Container| one.is_moving() && [one.host(), one.holder()].contains(&Some(own));
-    state.containers.values().find(is_moving).map_or(Ok(()), |one| {
-        let name = one.name();
+    let is_moving = |container: &&Container| {
+        container.is_moving() && [container.host(), container.instance_host()].contains(&Some(own))
+    };
+    state.containers.values().find(is_moving).map_or(Ok(()), |container| {
+        let name = container.name();
         Err(ClusterError::unavailable(format!("the host stays in its cluster: {name} is moving. Repeat the command when berth why {name} shows that it runs")))
     })
 }
 
 /// A member may leave only if the others have a majority without it.
-fn check_remaining_members(state: &Confirmed, own: &str) -> Result<(), ClusterError> {
+fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterError> {
     let others = state
         .hosts
         .values()
@@ -300,12 +303,12 @@ fn delete_tree(key: String) -> Write {
 
 /// Deletes the keys of a host, and the records of those of its containers that it `keeps`.
 async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> bool) -> Result<(), SdkError> {
-    let state = Confirmed::read(store).await?;
+    let state = QuorumView::read(store).await?;
     let containers = state.containers.iter();
     let kept = containers.filter(|(id, container)| {
         // In a planned move the old host still has the container.
         let owner = if container.is_handing_over() {
-            container.holder()
+            container.instance_host()
         } else {
             container.host()
         };

@@ -11,29 +11,29 @@ use berth_wire::etcd::Member;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::change::PEER_PORT;
-use super::{Cluster, Joined};
+use super::init_join::PEER_PORT;
+use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::identity::authority::HOST;
-use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
-use crate::membership::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
+use crate::identity::ca::TLS_SERVER_NAME;
+use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_PEM_FILE, LocalHostConfig};
+use crate::membership::join::{CA_KEY_PATH as GET_AUTHORITY_KEY, PemResponse};
 use crate::membership::roles::{
-    FailedPromotion, MemberSettings, StoreRole, replaceable, should_be_member, vacancies,
+    FailedPromotion, MemberSettings, StoreRole, replaceable_members, should_be_member, vacancies,
 };
 use crate::state::commit::write_host;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
 use crate::transport::relay::Relay;
-use crate::transport::tls::{CONNECT_TIMEOUT, Purpose};
+use crate::transport::tls::{CONNECT_TIMEOUT, PeerService};
 
 /// Longest wait until the others have removed a member: another one may have to get a vote and to lead first.
-const LEAVING: Duration = Duration::from_secs(15);
+const REMOVE_MEMBER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for the authority's key.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn failed(error: MembersError) -> ClusterError {
+fn membership_error(error: MembersError) -> ClusterError {
     match error {
         MembersError::Refused { message, .. } => {
             ClusterError::unavailable(format!("the members of the cluster's store: {message}"))
@@ -46,13 +46,13 @@ fn failed(error: MembersError) -> ClusterError {
 }
 
 /// Where the other members reach this one.
-fn peer_url(own: &OwnHost) -> String {
+fn peer_url(own: &LocalHostConfig) -> String {
     format!("https://{}", host_port(&own.address, own.peer_port))
 }
 
 /// Removes the entries that these gateways have got in the store without becoming members. Each would fill a vacancy.
-pub(super) async fn remove_unfinished(
-    joined: &Joined,
+pub(super) async fn remove_incomplete_members(
+    joined: &JoinedHost,
     gateways: &[&HostDocument],
 ) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
@@ -69,7 +69,7 @@ pub(super) async fn remove_unfinished(
     if urls.is_empty() {
         return Ok(());
     }
-    for member in joined.store.client.members().await.map_err(failed)? {
+    for member in joined.store.client.members().await.map_err(membership_error)? {
         let is_named = member.name.is_empty() || gateways.iter().any(|host| host.name == member.name);
         if is_named && member.peer_urls.iter().any(|url| urls.contains(url)) {
             joined
@@ -77,7 +77,7 @@ pub(super) async fn remove_unfinished(
                 .client
                 .remove_member(&member.id)
                 .await
-                .map_err(failed)?;
+                .map_err(membership_error)?;
         }
     }
     Ok(())
@@ -107,8 +107,8 @@ async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), Clust
 }
 
 fn settings(
-    folder: &Folder,
-    own: &OwnHost,
+    dir: &ClusterDir,
+    own: &LocalHostConfig,
     initial_cluster: Option<String>,
     odd_voters: &Arc<AtomicBool>,
 ) -> MemberSettings {
@@ -117,39 +117,43 @@ fn settings(
         port: own.peer_port,
         url: peer_url(own),
         initial_cluster,
-        identity: folder.path(IDENTITY),
-        authority: folder.path(AUTHORITY),
-        certificate_name: HOST.to_owned(),
-        authority_keys: folder.path(AUTHORITY_KEY),
+        identity: dir.path(HOST_PEM_FILE),
+        ca_file: dir.path(CA_CERT_FILE),
+        certificate_name: TLS_SERVER_NAME.to_owned(),
+        ca_keys_file: dir.path(CA_KEY_FILE),
         odd_voters: Arc::clone(odd_voters),
     }
 }
 
 /// What the store of a host is when its process starts. `odd_voters` is that of [`Cluster::new`].
 #[must_use]
-pub fn role_of(data_dir: &Path, own: &OwnHost, odd_voters: &Arc<AtomicBool>) -> StoreRole {
+pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBool>) -> StoreRole {
     if own.is_member {
-        StoreRole::Member(settings(&Folder::of(data_dir), own, None, odd_voters))
+        StoreRole::Member(settings(&ClusterDir::of(data_dir), own, None, odd_voters))
     } else {
-        StoreRole::Nothing
+        StoreRole::Stopped
     }
 }
 
 impl Cluster {
     /// What the store of a host is started with.
-    pub(super) fn member_settings(&self, own: &OwnHost, initial_cluster: Option<String>) -> MemberSettings {
-        settings(&self.folder, own, initial_cluster, &self.odd_voters)
+    pub(super) fn member_settings(
+        &self,
+        own: &LocalHostConfig,
+        initial_cluster: Option<String>,
+    ) -> MemberSettings {
+        settings(&self.dir, own, initial_cluster, &self.odd_voters)
     }
 
     /// Makes the store of this host a member if the cluster wants one more. One change at a time: the caller sees to it.
-    pub(super) async fn settle_role(&self, joined: &Arc<Joined>) -> Result<(), ClusterError> {
+    pub(super) async fn promote_if_needed(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
         let own = joined.identity.own();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
         let last = *joined.promotion.borrow();
         if !is_wanted || last.is_some_and(FailedPromotion::is_recent) {
             return Ok(());
         }
-        self.fetch_authority(joined).await?;
+        self.fetch_ca_key(joined).await?;
         let Err(error) = self.become_member(joined, &own).await? else {
             joined.promotion.send_replace(None);
             return Ok(());
@@ -157,14 +161,14 @@ impl Cluster {
         tracing::warn!(reason = %error, "the store of this host cannot become a member; other gateways come first");
         joined.promotion.send_replace(Some(FailedPromotion::after(last)));
         let document = joined.identity.document();
-        remove_unfinished(joined, &[&document]).await
+        remove_incomplete_members(joined, &[&document]).await
     }
 
     /// The inner error is this host's fault, and the outer one the store's.
     async fn become_member(
         &self,
-        joined: &Arc<Joined>,
-        own: &OwnHost,
+        joined: &Arc<JoinedHost>,
+        own: &LocalHostConfig,
     ) -> Result<Result<(), ClusterError>, ClusterError> {
         let (url, view) = (peer_url(own), joined.store.snapshot());
         let lost = view
@@ -172,8 +176,8 @@ impl Cluster {
             .values()
             .filter(|host| !host.is_member && view.is_lost(&host.id));
         let lost: Vec<&HostDocument> = lost.map(AsRef::as_ref).collect();
-        remove_unfinished(joined, &lost).await?;
-        let members = joined.store.client.members().await.map_err(failed)?;
+        remove_incomplete_members(joined, &lost).await?;
+        let members = joined.store.client.members().await.map_err(membership_error)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
         if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
             // Another host was faster, and has not updated its document yet.
@@ -205,7 +209,7 @@ impl Cluster {
                     .client
                     .remove_member(&member.id)
                     .await
-                    .map_err(failed)?;
+                    .map_err(membership_error)?;
             }
         }
         if !is_added {
@@ -214,21 +218,21 @@ impl Cluster {
                 .client
                 .add_member(std::slice::from_ref(&url))
                 .await
-                .map_err(failed)?;
+                .map_err(membership_error)?;
         }
         others.push(format!("{}={url}", own.name));
         let settings = self.member_settings(own, Some(others.join(",")));
         self.stop_relay().await;
-        if let Err(error) = self.half.change(StoreRole::Member(settings)).await {
-            self.half.change(StoreRole::Nothing).await?;
+        if let Err(error) = self.store_control.set_role(StoreRole::Member(settings)).await {
+            self.store_control.set_role(StoreRole::Stopped).await?;
             self.start_relay(joined).await?;
             return Ok(Err(error));
         }
-        joined.identity.change_own(|own| own.is_member = true)?;
+        joined.identity.update_config(|own| own.is_member = true)?;
         if let Some(running) = self.running().as_ref() {
             running
-                .store_at
-                .send_replace(self.half.addresses().first().copied());
+                .member_address
+                .send_replace(self.store_control.addresses().first().copied());
         }
         tracing::info!("the store of this host is a member of the cluster's now");
         // The upkeep tells it again if this fails.
@@ -237,20 +241,20 @@ impl Cluster {
     }
 
     /// Replaces a member that has been silent for long, or was removed. That one is removed first: a new member counts
-    /// towards the majority before it has caught up. [`Self::settle_role`] does the rest.
-    pub(super) async fn replace_lost_member(&self, joined: &Joined) -> Result<(), ClusterError> {
+    /// towards the majority before it has caught up. [`Self::promote_if_needed`] does the rest.
+    pub(super) async fn replace_lost_member(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
-        let silent = replaceable(&view, &joined.identity.id);
-        if silent.is_empty() {
+        let candidates = replaceable_members(&view, &joined.identity.id);
+        if candidates.is_empty() {
             return Ok(());
         }
-        let members = joined.store.client.members().await.map_err(failed)?;
+        let members = joined.store.client.members().await.map_err(membership_error)?;
         // After an interrupted `leave` or a `member remove` only its document calls it a member.
         let is_due = |host: &&HostDocument| {
-            view.is_lost(&host.id) && view.silent_for(&host.id) >= Some(self.settings.replace_member_after)
+            view.is_lost(&host.id) && view.down_for(&host.id) >= Some(self.settings.replace_member_after)
                 || members.iter().all(|member| member.name != host.name)
         };
-        let Some(lost) = silent.into_iter().find(is_due) else {
+        let Some(lost) = candidates.into_iter().find(is_due) else {
             return Ok(());
         };
         self.remove_member(joined, &lost.name).await?;
@@ -268,12 +272,12 @@ impl Cluster {
     }
 
     /// Becomes a gateway when the others have replaced the member of this host, or its data is missing.
-    pub(super) async fn step_down(&self, joined: &Joined) -> Result<(), ClusterError> {
-        if self.half.is_data_missing() {
+    pub(super) async fn step_down(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+        if self.store_control.is_data_missing() {
             // The member has forgotten its votes, so it must not return under its id.
             joined.store.require_synced()?;
             self.remove_member(joined, &joined.identity.name()).await?;
-        } else if !self.half.was_removed() {
+        } else if !self.store_control.was_removed() {
             return Ok(());
         }
         tracing::warn!("the other members have removed this one: the host is a gateway now");
@@ -281,15 +285,15 @@ impl Cluster {
     }
 
     /// Stops the member of this host, which was removed from the store, and starts a relay.
-    pub(super) async fn become_gateway(&self, joined: &Joined) -> Result<(), ClusterError> {
+    pub(super) async fn become_gateway(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         // The relay needs the members as they are now: one may have only just joined, or got another address.
-        self.follow_members(joined)?;
-        joined.identity.change_own(|own| own.is_member = false)?;
-        joined.identity.folder.remove_file(AUTHORITY_KEY)?;
+        self.refresh_members(joined)?;
+        joined.identity.update_config(|own| own.is_member = false)?;
+        joined.identity.dir.remove_file(CA_KEY_FILE)?;
         if let Some(running) = self.running().as_ref() {
-            running.store_at.send_replace(None);
+            running.member_address.send_replace(None);
         }
-        if let Err(error) = self.half.change(StoreRole::Removed).await {
+        if let Err(error) = self.store_control.set_role(StoreRole::Removed).await {
             tracing::warn!(reason = %error, "the data of the removed member was not set aside");
         }
         if self
@@ -302,8 +306,8 @@ impl Cluster {
         self.start_relay(joined).await
     }
 
-    async fn start_relay(&self, joined: &Joined) -> Result<(), ClusterError> {
-        let relay = Relay::start(&self.half.addresses(), &joined.upstreams).await?;
+    async fn start_relay(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+        let relay = Relay::start(&self.store_control.addresses(), &joined.upstreams).await?;
         if let Some(running) = self.running().as_mut() {
             running.relay = Some(relay);
         }
@@ -319,30 +323,30 @@ impl Cluster {
     }
 
     /// Members take hosts in, and need the authority's key for that.
-    async fn fetch_authority(&self, joined: &Joined) -> Result<(), ClusterError> {
+    async fn fetch_ca_key(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let _credentials = joined.identity.credentials.lock().await;
-        if joined.identity.folder.authority().is_some() {
+        if joined.identity.dir.ca_key_pair().is_some() {
             return Ok(());
         }
         let members = joined.store.view.borrow().members(&joined.identity.id);
-        let mut last = ClusterError::unavailable("no host with a member of the store is known");
+        let mut last_error = ClusterError::unavailable("no host with a member of the store is known");
         for member in members {
-            match joined.transport.call(&member, Purpose::Joining).await {
+            match joined.transport.dial(&member, PeerService::Joining).await {
                 Ok(stream) => {
-                    let granted: Granted =
+                    let granted: PemResponse =
                         post_json(stream, GET_AUTHORITY_KEY, &(), RESPONSE_TIMEOUT).await?;
-                    return joined.identity.folder.write(AUTHORITY_KEY, &granted.text);
+                    return joined.identity.dir.write(CA_KEY_FILE, &granted.text);
                 }
-                Err(error) => last = ClusterError::internal(&format!("calling {member}"), &error),
+                Err(error) => last_error = ClusterError::internal(&format!("calling {member}"), &error),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Removes a member from the store. If it is the only voter, another one gets a vote first.
-    pub(super) async fn remove_member(&self, joined: &Joined, name: &str) -> Result<(), ClusterError> {
+    pub(super) async fn remove_member(&self, joined: &JoinedHost, name: &str) -> Result<(), ClusterError> {
         self.odd_voters.store(false, Ordering::Relaxed);
-        let begun = Instant::now();
+        let started = Instant::now();
         let removed = loop {
             let removing = async {
                 let members = joined.store.client.members().await?;
@@ -353,7 +357,7 @@ impl Cluster {
             };
             // A member that removes itself may not see the commit, and then responds to nothing. The others tell it.
             let is_removed = async {
-                while name != joined.identity.name() || !self.half.was_removed() {
+                while name != joined.identity.name() || !self.store_control.was_removed() {
                     sleep(RETRY_INTERVAL).await;
                 }
             };
@@ -364,8 +368,11 @@ impl Cluster {
             match result {
                 Ok(()) => break Ok(()),
                 // The other hosts may have left meanwhile, and the only member cannot be removed.
-                Err(error) if begun.elapsed() > LEAVING || joined.store.snapshot().hosts.len() == 1 => {
-                    break Err(failed(error));
+                Err(error)
+                    if started.elapsed() > REMOVE_MEMBER_TIMEOUT
+                        || joined.store.snapshot().hosts.len() == 1 =>
+                {
+                    break Err(membership_error(error));
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }

@@ -11,127 +11,133 @@ use berth_tls::validity;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
-use super::Joined;
+use super::JoinedHost;
 use crate::error::ClusterError;
-use crate::identity::authority::{AUTHORITY_RENEWED_BEFORE, RENEWED_BEFORE, is_same, new_key};
+use crate::identity::ca::{CA_CERT_RENEW_BEFORE, HOST_CERT_RENEW_BEFORE, has_same_key, new_key};
+use crate::identity::local_host::{CA_CERT_FILE, HOST_PEM_FILE};
 use crate::identity::machine::now;
-use crate::identity::own_host::{AUTHORITY, IDENTITY};
-use crate::membership::join::{Granted, RENEW, Renewal};
+use crate::membership::join::{PemResponse, RENEW_PATH, RenewalRequest};
 use crate::transport::http::post_json;
-use crate::transport::tls::holds_for;
+use crate::transport::tls::remaining_validity;
 
 /// Longest wait for a new certificate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 
-fn first(text: &str) -> Result<CertificateDer<'static>, ClusterError> {
+fn first_certificate(text: &str) -> Result<CertificateDer<'static>, ClusterError> {
     CertificateDer::from_pem_slice(text.as_bytes())
         .map_err(|error| ClusterError::internal("reading a certificate", &error))
 }
 
-fn lasts(text: &str, time: Duration) -> bool {
-    first(text).is_ok_and(|certificate| holds_for(&certificate).is_some_and(|rest| rest > time))
+fn is_valid_for(text: &str, time: Duration) -> bool {
+    first_certificate(text)
+        .is_ok_and(|certificate| remaining_validity(&certificate).is_some_and(|rest| rest > time))
 }
 
 /// Replaces the authority's certificate by another one for the same key.
-fn adopt(joined: &Joined, certificate: &str) -> Result<(), ClusterError> {
-    if !is_same(certificate, &joined.identity.folder.authority_certificate()?) {
+fn adopt_ca_certificate(joined: &JoinedHost, certificate: &str) -> Result<(), ClusterError> {
+    if !has_same_key(certificate, &joined.identity.dir.ca_certificate()?) {
         return Err(ClusterError::bad_request(
             "the new certificate is that of another authority",
         ));
     }
-    joined
-        .identity
-        .folder
-        .change_blocks(AUTHORITY, |all| drop(all.splice(..1, [certificate.to_owned()])))?;
+    joined.identity.dir.update_pem_blocks(CA_CERT_FILE, |all| {
+        drop(all.splice(..1, [certificate.to_owned()]))
+    })?;
     tracing::info!("the cluster's authority has a new certificate");
     joined.transport.reload()
 }
 
 /// Gets the host a new certificate when its own ends soon, or is not followed by the authority's present one.
-pub(super) async fn renew(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
+pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
-    let (authority, shown) = (
-        joined.identity.folder.authority_certificate()?,
-        joined.identity.folder.read(IDENTITY)?,
+    let (authority, identity_pem) = (
+        joined.identity.dir.ca_certificate()?,
+        joined.identity.dir.read(HOST_PEM_FILE)?,
     );
-    let has_ended = !lasts(&authority, Duration::ZERO);
-    if !has_ended && lasts(&shown, RENEWED_BEFORE) && shown.ends_with(&authority) {
+    let ca_expired = !is_valid_for(&authority, Duration::ZERO);
+    if !ca_expired
+        && is_valid_for(&identity_pem, HOST_CERT_RENEW_BEFORE)
+        && identity_pem.ends_with(&authority)
+    {
         return Ok(());
     }
-    if validity(&first(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
+    if validity(&first_certificate(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
         return Err(ClusterError::unavailable(
             "the clock of this host is older than its cluster",
         ));
     }
     let (key, public_key) = new_key()?;
-    let mut chain = match joined.identity.folder.authority() {
+    let mut chain = match joined.identity.dir.ca_key_pair() {
         Some(mut own) => {
-            if has_ended {
+            if ca_expired {
                 own.certificate = own.renewed()?;
             }
             own.sign(&joined.identity.id, &public_key)?
         }
-        None => ask(joined, &first(&authority)?, public_key).await?,
+        None => request_certificate(joined, &first_certificate(&authority)?, public_key).await?,
     };
-    let signer = chain.split_off(chain.rfind(BEGIN).unwrap_or(chain.len()));
-    *is_agreed &= signer == authority;
-    if has_ended {
-        adopt(joined, &signer)?;
+    let signer = chain.split_off(chain.rfind(PEM_CERTIFICATE_HEADER).unwrap_or(chain.len()));
+    *is_ca_synced &= signer == authority;
+    if ca_expired {
+        adopt_ca_certificate(joined, &signer)?;
     }
-    let authority = if has_ended { signer } else { authority };
+    let authority = if ca_expired { signer } else { authority };
     joined
         .identity
-        .folder
-        .write(IDENTITY, &(key + &chain + &authority))?;
+        .dir
+        .write(HOST_PEM_FILE, &(key + &chain + &authority))?;
     tracing::info!("this host has a new certificate");
     joined.transport.reload()
 }
 
-async fn ask(
-    joined: &Joined,
+async fn request_certificate(
+    joined: &JoinedHost,
     authority: &CertificateDer<'_>,
     public_key: String,
 ) -> Result<String, ClusterError> {
-    let renewal = Renewal { public_key };
-    let mut last = ClusterError::unavailable("no host could be asked for a new certificate");
+    let renewal = RenewalRequest { public_key };
+    let mut last_error = ClusterError::unavailable("no host could be asked for a new certificate");
     for endpoint in joined.identity.own().peers {
-        let granted: Result<Granted, ClusterError> =
-            match joined.transport.call_to_renew(&endpoint, authority).await {
-                Ok(stream) => post_json(stream, RENEW, &renewal, RESPONSE_TIMEOUT).await,
+        let granted: Result<PemResponse, ClusterError> =
+            match joined.transport.dial_for_renewal(&endpoint, authority).await {
+                Ok(stream) => post_json(stream, RENEW_PATH, &renewal, RESPONSE_TIMEOUT).await,
                 Err(error) => Err(ClusterError::internal(&format!("calling {endpoint}"), &error)),
             };
         match granted {
             Ok(granted) => return Ok(granted.text),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Takes the authority's certificate that the store has. When that one ends soon, the first member to see it puts a new one there.
 /// The store is asked once, and again when there is a reason.
-pub(super) async fn agree_on_authority(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
+pub(super) async fn sync_ca_certificate(
+    joined: &JoinedHost,
+    is_ca_synced: &mut bool,
+) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
-    let known = joined.identity.folder.authority_certificate()?;
-    let is_due = !lasts(&known, AUTHORITY_RENEWED_BEFORE);
-    if *is_agreed && !is_due || !joined.store.view.borrow().is_known {
+    let local = joined.identity.dir.ca_certificate()?;
+    let is_due = !is_valid_for(&local, CA_CERT_RENEW_BEFORE);
+    if *is_ca_synced && !is_due || !joined.store.view.borrow().is_synced {
         return Ok(());
     }
     let key = keys::of("authority", "certificate");
-    let away = |error: berth_sdk::SdkError| ClusterError::unavailable(error.chain());
+    let unavailable = |error: berth_sdk::SdkError| ClusterError::unavailable(error.chain());
     let stored = match joined.store.writer.get(&key, GetOptions::default()).await {
         Ok(response) => Some(response.event.node),
         Err(error) if error.is_store_refusal() => None,
-        Err(error) => return Err(away(error)),
+        Err(error) => return Err(unavailable(error)),
     };
     let index = stored.as_ref().map(|node| node.modified_index);
     let stored = stored.and_then(|node| node.value);
     // That of a replaced authority, also from a backup, is overwritten.
-    let stored = stored.filter(|stored| is_same(stored, &known));
-    let agreed = match (stored, joined.identity.folder.authority()) {
-        (Some(stored), _) if lasts(&stored, AUTHORITY_RENEWED_BEFORE) => stored,
+    let stored = stored.filter(|stored| has_same_key(stored, &local));
+    let agreed = match (stored, joined.identity.dir.ca_key_pair()) {
+        (Some(stored), _) if is_valid_for(&stored, CA_CERT_RENEW_BEFORE) => stored,
         (_, Some(own)) => {
             let new = if is_due { own.renewed()? } else { own.certificate };
             let options = SetOptions {
@@ -144,14 +150,14 @@ pub(super) async fn agree_on_authority(joined: &Joined, is_agreed: &mut bool) ->
                 .writer
                 .set(&key, &new, &options)
                 .await
-                .map_err(away)?;
+                .map_err(unavailable)?;
             new
         }
         (_, None) => return Ok(()),
     };
-    if agreed != known {
-        adopt(joined, &agreed)?;
+    if agreed != local {
+        adopt_ca_certificate(joined, &agreed)?;
     }
-    *is_agreed = true;
+    *is_ca_synced = true;
     Ok(())
 }

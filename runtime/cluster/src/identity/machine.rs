@@ -11,9 +11,9 @@ const MAX_NAME_BYTES: usize = 63;
 pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
     let mut name: String = name
         .chars()
-        .map(|letter| {
-            if letter.is_ascii_alphanumeric() || "-_.".contains(letter) {
-                letter
+        .map(|ch| {
+            if ch.is_ascii_alphanumeric() || "-_.".contains(ch) {
+                ch
             } else {
                 '-'
             }
@@ -32,7 +32,7 @@ pub(crate) fn describe(id: String, name: &str, version: &str, address: String, p
         port,
         version: version.to_owned(),
         cpus: u32::try_from(cpus).unwrap_or(u32::MAX),
-        memory: memory("MemTotal:"),
+        memory: meminfo_bytes("MemTotal:"),
         is_member: false,
         since: now(),
         // From its admission on: backups are not encrypted while a host lacks it.
@@ -57,7 +57,7 @@ pub(crate) fn load() -> f64 {
 }
 
 /// A line of the kernel's account of memory, in bytes.
-pub(crate) fn memory(name: &str) -> u64 {
+pub(crate) fn meminfo_bytes(name: &str) -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());

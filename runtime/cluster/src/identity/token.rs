@@ -10,24 +10,24 @@ const PREFIX: &str = "berth-";
 /// The version of what follows.
 const VERSION: u8 = 1;
 /// Bytes of the authority's fingerprint.
-const FINGERPRINT: usize = 32;
+const FINGERPRINT_BYTES: usize = 32;
 /// The most addresses that a token names.
 pub(crate) const MAX_ADDRESSES: usize = 3;
 
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Token {
+pub(crate) struct JoinToken {
     /// SHA-256 of the certificate of the cluster's authority.
-    pub(crate) fingerprint: [u8; FINGERPRINT],
+    pub(crate) fingerprint: [u8; FINGERPRINT_BYTES],
     /// Lets in until another one is made.
     pub(crate) secret: String,
     /// `HOST:PORT` of hosts that take others in.
     pub(crate) addresses: Vec<String>,
 }
 
-impl Token {
+impl JoinToken {
     /// As people copy it.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let mut bytes = vec![VERSION];
         bytes.extend(self.fingerprint);
         bytes.extend(format!("{}\n{}", self.secret, self.addresses.join("\n")).bytes());
@@ -35,12 +35,12 @@ impl Token {
     }
 
     /// Reads one that was copied, maybe in several lines, in quotes or with the command in front.
-    pub(crate) fn read(text: &str) -> Result<Self, ClusterError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ClusterError> {
         let bad_request =
             || ClusterError::bad_request("this is no token: copy the whole line that berth up prints");
         let plain: String = text
             .chars()
-            .filter(|letter| letter.is_ascii_alphanumeric() || "-_".contains(*letter))
+            .filter(|ch| ch.is_ascii_alphanumeric() || "-_".contains(*ch))
             .collect();
         let (_, encoded) = plain.split_once(PREFIX).ok_or_else(bad_request)?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| bad_request())?;
@@ -88,13 +88,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_read_as_people_copy_them() {
-        let token = Token {
+    fn pasted_tokens_are_parsed_leniently() {
+        let token = JoinToken {
             fingerprint: [7; 32],
             secret: "0123".to_owned(),
             addresses: vec!["192.0.2.1:2377".to_owned(), "[2001:db8::1]:2377".to_owned()],
         };
-        let text = token.text();
+        let text = token.encode();
         let (first, second) = text.split_at(20);
         for copied in [
             text.clone(),
@@ -103,9 +103,9 @@ mod tests {
             format!("berth join {text}"),
             format!("{first}\n{second}"),
         ] {
-            assert_eq!(Token::read(&copied), Ok(token.clone()), "{copied:?}");
+            assert_eq!(JoinToken::parse(&copied), Ok(token.clone()), "{copied:?}");
         }
-        for bad_request in [
+        for invalid in [
             "",
             "berth-",
             "SWMTKN-1-x-y",
@@ -114,7 +114,7 @@ mod tests {
             &text[..66],
             "berth-AA",
         ] {
-            assert!(Token::read(bad_request).is_err(), "{bad_request:?}");
+            assert!(JoinToken::parse(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::join::MEMBER;
+use super::join::MEMBER_PATH;
 use crate::identity::Identity;
 use crate::state::ClusterStore;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
-use crate::transport::tls::{CONNECT_TIMEOUT, PeerTransport, Purpose, is_host};
+use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport, is_host};
 
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -29,11 +29,11 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, trans
             let (transport, endpoint) = (Arc::clone(&transport), host_port(&own.address, own.port));
             requests.spawn(async move {
                 let stream = transport
-                    .call(&host_port(&host.address, host.port), Purpose::Joining)
+                    .dial(&host_port(&host.address, host.port), PeerService::Joining)
                     .await;
                 if let Some(stream) = stream.ok().filter(|stream| is_host(stream, &host.id)) {
                     // An older version refuses the request.
-                    drop(post_json::<()>(stream, MEMBER, &endpoint, CONNECT_TIMEOUT).await);
+                    drop(post_json::<()>(stream, MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
                 }
             });
         }

@@ -31,7 +31,7 @@ pub(crate) async fn report_faults(
     loop {
         agent
             .store
-            .until(Duration::MAX, |view| {
+            .wait_for_view(Duration::MAX, |view| {
                 view.hosts.contains_key(&agent.identity.id).then_some(())
             })
             .await;
@@ -70,7 +70,7 @@ pub(crate) async fn report_faults(
         });
         // A restored backup brings old faults back.
         let index = stored.map(|stored| stored.index);
-        let replaced = agent.store.until(Duration::MAX, |view| {
+        let replaced = agent.store.wait_for_view(Duration::MAX, |view| {
             let now = view.faults.get(&agent.identity.id)?;
             (Some(now.index) != index && **now != faults).then_some(())
         });

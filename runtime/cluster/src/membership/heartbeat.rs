@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::BEAT;
+use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
-use berth_discovery::follow::{KEPT_CONNECTION, until_multiple_of};
+use berth_discovery::follow::{IDLE_CONNECTION_TIMEOUT, until_multiple_of};
 use berth_scheduler::AWAY;
 use berth_scheduler::keys::of as key;
 use berth_sdk::{EtcdClient, SetOptions};
@@ -16,14 +16,14 @@ use crate::agent::AgentState;
 use crate::state::WRITE_TIMEOUT;
 use crate::transport::relay::Upstreams;
 
-/// Seconds after which a host without a heartbeat is lost. It sends one at each [`BEAT`], so two may be lost.
-const LEASE: u64 = 3 * BEAT.as_secs();
+/// Seconds after which a host without a heartbeat is lost. It sends one at each [`LEASE_HEARTBEAT_INTERVAL`], so two may be lost.
+const LEASE_TTL_SECS: u64 = 3 * LEASE_HEARTBEAT_INTERVAL.as_secs();
 /// When a renewal takes longer, a gateway looks for a better member.
 const SLOW_RENEWAL: Duration = Duration::from_millis(700);
 /// Seconds that it counts as there after its process has ended and left the containers running.
-const STRETCHED: u64 = 60;
+const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
 /// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
-const SUSPICION: Duration = Duration::from_secs(30);
+const DUPLICATE_DETECTION_WINDOW: Duration = Duration::from_secs(30);
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ impl Heartbeat {
                 .store
                 .client
                 .clone()
-                .keeping_connections_for(KEPT_CONNECTION),
+                .keeping_connections_for(IDLE_CONNECTION_TIMEOUT),
             renewed: watch::Sender::new(Instant::now()),
             agent,
             upstreams,
@@ -59,20 +59,20 @@ impl Heartbeat {
         let (mut is_held, mut suspected) = (false, None::<Instant>);
         loop {
             if !is_held {
-                self.agent.fencing.lose();
+                self.agent.fencing.mark_lease_lost();
             }
             let write = self.agent.begin_lease_write();
             let options = SetOptions {
-                ttl: Some(LEASE),
+                ttl: Some(LEASE_TTL_SECS),
                 refresh: !write.is_visible,
                 prev_value: is_held.then(|| lease.clone()),
                 ..SetOptions::default()
             };
-            let begun = Instant::now();
+            let started = Instant::now();
             let mut renewal = std::pin::pin!(store.set(&key, lease, &options));
-            let prompt = timeout_at(begun + SLOW_RENEWAL, &mut renewal).await;
+            let prompt = timeout_at(started + SLOW_RENEWAL, &mut renewal).await;
             if !matches!(prompt, Ok(Ok(_))) {
-                self.upstreams.suspected.notify_one();
+                self.upstreams.probe_requested.notify_one();
             }
             let result = match prompt {
                 Ok(result) => result,
@@ -82,30 +82,30 @@ impl Heartbeat {
                 Ok(response) => {
                     self.renewed.send_replace(Instant::now());
                     self.agent
-                        .confirm_lease_write(write, LEASE, response.event.node.modified_index)
+                        .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)
                         .await;
                     is_held = true;
                     // All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
-                    sleep(until_multiple_of(BEAT)).await;
+                    sleep(until_multiple_of(LEASE_HEARTBEAT_INTERVAL)).await;
                 }
                 Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
                     is_held = false;
                     if suspected
                         .replace(Instant::now())
-                        .is_some_and(|last| last.elapsed() < SUSPICION)
+                        .is_some_and(|last| last.elapsed() < DUPLICATE_DETECTION_WINDOW)
                     {
                         tracing::error!(
                             host = id,
                             "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
                          copy, and then berth join"
                         );
-                        sleep(Duration::from_secs(LEASE)).await;
+                        sleep(Duration::from_secs(LEASE_TTL_SECS)).await;
                     }
                 }
                 Err(error) if is_held && error.store_code() == Some(KEY_NOT_FOUND) => is_held = false,
                 Err(error) => {
                     tracing::debug!(error = error.chain(), "the host's lease was not renewed");
-                    sleep_until(begun + RETRY_INTERVAL).await;
+                    sleep_until(started + RETRY_INTERVAL).await;
                 }
             }
         }
@@ -114,7 +114,7 @@ impl Heartbeat {
     /// Tells the others that this process ends and its containers run on.
     pub(crate) async fn extend_lease(&self) {
         let options = SetOptions {
-            ttl: Some(STRETCHED),
+            ttl: Some(SHUTDOWN_LEASE_TTL_SECS),
             prev_value: Some(self.agent.identity.lease.clone()),
             ..SetOptions::default()
         };
@@ -130,7 +130,7 @@ impl Heartbeat {
             // The next process may shorten the lease to the usual time.
             Ok(response) => {
                 self.agent
-                    .confirm_lease_write(write, LEASE, response.event.node.modified_index)
+                    .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)
                     .await
             }
             Err(error) => tracing::debug!(error = error.chain(), "the host's lease was not stretched"),

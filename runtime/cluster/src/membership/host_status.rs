@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::agent::AgentState;
 use crate::agent::documents::{MAX_LISTED, is_anonymous, is_user_network};
 use crate::error::ClusterError;
-use crate::identity::machine::{load, memory, now};
+use crate::identity::machine::{load, meminfo_bytes, now};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A burst of changes becomes one document.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How often load and memory are looked at when nothing else has changed.
-const UPKEEP: Duration = Duration::from_secs(30);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Every host receives every status, so a load is reported only when it is off by this much, and by this share of itself.
-const LOAD_STEP: f64 = 0.2;
+const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
 /// Free memory is reported when it is off by this fraction of all memory.
-const MEMORY_STEPS: u64 = 50;
+const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
 const MAX_STATUS_BYTES: usize = 1 << 20;
 
@@ -35,7 +35,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
     let key = key("status", &agent.identity.id);
     let (mut reported, mut due) = (None, Instant::now());
     loop {
-        if agent.events.is_status_in_doubt.swap(false, Ordering::Relaxed) {
+        if agent.events.status_may_be_stale.swap(false, Ordering::Relaxed) {
             due = Instant::now();
         }
         let is_due = due <= Instant::now();
@@ -47,7 +47,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             let status = HostStatus {
                 containers,
                 load: load(),
-                memory_free: memory("MemAvailable:"),
+                memory_free: meminfo_bytes("MemAvailable:"),
                 time: now(),
                 inventory: inventory(&agent).await?,
             };
@@ -64,11 +64,13 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
                         .get(&agent.identity.id)
                         .is_some_and(|stored| stored.time == reported.time)
                 };
-                is_same && (!is_due || is_stored() && is_as_busy(reported, &status, memory("MemTotal:")))
+                is_same
+                    && (!is_due
+                        || is_stored() && has_similar_load(reported, &status, meminfo_bytes("MemTotal:")))
             });
             if !is_reported {
                 let written = store
-                    .set(&key, &text_of(&status, &placed), &SetOptions::default())
+                    .set(&key, &serialize_status(&status, &placed), &SetOptions::default())
                     .await;
                 written.map_err(|error| ClusterError::unavailable(error.chain()))?;
                 reported = Some(status);
@@ -81,7 +83,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             continue;
         }
         if is_due {
-            due = Instant::now() + until_multiple_of(UPKEEP);
+            due = Instant::now() + until_multiple_of(SAMPLE_INTERVAL);
         }
         drop(timeout_at(due, agent.events.for_status.notified()).await);
         sleep(DEBOUNCE).await;
@@ -89,9 +91,9 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
 }
 
 /// Whether load and free memory are still close to the reported ones.
-fn is_as_busy(reported: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
-    (reported.load - now.load).abs() < LOAD_STEP * reported.load.max(1.0)
-        && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_STEPS
+fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
+    (reported.load - now.load).abs() < LOAD_CHANGE_THRESHOLD * reported.load.max(1.0)
+        && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_THRESHOLD_DIVISOR
 }
 
 async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
@@ -138,7 +140,7 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
 }
 
 /// With thousands of containers the labels go first, then the containers that do not run.
-fn text_of(status: &HostStatus, placed: &BTreeSet<String>) -> String {
+fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>) -> String {
     let text = |status: &HostStatus| {
         let listed = status.containers.iter().filter(|one| placed.contains(&one.id));
         let stored = StoredStatus {
@@ -153,22 +155,24 @@ fn text_of(status: &HostStatus, placed: &BTreeSet<String>) -> String {
     if whole.len() <= MAX_STATUS_BYTES {
         return whole;
     }
-    let mut less = status.clone();
-    for container in &mut less.containers {
+    let mut trimmed = status.clone();
+    for container in &mut trimmed.containers {
         container.labels.clear();
         container.mounts.clear();
         container.network_settings.networks.clear();
     }
-    if text(&less).len() > MAX_STATUS_BYTES {
-        less.containers.retain(|container| container.state == "running");
+    if text(&trimmed).len() > MAX_STATUS_BYTES {
+        trimmed
+            .containers
+            .retain(|container| container.state == "running");
     }
-    while text(&less).len() > MAX_STATUS_BYTES {
-        if less.containers.is_empty() {
-            less.inventory = Inventory::default();
+    while text(&trimmed).len() > MAX_STATUS_BYTES {
+        if trimmed.containers.is_empty() {
+            trimmed.inventory = Inventory::default();
         }
-        less.containers.truncate(less.containers.len() / 2);
+        trimmed.containers.truncate(trimmed.containers.len() / 2);
     }
-    text(&less)
+    text(&trimmed)
 }
 
 #[cfg(test)]
@@ -176,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_containers_fit_into_a_document() {
+    fn large_status_is_trimmed_to_the_size_limit() {
         let container = |number: usize| ContainerSummary {
             id: format!("{number:064}"),
             state: if number.is_multiple_of(2) {
@@ -193,7 +197,7 @@ mod tests {
             ..HostStatus::default()
         };
         for count in [0, 100, 2_000, 20_000] {
-            let text = text_of(&of(count), &BTreeSet::new());
+            let text = serialize_status(&of(count), &BTreeSet::new());
             assert!(text.len() <= MAX_STATUS_BYTES, "{count}: {}", text.len());
             let read: HostStatus = serde_json::from_str(&text).expect("a document");
             assert_eq!(read.containers.is_empty(), count == 0);
@@ -215,7 +219,7 @@ mod tests {
             ((0.0, 500), (0.0, 470), true),
         ] {
             assert_eq!(
-                !is_as_busy(&status(reported), &status(now), 1_000),
+                !has_similar_load(&status(reported), &status(now), 1_000),
                 is_change,
                 "{now:?}"
             );
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_has_memory() {
-        assert!(memory("MemTotal:") > memory("MemAvailable:"));
+    fn meminfo_is_parsed() {
+        assert!(meminfo_bytes("MemTotal:") > meminfo_bytes("MemAvailable:"));
     }
 }

@@ -14,37 +14,37 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::error::ClusterError;
-use crate::identity::authority::Pair;
+use crate::identity::ca::CaKeyPair;
 use crate::identity::machine::now;
-use crate::identity::token::Token;
+use crate::identity::token::JoinToken;
 use crate::state::commit::is_conflict;
 use crate::state::commit::write_host;
-use crate::state::view::{Confirmed, View, host_port};
+use crate::state::view::{QuorumView, View, host_port};
 use crate::transport::http::post_json;
-use crate::transport::tls::{connect_pinned, is_unknown_authority};
-use berth_scheduler::keys::{membership, next_authority, of as key};
+use crate::transport::tls::{connect_pinned, is_unknown_ca};
+use berth_scheduler::keys::{membership, next_ca, of as key};
 
 /// The routes of the peer server.
-pub(crate) const JOIN: &str = "/join";
-pub(crate) const RENEW: &str = "/renew";
-pub(crate) const DUPLICATE: &str = "/duplicate";
-pub(crate) const ROTATE: &str = "/rotate";
-pub(crate) const MEMBER: &str = "/member";
-pub(crate) const AUTHORITY_KEY: &str = "/authority";
+pub(crate) const JOIN_PATH: &str = "/join";
+pub(crate) const RENEW_PATH: &str = "/renew";
+pub(crate) const DUPLICATE_PATH: &str = "/duplicate";
+pub(crate) const ROTATE_PATH: &str = "/rotate";
+pub(crate) const MEMBER_PATH: &str = "/member";
+pub(crate) const CA_KEY_PATH: &str = "/authority";
 
 /// Where other hosts reach one, unless something else is said.
-pub(crate) const PORT: u16 = 2377;
+pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 2377;
 
 /// Longest wait for the host that takes this one in. It calls back twice.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a host that is called back.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that differ by more seconds are put right first.
-const MAX_SKEW: i64 = 60;
+const MAX_CLOCK_SKEW_SECS: i64 = 60;
 
 /// A host that wants to join.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Applicant {
+pub(crate) struct AdmissionRequest {
     pub(crate) secret: String,
     pub(crate) public_key: String,
     /// The challenge that it sends to a host that calls it back.
@@ -71,18 +71,18 @@ pub(crate) struct Admission {
 
 /// A new certificate for a host that has one.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Renewal {
+pub(crate) struct RenewalRequest {
     pub(crate) public_key: String,
 }
 
 /// The response, also to a member that needs the authority's key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Granted {
+pub(crate) struct PemResponse {
     pub(crate) text: String,
 }
 
 /// The address of this host on the way to another one. Nothing is sent for that.
-pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
+pub(crate) fn source_address_for(other: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if other.is_ipv4() {
         std::net::Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -94,13 +94,16 @@ pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
 }
 
 /// Tries one host after the other, and returns the response of the first that is reached.
-pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admission, ClusterError> {
-    let (mut silent, mut foreign) = (Vec::new(), None);
+pub(crate) async fn send_join_request(
+    token: &JoinToken,
+    applicant: &AdmissionRequest,
+) -> Result<Admission, ClusterError> {
+    let (mut failures, mut foreign) = (Vec::new(), None);
     for endpoint in &token.addresses {
         match connect_pinned(endpoint, token.fingerprint).await {
-            Ok(stream) => return post_json(stream, JOIN, applicant, RESPONSE_TIMEOUT).await,
-            Err(error) if is_unknown_authority(&error) => foreign = Some(endpoint),
-            Err(error) => silent.push(format!("{endpoint}: {error}")),
+            Ok(stream) => return post_json(stream, JOIN_PATH, applicant, RESPONSE_TIMEOUT).await,
+            Err(error) if is_unknown_ca(&error) => foreign = Some(endpoint),
+            Err(error) => failures.push(format!("{endpoint}: {error}")),
         }
     }
     if let Some(endpoint) = foreign {
@@ -109,9 +112,9 @@ pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admiss
         )));
     }
     Err(ClusterError::unavailable(format!(
-        "no host of the cluster is reached from here ({}): open its port {PORT} for this host, or name another address with \
+        "no host of the cluster is reached from here ({}): open its port {DEFAULT_CLUSTER_PORT} for this host, or name another address with \
          --remote-addr. If that is not the host's address and port, the token was cut short",
-        silent.join("; ")
+        failures.join("; ")
     )))
 }
 
@@ -124,7 +127,7 @@ pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
 }
 
 /// Whether a port is that of the host that says this.
-async fn is_challenge_met(endpoint: &str, password: &str) -> io::Result<bool> {
+async fn verify_challenge(endpoint: &str, password: &str) -> io::Result<bool> {
     let reading = async {
         let stream = TcpStream::connect(endpoint).await?;
         let mut received = String::new();
@@ -138,29 +141,32 @@ async fn is_challenge_met(endpoint: &str, password: &str) -> io::Result<bool> {
 
 /// What the host that takes others in knows.
 #[derive(Debug)]
-pub(crate) struct Host<'a> {
+pub(crate) struct AdmittingHost<'a> {
     pub(crate) id: &'a str,
-    pub(crate) own: &'a str,
+    pub(crate) name: &'a str,
     pub(crate) key: &'a str,
-    pub(crate) authority: Pair,
+    pub(crate) ca: CaKeyPair,
     pub(crate) store: &'a EtcdClient,
     pub(crate) view: Arc<View>,
 }
 
 /// Takes a host in, if everything is as it should be.
-pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admission, ClusterError> {
+pub(crate) async fn admit(
+    host: AdmittingHost<'_>,
+    applicant: AdmissionRequest,
+) -> Result<Admission, ClusterError> {
     check_secret(host.store, &applicant.secret).await?;
-    let asked = &applicant.host;
-    if asked.format != FORMAT {
+    let joining = &applicant.host;
+    if joining.format != FORMAT {
         return Err(ClusterError::bad_request(format!(
             "this host has berth {}, which the hosts of the cluster do not understand: install their version",
-            asked.version
+            joining.version
         )));
     }
-    check_clock(host.own, now(), applicant.time)?;
-    check_reachable(host.own, &applicant).await?;
-    let certificate = host.authority.sign(&asked.id, &applicant.public_key)?;
-    let document = register(&host, asked).await?;
+    check_clock(host.name, now(), applicant.time)?;
+    check_reachable(host.name, &applicant).await?;
+    let certificate = host.ca.sign(&joining.id, &applicant.public_key)?;
+    let document = register(&host, joining).await?;
     tracing::info!(
         host = document.name,
         address = document.address,
@@ -168,7 +174,7 @@ pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admiss
     );
     Ok(Admission {
         certificate,
-        authority: host.authority.certificate,
+        authority: host.ca.certificate,
         key: host.key.to_owned(),
         host: document,
         peers: host.view.members(""),
@@ -176,45 +182,51 @@ pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admiss
 }
 
 /// Adds a host under a free name. The write fails if another host has joined meanwhile, or if this one has left.
-async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument, ClusterError> {
+async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<HostDocument, ClusterError> {
     let failed =
         |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
-        let state = Confirmed::read(host.store).await.map_err(failed)?;
-        check_state(&state, host, asked)?;
+        let state = QuorumView::read(host.store).await.map_err(failed)?;
+        check_state(&state, host, joining)?;
         // An interrupted join of the same machine has left a host that never reported anything.
-        let ghost = state.hosts.values().find(|old| {
-            let has_lived = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
-            old.id != asked.id && (&old.address, old.port) == (&asked.address, asked.port) && !has_lived
+        let stale = state.hosts.values().find(|old| {
+            let was_active = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
+            old.id != joining.id
+                && (&old.address, old.port) == (&joining.address, joining.port)
+                && !was_active
         });
         let document = HostDocument {
-            name: free_name(&state, ghost.map_or(&asked.id, |ghost| &ghost.id), &asked.name),
+            name: unique_name(
+                &state,
+                stale.map_or(&joining.id, |stale| &stale.id),
+                &joining.name,
+            ),
             since: now(),
             is_member: false,
-            ..asked.clone()
+            ..joining.clone()
         };
         let still_here = Condition {
             key: key("hosts", host.id),
             prev_exist: Some(true),
             ..Condition::default()
         };
-        let same_authority = Condition {
-            key: next_authority(),
+        let no_ca_rotation = Condition {
+            key: next_ca(),
             prev_exist: Some(false),
             ..Condition::default()
         };
         let text = serde_json::to_string(&document).unwrap_or_default();
         let mut transaction = Transaction {
-            conditions: vec![state.no_host_joined(), still_here, same_authority],
+            conditions: vec![state.no_host_joined(), still_here, no_ca_rotation],
             writes: vec![
                 Write::set(key("hosts", &document.id), text),
                 Write::set(membership(), &document.id),
             ],
         };
-        transaction.writes.extend(ghost.into_iter().flat_map(|ghost| {
+        transaction.writes.extend(stale.into_iter().flat_map(|stale| {
             [
-                Write::set(key("removed", &ghost.id), "true"),
-                Write::delete(key("hosts", &ghost.id)),
+                Write::set(key("removed", &stale.id), "true"),
+                Write::delete(key("hosts", &stale.id)),
             ]
         }));
         let written = match host.store.transaction(&transaction).await {
@@ -230,20 +242,24 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
     }
 }
 
-fn check_state(state: &Confirmed, host: &Host<'_>, asked: &HostDocument) -> Result<(), ClusterError> {
+fn check_state(
+    state: &QuorumView,
+    host: &AdmittingHost<'_>,
+    joining: &HostDocument,
+) -> Result<(), ClusterError> {
     if !state.hosts.contains_key(host.id) {
         return Err(ClusterError::unavailable(format!(
             "{} has left the cluster",
-            host.own
+            host.name
         )));
     }
-    if state.is_replacing_authority {
+    if state.is_rotating_ca {
         return Err(ClusterError::unavailable(
             "the cluster's authority is being replaced. If that was interrupted, repeat berth up --new-authority; then use its token",
         ));
     }
     let is_replaced =
-        |old: &&Arc<HostDocument>| old.is_member && old.id != asked.id && old.address == asked.address;
+        |old: &&Arc<HostDocument>| old.is_member && old.id != joining.id && old.address == joining.address;
     state.hosts.values().find(is_replaced).map_or(Ok(()), |old| {
         Err(ClusterError::bad_request(format!(
             "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
@@ -276,9 +292,9 @@ async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), ClusterErr
     Ok(())
 }
 
-fn check_clock(own: &str, own_time: i64, time: i64) -> Result<(), ClusterError> {
+fn check_clock(host_name: &str, own_time: i64, time: i64) -> Result<(), ClusterError> {
     let ahead = time.saturating_sub(own_time);
-    if ahead.abs() <= MAX_SKEW {
+    if ahead.abs() <= MAX_CLOCK_SKEW_SECS {
         return Ok(());
     }
     let (length, unit) = match ahead.abs() {
@@ -287,28 +303,28 @@ fn check_clock(own: &str, own_time: i64, time: i64) -> Result<(), ClusterError> 
         seconds @ ..172_800 => (seconds / 3_600, "hours"),
         seconds => (seconds / 86_400, "days"),
     };
-    let way = if ahead > 0 { "ahead of" } else { "behind" };
+    let direction = if ahead > 0 { "ahead of" } else { "behind" };
     Err(ClusterError::bad_request(format!(
-        "the clock of this host is {length} {unit} {way} that of {own}: set it (timedatectl set-ntp true), and join again"
+        "the clock of this host is {length} {unit} {direction} that of {host_name}: set it (timedatectl set-ntp true), and join again"
     )))
 }
 
 /// Both ports of a host have to be reached from here: others will call it.
-async fn check_reachable(own: &str, applicant: &Applicant) -> Result<(), ClusterError> {
-    let asked = &applicant.host;
+async fn check_reachable(host_name: &str, applicant: &AdmissionRequest) -> Result<(), ClusterError> {
+    let joining = &applicant.host;
     let closed = |port: u16, why: String| {
         ClusterError::bad_request(format!(
-            "{own} does not reach this host at {}: {why}. Open port {port} for the hosts of the cluster, or name the address \
+            "{host_name} does not reach this host at {}: {why}. Open port {port} for the hosts of the cluster, or name the address \
              by which they reach this one with --advertise-addr",
-            host_port(&asked.address, port)
+            host_port(&joining.address, port)
         ))
     };
-    match is_challenge_met(&host_port(&asked.address, asked.port), &applicant.password).await {
+    match verify_challenge(&host_port(&joining.address, joining.port), &applicant.password).await {
         Ok(true) => {}
-        Ok(false) => return Err(closed(asked.port, "another host answers there".to_owned())),
-        Err(error) => return Err(closed(asked.port, error.to_string())),
+        Ok(false) => return Err(closed(joining.port, "another host answers there".to_owned())),
+        Err(error) => return Err(closed(joining.port, error.to_string())),
     }
-    let peers = TcpStream::connect(host_port(&asked.address, applicant.peer_port));
+    let peers = TcpStream::connect(host_port(&joining.address, applicant.peer_port));
     match timeout(CALLBACK_TIMEOUT, peers).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(closed(applicant.peer_port, error.to_string())),
@@ -317,7 +333,7 @@ async fn check_reachable(own: &str, applicant: &Applicant) -> Result<(), Cluster
 }
 
 /// The name of a host, with a number behind it if another one has it already.
-fn free_name(view: &View, id: &str, name: &str) -> String {
+fn unique_name(view: &View, id: &str, name: &str) -> String {
     let is_taken = |name: &str| view.hosts.values().any(|host| host.id != id && host.name == name);
     let numbered = (2..).map(|number| format!("{name}-{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
@@ -330,9 +346,9 @@ mod tests {
     use crate::identity::machine::describe;
 
     #[test]
-    fn the_second_host_of_a_name_gets_a_number() {
+    fn duplicate_host_name_gets_a_numeric_suffix() {
         let mut view = View::default();
-        assert_eq!(free_name(&view, "1", "raspberrypi"), "raspberrypi");
+        assert_eq!(unique_name(&view, "1", "raspberrypi"), "raspberrypi");
         for (id, name) in [("1", "raspberrypi"), ("2", "raspberrypi-2")] {
             let host = HostDocument {
                 id: id.to_owned(),
@@ -341,9 +357,9 @@ mod tests {
             };
             view.state.hosts.insert(id.to_owned(), Arc::new(host));
         }
-        assert_eq!(free_name(&view, "3", "raspberrypi"), "raspberrypi-3");
+        assert_eq!(unique_name(&view, "3", "raspberrypi"), "raspberrypi-3");
         assert_eq!(
-            free_name(&view, "1", "raspberrypi"),
+            unique_name(&view, "1", "raspberrypi"),
             "raspberrypi",
             "it was there"
         );
@@ -353,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_are_wrong_are_named() {
+    fn error_describes_the_clock_skew() {
         assert_eq!(check_clock("a", 1_000_000, 1_000_030), Ok(()));
         for (time, description) in [
             (1_000_000 + 3 * 3_600, "is 3 hours ahead of that of a"),

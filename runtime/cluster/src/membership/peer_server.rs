@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tls::{Probation, Unidentified};
+use berth_tls::{PendingAuth, UnauthenticatedConnections};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -26,33 +26,35 @@ use tokio_rustls::server::TlsStream;
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
-use crate::identity::authority::Pair;
-use crate::identity::own_host::AUTHORITY_KEY as AUTHORITY_KEY_FILE;
-use crate::membership::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, MEMBER, RENEW, ROTATE};
+use crate::identity::ca::CaKeyPair;
+use crate::identity::local_host::CA_KEY_FILE as AUTHORITY_KEY_FILE;
+use crate::membership::join::{
+    self, CA_KEY_PATH, DUPLICATE_PATH, JOIN_PATH, MEMBER_PATH, PemResponse, RENEW_PATH, ROTATE_PATH,
+};
 use crate::membership::rotation::Rotation;
 use crate::state::ClusterStore;
-use crate::transport::first_request::{FirstRequest, refuse};
+use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
-use crate::transport::tls::{Purpose, holds_for, probe_silence};
+use crate::transport::tls::{PeerService, enable_keepalive, remaining_validity};
 
 /// Connections of hosts to the engine, and as many to the store; further ones wait. Each stream from a container to another host's
 /// client has one.
-const CONNECTIONS: usize = 4_096;
+const MAX_CONNECTIONS: usize = 4_096;
 /// Connections that have shown no host's certificate, half of them from one address.
-const UNIDENTIFIED: usize = 1_024;
+const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 1_024;
 /// For how long responses still reach a host that was removed.
-const LAST_RESPONSE: Duration = Duration::from_millis(250);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// A caller has its handshake done in this time.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a request to join or for a certificate.
-const JOINING: Duration = Duration::from_secs(20);
+const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a silent connection is checked for having been reset.
 const RESET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest request to join.
-const MAX_HEAD_BYTES: usize = 8 << 10;
+const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// What is behind the port.
@@ -78,8 +80,11 @@ struct Caller {
 
 impl PeerServer {
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let permits = Arc::new([Semaphore::new(CONNECTIONS), Semaphore::new(CONNECTIONS)]);
-        let mut unidentified = Unidentified::new(UNIDENTIFIED / 2, UNIDENTIFIED);
+        let permits = Arc::new([Semaphore::new(MAX_CONNECTIONS), Semaphore::new(MAX_CONNECTIONS)]);
+        let mut unidentified = UnauthenticatedConnections::new(
+            MAX_UNAUTHENTICATED_CONNECTIONS / 2,
+            MAX_UNAUTHENTICATED_CONNECTIONS,
+        );
         loop {
             match listener.accept().await {
                 Ok((stream, caller)) => {
@@ -104,16 +109,18 @@ impl PeerServer {
 
     async fn handshake(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Caller)> {
         stream.set_nodelay(true)?;
-        probe_silence(&stream)?;
-        let shaking = timeout(HANDSHAKE, self.transport.acceptor().accept(stream));
-        let stream = shaking.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        enable_keepalive(&stream)?;
+        let handshake = timeout(HANDSHAKE_TIMEOUT, self.transport.acceptor().accept(stream));
+        let stream = handshake.await.map_err(|_| io::ErrorKind::TimedOut)??;
         let (socket, session) = stream.get_ref();
-        let shown = session.peer_certificates().and_then(|shown| shown.first());
+        let certificate = session
+            .peer_certificates()
+            .and_then(|certificate| certificate.first());
         let caller = Caller {
             address: socket.peer_addr()?.ip().to_canonical(),
-            host: shown.and_then(|shown| {
-                let name = berth_tls::common_name(shown)?;
-                Some((name.to_string(), holds_for(shown).is_some()))
+            host: certificate.and_then(|certificate| {
+                let name = berth_tls::common_name(certificate)?;
+                Some((name.to_string(), remaining_validity(certificate).is_some()))
             }),
         };
         Ok((stream, caller))
@@ -122,18 +129,22 @@ impl PeerServer {
     async fn serve_connection(
         &self,
         stream: TcpStream,
-        probation: Probation,
+        probation: PendingAuth,
         [engine, store]: &[Semaphore; 2],
     ) -> io::Result<()> {
         let mut revoked = self.rotation.revoked.subscribe();
         let identifying = async {
             let (stream, caller) = self.handshake(stream).await?;
-            match (Purpose::of(stream.get_ref().1.alpn_protocol()), &caller.host) {
-                (Some(Purpose::Joining), _) => {
-                    timeout(JOINING, self.serve_requests(stream, &caller, &revoked))
-                        .await?
-                        .map(|()| None)
-                }
+            match (
+                PeerService::from_alpn(stream.get_ref().1.alpn_protocol()),
+                &caller.host,
+            ) {
+                (Some(PeerService::Joining), _) => timeout(
+                    JOIN_REQUEST_TIMEOUT,
+                    self.serve_requests(stream, &caller, &revoked),
+                )
+                .await?
+                .map(|()| None),
                 (Some(purpose), Some((host, true))) => Ok(Some((stream, purpose, host.clone()))),
                 _ => Err(not_admitted()),
             }
@@ -146,11 +157,11 @@ impl PeerServer {
             return Ok(());
         };
         let forwarding = async {
-            if purpose == Purpose::Engine {
-                let _permit = timeout(HANDSHAKE, engine.acquire()).await?;
+            if purpose == PeerService::Engine {
+                let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
                 self.forward_to_engine(&mut stream, &host).await
             } else {
-                let _permit = timeout(HANDSHAKE, store.acquire()).await?;
+                let _permit = timeout(HANDSHAKE_TIMEOUT, store.acquire()).await?;
                 self.forward_to_store(&mut stream, &host).await
             }
         };
@@ -174,7 +185,7 @@ impl PeerServer {
         let engine = UnixStream::connect(&self.engine).await?;
         tokio::select! {
             biased;
-            () = self.store.removed(host) => Err(not_admitted()),
+            () = self.store.wait_for_removal(host) => Err(not_admitted()),
             piped = pipe(caller, engine) => piped,
         }
     }
@@ -182,11 +193,11 @@ impl PeerServer {
     async fn forward_to_store(&self, caller: &mut TlsStream<TcpStream>, host: &str) -> io::Result<()> {
         let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
         let mut first = Vec::new();
-        if !self.store.snapshot().is_known {
+        if !self.store.snapshot().is_synced {
             // Gateways go on reading from a member that has restarted without a majority.
             let request = FirstRequest::read(caller).await?;
             if let Some(read) = request.as_stale_read()
-                && self.store.had_host(host).await
+                && self.store.has_host_stale(host).await
             {
                 let mut member = TcpStream::connect(address).await?;
                 member.write_all(&read).await?;
@@ -194,8 +205,8 @@ impl PeerServer {
                 return caller.shutdown().await;
             }
             self.store.until_synced().await;
-            if !self.store.snapshot().is_known {
-                return refuse(
+            if !self.store.snapshot().is_synced {
+                return reject(
                     caller,
                     StatusCode::SERVICE_UNAVAILABLE,
                     "the member has reached no majority since it started\n",
@@ -210,11 +221,13 @@ impl PeerServer {
         member.write_all(&first).await?;
         tokio::select! {
             biased;
-            () = self.store.removed(host) => {}
+            () = self.store.wait_for_removal(host) => {}
             piped = pipe(caller, &mut member) => return piped,
         }
         // A host that leaves still gets the response to the write that has removed it.
-        timeout(LAST_RESPONSE, copy(&mut member, caller)).await?.map(drop)
+        timeout(REMOVAL_GRACE_PERIOD, copy(&mut member, caller))
+            .await?
+            .map(drop)
     }
 
     async fn serve_requests(
@@ -224,7 +237,7 @@ impl PeerServer {
         revoked: &watch::Receiver<()>,
     ) -> io::Result<()> {
         let service = service_fn(|request: Request<Incoming>| async {
-            let is_rotation = request.uri().path() == ROTATE;
+            let is_rotation = request.uri().path() == ROTATE_PATH;
             let response = self.respond(request, caller).await;
             // A connection that was opened with revoked credentials must not get the new ones.
             let is_revoked = revoked.has_changed().unwrap_or(true);
@@ -244,7 +257,7 @@ impl PeerServer {
         });
         let connection = http1::Builder::new()
             .keep_alive(false)
-            .max_buf_size(MAX_HEAD_BYTES)
+            .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         connection.await.map_err(io::Error::other)
     }
@@ -252,60 +265,58 @@ impl PeerServer {
     async fn respond(&self, request: Request<Incoming>, caller: &Caller) -> Result<Vec<u8>, ClusterError> {
         let path = request.uri().path().to_owned();
         match (path.as_str(), &caller.host) {
-            (JOIN, _) => {
-                let applicant = read(request).await?;
-                let host = join::Host {
+            (JOIN_PATH, _) => {
+                let applicant = read_json(request).await?;
+                let host = join::AdmittingHost {
                     id: &self.identity.id,
-                    own: &self.identity.name(),
+                    name: &self.identity.name(),
                     key: &self.identity.own().key,
-                    authority: self.authority()?,
+                    ca: self.ca_key_pair()?,
                     store: &self.store.client,
                     view: self.store.view.borrow().clone(),
                 };
-                document(&join::admit(host, applicant).await?)
+                json(&join::admit(host, applicant).await?)
             }
             // An old certificate is good for this: its host was away for longer than that holds.
-            (RENEW, Some((host, _))) if self.store.has_host(host).await? => {
-                let renewal: join::Renewal = read(request).await?;
-                let text = self.authority()?.sign(host, &renewal.public_key)?;
-                document(&Granted { text })
+            (RENEW_PATH, Some((host, _))) if self.store.has_host(host).await? => {
+                let renewal: join::RenewalRequest = read_json(request).await?;
+                let text = self.ca_key_pair()?.sign(host, &renewal.public_key)?;
+                json(&PemResponse { text })
             }
-            (DUPLICATE, Some((host, _))) if *host == self.identity.id => {
-                let is_other = read::<String>(request).await? != self.identity.lease;
+            (DUPLICATE_PATH, Some((host, _))) if *host == self.identity.id => {
+                let is_other = read_json::<String>(request).await? != self.identity.lease;
                 if is_other {
                     let address = caller.address;
                     tracing::error!(%address, "another machine has a copied disk of this host: run berth leave there, and then berth join");
                 }
-                document(&is_other)
+                json(&is_other)
             }
             // A gateway needs this to reach a majority in the first place.
-            (MEMBER, Some((host, true)))
-                if !self.store.snapshot().is_known || self.store.has_host(host).await? =>
+            (MEMBER_PATH, Some((host, true)))
+                if !self.store.snapshot().is_synced || self.store.has_host(host).await? =>
             {
                 self.upstreams
                     .announced
-                    .send_replace(Some((host.clone(), read(request).await?)));
-                document(&())
+                    .send_replace(Some((host.clone(), read_json(request).await?)));
+                json(&())
             }
-            (ROTATE, Some((host, true))) if self.store.has_host(host).await? => {
-                let (rotation, step) = (Arc::clone(&self.rotation), read(request).await?);
+            (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
+                let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);
                 // A caller that leaves does not cut the step short.
                 let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
-                document(
-                    &applied.map_err(|error| ClusterError::internal("replacing the authority", &error))??,
-                )
+                json(&applied.map_err(|error| ClusterError::internal("replacing the authority", &error))??)
             }
-            (AUTHORITY_KEY, Some((host, true))) if self.store.has_host(host).await? => {
-                let text = self.identity.folder.read(AUTHORITY_KEY_FILE)?;
-                document(&Granted { text })
+            (CA_KEY_PATH, Some((host, true))) if self.store.has_host(host).await? => {
+                let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
+                json(&PemResponse { text })
             }
             _ => Err(not_a_host()),
         }
     }
 
     /// Only hosts with a member have its key.
-    fn authority(&self) -> Result<Pair, ClusterError> {
-        self.identity.folder.authority().ok_or_else(|| {
+    fn ca_key_pair(&self) -> Result<CaKeyPair, ClusterError> {
+        self.identity.dir.ca_key_pair().ok_or_else(|| {
             ClusterError::unavailable(format!(
                 "{} takes no hosts in: berth up names those that do",
                 self.identity.name()
@@ -327,7 +338,7 @@ fn not_admitted() -> io::Error {
 /// Both directions, each to its end. A caller that has closed its half and then gone is noticed only by TCP's keepalive.
 async fn pipe(
     caller: &mut TlsStream<TcpStream>,
-    mut behind: impl AsyncRead + AsyncWrite + Unpin,
+    mut upstream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let socket = std::net::TcpStream::from(caller.get_ref().0.as_fd().try_clone_to_owned()?);
     let reset = async {
@@ -339,12 +350,12 @@ async fn pipe(
         }
     };
     tokio::select! {
-        copied = copy_bidirectional(caller, &mut behind) => copied.map(drop),
+        copied = copy_bidirectional(caller, &mut upstream) => copied.map(drop),
         reset = reset => reset,
     }
 }
 
-async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ClusterError> {
+async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ClusterError> {
     let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES)
         .collect()
         .await;
@@ -355,6 +366,6 @@ async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, Clus
         .map_err(|error| ClusterError::bad_request(format!("the request cannot be read: {error}")))
 }
 
-fn document(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {
+fn json(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {
     serde_json::to_vec(document).map_err(|error| ClusterError::internal("writing a response", &error))
 }

@@ -17,22 +17,22 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::relay::HostFilter;
 
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-const MAX_PAUSE: Duration = Duration::from_secs(120);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
 /// Work that may be refused.
-pub type Working<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
+pub type ClusterFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
 
 /// The parts of this process that a cluster changes.
-pub trait StoreHalf: Debug + Send + Sync {
+pub trait StoreControl: Debug + Send + Sync {
     /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
-    fn change(&self, to: StoreRole) -> Working<'_, ()>;
+    fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()>;
 
     /// Whether the store can be exchanged at all.
     ///
     /// # Errors
     /// When it belongs to a cluster that its flags name.
-    fn check(&self) -> Result<(), ClusterError>;
+    fn check_role_change(&self) -> Result<(), ClusterError>;
 
     /// Whether a gateway could serve clients as the store does now.
     ///
@@ -49,20 +49,20 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Sets the keys by which a member knows hosts. With `revokes` it closes the connections of all hosts and members.
     fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool);
 
-    /// Closes the store to its clients, and serves its data on other ports until the next [`Self::change`]. Returns their URLs.
-    fn isolate(&self) -> Working<'_, String>;
+    /// Closes the store to its clients, and serves its data on other ports until the next [`Self::set_role`]. Returns their URLs.
+    fn isolate(&self) -> ClusterFuture<'_, String>;
 
     /// Sets aside the data saved by an earlier join, so that a later `leave` does not take it for that of the next join.
     ///
     /// # Errors
     /// When the directory cannot be renamed.
-    fn retire_saved_store(&self) -> Result<(), ClusterError>;
+    fn archive_saved_store(&self) -> Result<(), ClusterError>;
 
     /// Whether the store's directory holds a member's data, with the host's own data saved beside it.
     fn has_saved_store(&self) -> bool;
 
     /// The directories that were set aside since the last call.
-    fn take_set_aside(&self) -> Vec<PathBuf>;
+    fn take_archived_dirs(&self) -> Vec<PathBuf>;
 
     /// Whether the other members have removed the member of this host.
     fn was_removed(&self) -> bool;
@@ -74,18 +74,18 @@ pub trait StoreHalf: Debug + Send + Sync {
     fn addresses(&self) -> Vec<SocketAddr>;
 
     /// Has containers registered as those of a cluster's host; `None`: as without a cluster.
-    fn advertise(&self, advertised: Option<Advertised>) -> Working<'_, ()>;
+    fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;
 
     /// Stops registering containers until the next [`Self::advertise`]. With `unregisters` their keys are removed first.
-    fn pause_registration(&self, unregisters: bool) -> Working<'_, ()>;
+    fn pause_registration(&self, unregisters: bool) -> ClusterFuture<'_, ()>;
 
     /// Opens the cluster's own socket.
-    fn open_socket(&self) -> Working<'_, UnixListener>;
+    fn open_socket(&self) -> ClusterFuture<'_, UnixListener>;
 }
 
 /// How a host of a cluster registers its containers.
 #[derive(Debug, Clone)]
-pub struct Advertised {
+pub struct ClusterRegistration {
     /// Where other hosts reach its published ports.
     pub address: String,
     /// A client with the hosts' key.
@@ -98,13 +98,13 @@ pub struct Advertised {
 #[derive(Debug, Clone)]
 pub enum StoreRole {
     /// A store by itself, with the data that it has now.
-    Alone,
+    Standalone,
     /// A store by itself, with the data that it had before the host joined. A member's data is set aside.
     Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
     /// None: the addresses for clients are free for a gateway's relay.
-    Nothing,
+    Stopped,
     /// The same for a member that was removed: its data is set aside, and the host has what it had before it joined.
     Removed,
 }
@@ -123,17 +123,17 @@ pub struct MemberSettings {
     /// Its certificate, with that of the authority, and its private key.
     pub identity: PathBuf,
     /// The authority's certificate.
-    pub authority: PathBuf,
+    pub ca_file: PathBuf,
     /// The name that certificates of other members have.
     pub certificate_name: String,
     /// The authority's private keys.
-    pub authority_keys: PathBuf,
+    pub ca_keys_file: PathBuf,
     /// Votes are given so that their number is odd, while this says so.
     pub odd_voters: Arc<AtomicBool>,
 }
 
 /// How many members a cluster has: one may be lost of three, two of five. Of two hosts one has a copy without a vote.
-fn wanted(hosts: usize) -> usize {
+fn target_member_count(hosts: usize) -> usize {
     match hosts {
         0..=2 => hosts,
         3..=6 => 3,
@@ -143,28 +143,28 @@ fn wanted(hosts: usize) -> usize {
 
 /// How many members are missing, if there are so many.
 pub(crate) fn vacancies(view: &View, members: usize) -> usize {
-    wanted(view.hosts.len()).saturating_sub(members)
+    target_member_count(view.hosts.len()).saturating_sub(members)
 }
 
 /// A gateway has tried to become a member, in vain.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FailedPromotion {
     at: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl FailedPromotion {
     /// Each attempt may interrupt the gateway's clients, so the pause doubles.
     pub(crate) fn after(last: Option<Self>) -> Self {
-        let pause = last.map_or(FIRST_PAUSE, |last| (last.pause * 2).min(MAX_PAUSE));
+        let backoff = last.map_or(INITIAL_BACKOFF, |last| (last.backoff * 2).min(MAX_BACKOFF));
         Self {
             at: Instant::now(),
-            pause,
+            backoff,
         }
     }
 
     pub(crate) fn is_recent(self) -> bool {
-        self.at.elapsed() < self.pause
+        self.at.elapsed() < self.backoff
     }
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     let mut next: Vec<_> = view
         .hosts
         .values()
-        .filter(|host| !host.is_member && (view.silent_for(&host.id).is_none() || host.id == own))
+        .filter(|host| !host.is_member && (view.down_for(&host.id).is_none() || host.id == own))
         .filter(|host| host.id == own || !has_failed(view, &host.id))
         .map(|host| (has_failed(view, &host.id), host.since, host.id.as_str()))
         .collect();
@@ -191,7 +191,7 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
 }
 
 /// The silent members that a host may replace: none, unless it is the gateway that is longest there.
-pub(crate) fn replaceable<'a>(view: &'a View, own: &str) -> Vec<&'a HostDocument> {
+pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a HostDocument> {
     let gateways = view
         .hosts
         .values()

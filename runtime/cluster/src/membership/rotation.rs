@@ -14,9 +14,9 @@ use tokio::sync::watch;
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
-use crate::identity::authority::{Pair, new_key};
-use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, IDENTITY};
-use crate::membership::roles::StoreHalf;
+use crate::identity::ca::{CaKeyPair, new_key};
+use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, HOST_PEM_FILE};
+use crate::membership::roles::StoreControl;
 use crate::state::ClusterStore;
 use crate::transport::tls::PeerTransport;
 
@@ -35,9 +35,9 @@ pub(crate) enum Phase {
 
 /// A request of the host that was asked.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Step {
+pub(crate) struct RotationStep {
     pub(crate) phase: Phase,
-    pub(crate) authority: Pair,
+    pub(crate) authority: CaKeyPair,
     pub(crate) hosts_key: String,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Rotation {
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
-    pub(crate) half: Arc<dyn StoreHalf>,
+    pub(crate) store_control: Arc<dyn StoreControl>,
     /// The hosts' key, as this host sends it.
     pub(crate) header: Arc<RwLock<HeaderValue>>,
     pub(crate) revoked: watch::Sender<()>,
@@ -61,15 +61,15 @@ pub(crate) fn key_header(key: &str) -> Result<HeaderValue, ClusterError> {
 
 impl Rotation {
     /// Carries out a step, which may be repeated.
-    pub(crate) async fn apply(&self, step: &Step) -> Result<(), ClusterError> {
+    pub(crate) async fn apply(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let _credentials = self.identity.credentials.lock().await;
         self.check_is_latest(step).await?;
         let header = key_header(&step.hosts_key)?;
         self.write_certificates(step)?;
-        let own = self.identity.change_own(|own| {
+        let own = self.identity.update_config(|own| {
             let mut keys = own.other_keys.clone();
             keys.insert(0, own.key.clone());
-            step.phase.arrange(&mut keys, &step.hosts_key);
+            step.phase.apply_to(&mut keys, &step.hosts_key);
             own.key = keys.remove(0);
             own.other_keys = keys;
         })?;
@@ -78,7 +78,7 @@ impl Rotation {
             *self.header.write().unwrap_or_else(PoisonError::into_inner) = header;
         }
         tokio::time::sleep(RELOAD_DELAY).await;
-        self.half
+        self.store_control
             .accept_hosts_keys(own.accepted_keys(), step.phase == Phase::Revoke);
         if step.phase == Phase::Revoke {
             self.revoked.send_replace(());
@@ -88,12 +88,12 @@ impl Rotation {
     }
 
     /// Of two commands the later one wins.
-    async fn check_is_latest(&self, step: &Step) -> Result<(), ClusterError> {
+    async fn check_is_latest(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let quorum = GetOptions {
             quorum: true,
             ..GetOptions::default()
         };
-        match self.store.writer.get(&keys::next_authority(), quorum).await {
+        match self.store.writer.get(&keys::next_ca(), quorum).await {
             Ok(response) if response.event.node.value.as_ref() == Some(&step.authority.certificate) => Ok(()),
             Err(error) if error.store_code() != Some(berth_discovery::error_codes::KEY_NOT_FOUND) => {
                 Err(ClusterError::unavailable(error.chain()))
@@ -104,24 +104,27 @@ impl Rotation {
         }
     }
 
-    fn write_certificates(&self, Step { phase, authority, .. }: &Step) -> Result<(), ClusterError> {
-        let folder = &self.identity.folder;
-        if folder.path(AUTHORITY_KEY).exists() {
+    fn write_certificates(
+        &self,
+        RotationStep { phase, authority, .. }: &RotationStep,
+    ) -> Result<(), ClusterError> {
+        let dir = &self.identity.dir;
+        if dir.path(CA_KEY_FILE).exists() {
             // Earlier keys stay, for the backups of their time.
             let phase = if *phase == Phase::Trust {
                 Phase::Trust
             } else {
                 Phase::Switch
             };
-            folder.change_blocks(AUTHORITY_KEY, |keys| phase.arrange(keys, &authority.key))?;
+            dir.update_pem_blocks(CA_KEY_FILE, |keys| phase.apply_to(keys, &authority.key))?;
         }
-        folder.change_blocks(AUTHORITY, |trusted| {
-            phase.arrange(trusted, &authority.certificate)
+        dir.update_pem_blocks(CA_CERT_FILE, |trusted| {
+            phase.apply_to(trusted, &authority.certificate)
         })?;
         if *phase == Phase::Switch {
             let (private, public) = new_key()?;
-            folder.write(
-                IDENTITY,
+            dir.write(
+                HOST_PEM_FILE,
                 &(private + &authority.sign(&self.identity.id, &public)?),
             )?;
         }
@@ -131,7 +134,7 @@ impl Rotation {
 
 impl Phase {
     /// Puts a new credential into a list whose first one is shown.
-    fn arrange(self, list: &mut Vec<String>, new: &String) {
+    fn apply_to(self, list: &mut Vec<String>, new: &String) {
         if self != Phase::Trust {
             list.retain(|old| self == Phase::Switch && old != new);
             list.insert(0, new.clone());

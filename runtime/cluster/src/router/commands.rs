@@ -4,14 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, bound_on, cancel_start, retire};
+use berth_scheduler::{
+    Container, ContainerState, ContainerStatus, RunState, cancel_start, pinned_containers_on, retire,
+};
 use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::find::is_stray;
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::status::is_reported;
@@ -32,11 +34,11 @@ const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 fn respond(response: &BufferedResponse) -> Route {
-    Route::Respond(response.status, response.document().unwrap_or_default())
+    Route::Respond(response.status, response.json().unwrap_or_default())
 }
 
 /// The error for a container that is not where the view has it, while the store does not respond.
-fn not_located() -> ClusterError {
+fn not_located_error() -> ClusterError {
     ClusterError::unavailable(
         "the container is no longer on its last known host, and the cluster's store has not recorded this command. Repeat it when \
          berth hosts shows the hosts as ready. A host's own socket works without the store",
@@ -44,7 +46,7 @@ fn not_located() -> ClusterError {
 }
 
 /// Whether a `kill` request ends its container for certain. Other signals are only delivered.
-pub(super) fn is_sigkill(head: &Head) -> bool {
+pub(super) fn is_sigkill(head: &RequestHead) -> bool {
     let signal = head.parameter("signal").unwrap_or_default().to_ascii_uppercase();
     matches!(signal.as_str(), "" | "9" | "KILL" | "SIGKILL")
 }
@@ -62,12 +64,12 @@ impl Router {
             return is_recorded || !is_stray(&view, host, id);
         }
         // It may be newer than the view.
-        let is_unknown = view.listed_on(host).all(|one| one.id != id);
+        let is_unknown = view.listed_on(host).all(|entry| entry.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
 
     /// The error for a command that `host` has carried out, and that the store has not recorded.
-    fn unrecorded(&self, host: &str, done: &str) -> ClusterError {
+    fn unrecorded_error(&self, host: &str, done: &str) -> ClusterError {
         let view = self.store.view.borrow();
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
         ClusterError::unavailable(format!(
@@ -80,7 +82,7 @@ impl Router {
     /// Waits until the view is current for a container. If that has lost its name, a later write may have given the name to another.
     async fn catch_up(&self, reference: &str, id: &str) {
         self.store.catch_up(id).await;
-        let has_name = |one: Container| one.name() == reference.trim_start_matches('/');
+        let has_name = |entry: Container| entry.name() == reference.trim_start_matches('/');
         if !id.starts_with(reference) && !self.placed(id).is_some_and(has_name) {
             self.store.catch_up_fully().await;
         }
@@ -89,8 +91,9 @@ impl Router {
     /// The view has caught up during a command. That may have reached a copy whose name the cluster had given to a successor.
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
-        let has_name =
-            |one: &Container| one.observed().is_some() && one.name() == reference.trim_start_matches('/');
+        let has_name = |entry: &Container| {
+            entry.observed().is_some() && entry.name() == reference.trim_start_matches('/')
+        };
         if !view.containers.get(id).is_some_and(has_name) && view.containers.values().any(has_name) {
             return Err(ClusterError::Conflict(format!(
                 "the command went to the container {id}, but {reference} means another one now: repeat it for that one"
@@ -108,21 +111,25 @@ impl Router {
     ) -> Result<(), ClusterError> {
         let recorded = self
             .store
-            .until(RECORD_TIMEOUT, |view| match view.containers.get(id) {
-                None => (view.is_known).then_some(true),
-                Some(one) if one.host() != Some(host) => Some(false),
-                Some(one) => (one.is_settled() && is_done(one)).then_some(true),
+            .wait_for_view(RECORD_TIMEOUT, |view| match view.containers.get(id) {
+                None => (view.is_synced).then_some(true),
+                Some(entry) if entry.host() != Some(host) => Some(false),
+                Some(entry) => (entry.is_settled() && is_done(entry)).then_some(true),
             });
         match recorded.await {
             Some(true) => Ok(()),
             Some(false) => Err(ClusterError::unavailable(format!(
                 "the container was {done}, but it is moving to another host, which may undo that: repeat the command"
             ))),
-            None => Err(self.unrecorded(host, done)),
+            None => Err(self.unrecorded_error(host, done)),
         }
     }
 
-    pub(super) async fn stop(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
+    pub(super) async fn stop(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
         let (mut host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         if !self.is_placed(&host, &id) {
@@ -153,20 +160,20 @@ impl Router {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
             if timeout_at(deadline, self.catch_up(reference, &id)).await.is_err() {
                 return Err(if has_left && !status.is_success() {
-                    not_located()
+                    not_located_error()
                 } else {
-                    self.unrecorded(&host, "stopped")
+                    self.unrecorded_error(&host, "stopped")
                 });
             }
             self.require_not_replaced(reference, &id)?;
-            let is_stopped = |one: &Container| one.run_state() != RunState::Running;
+            let is_stopped = |entry: &Container| entry.run_state() != RunState::Running;
             let attempt = timeout(
                 REPORT_TIMEOUT,
                 self.until_recorded((&host, &id), "stopped", is_stopped),
             );
             match attempt
                 .await
-                .unwrap_or_else(|_| Err(self.unrecorded(&host, "stopped")))
+                .unwrap_or_else(|_| Err(self.unrecorded_error(&host, "stopped")))
             {
                 // It has not moved, but was removed.
                 Ok(()) if has_left && !status.is_success() => return Ok(respond(&response)),
@@ -184,7 +191,7 @@ impl Router {
 
     pub(super) async fn update(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         reference: &str,
         body: &[u8],
     ) -> Result<Route, ClusterError> {
@@ -221,7 +228,7 @@ impl Router {
     /// `rm --link`.
     pub(super) async fn remove_link(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         reference: &str,
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
@@ -241,13 +248,17 @@ impl Router {
     }
 
     /// `start` and `restart`. Only a container that the store knows to run fails over.
-    pub(super) async fn start(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
+    pub(super) async fn start(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         let fails_over = self
             .placed(&id)
-            .map_or(host != self.identity.id, |one| one.restarts_elsewhere())
-            && !bound_on(&self.store.snapshot(), &host).contains(id.as_str());
+            .map_or(host != self.identity.id, |entry| entry.restarts_elsewhere())
+            && !pinned_containers_on(&self.store.snapshot(), &host).contains(id.as_str());
         if !fails_over || !self.is_placed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
         }
@@ -256,8 +267,8 @@ impl Router {
             .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
-            let is_known = |seen: &ContainerInspect, status: &ContainerStatus| {
-                status.run_state == RunState::Running || !seen.state.running
+            let is_known = |inspected: &ContainerInspect, status: &ContainerStatus| {
+                status.run_state == RunState::Running || !inspected.state.running
             };
             self.until_reported(reference, (&host, &id), "started", is_known)
                 .await?;
@@ -277,12 +288,13 @@ impl Router {
             self.catch_up(reference, id).await;
             self.require_not_replaced(reference, id)?;
             loop {
-                let seen = self.engines.on(host).container(id).await;
-                let seen = seen.map_err(|_| self.unrecorded(host, done))?;
-                let is_done = |one: &Container| {
-                    seen.as_ref()
-                        .zip(one.observed())
-                        .is_some_and(|(seen, status)| agrees(seen, status))
+                let inspected = self.engines.on(host).container(id).await;
+                let inspected = inspected.map_err(|_| self.unrecorded_error(host, done))?;
+                let is_done = |entry: &Container| {
+                    inspected
+                        .as_ref()
+                        .zip(entry.observed())
+                        .is_some_and(|(inspected, status)| agrees(inspected, status))
                 };
                 if let Ok(result) =
                     timeout(INSPECT_INTERVAL, self.until_recorded((host, id), done, is_done)).await
@@ -293,13 +305,13 @@ impl Router {
         };
         timeout(RECORD_TIMEOUT, reported)
             .await
-            .unwrap_or_else(|_| Err(self.unrecorded(host, done)))
+            .unwrap_or_else(|_| Err(self.unrecorded_error(host, done)))
     }
 
     /// A container that moves, or whose host is silent, is removed in the store; its host removes it when it sees that.
     pub(super) async fn remove(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         reference: &str,
     ) -> Result<Route, ClusterError> {
         // An outdated view could take the name for another container, or for none, which is a success to `rm -f`.
@@ -315,14 +327,14 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
-        let is_silent =
+        let is_host_down =
             host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
         let is_moving = self
             .placed(&id)
-            .is_some_and(|one| one.state() != ContainerState::Settled);
-        if (is_silent || is_moving) && !head.flag("force") {
+            .is_some_and(|entry| entry.state() != ContainerState::Settled);
+        if (is_host_down || is_moving) && !head.flag("force") {
             let host = view.host_name(&host);
-            return Err(ClusterError::unavailable(if is_silent {
+            return Err(ClusterError::unavailable(if is_host_down {
                 format!(
                     "{host} does not answer, and the container may still run there: remove it by force (rm -f), and {host} stops \
                      it when it is back"
@@ -331,13 +343,13 @@ impl Router {
                 "the container is moving to another host: remove it by force (rm -f)".to_owned()
             }));
         }
-        if is_silent || is_moving {
-            if !self.retire(&id, head.flag("v")).await {
+        if is_host_down || is_moving {
+            if !self.remove_from_store(&id, head.flag("v")).await {
                 return Err(ClusterError::unavailable(
                     "the cluster's store does not answer, so the container may or may not be removed: repeat the command",
                 ));
             }
-            if !is_silent {
+            if !is_host_down {
                 // This only spares the wait for the container's stop timeout.
                 drop(
                     self.engines
@@ -361,19 +373,19 @@ impl Router {
     /// The engine that the view named no longer has the container. It may run on another host by now.
     async fn record_removal(
         &self,
-        head: &Head,
+        head: &RequestHead,
         (host, id): (&str, &str),
         response: &BufferedResponse,
     ) -> Result<Route, ClusterError> {
         let unrecorded = || {
             if response.status.is_success() {
-                self.unrecorded(host, "removed")
+                self.unrecorded_error(host, "removed")
             } else {
-                not_located()
+                not_located_error()
             }
         };
         let is_gone = |view: &View| (!view.containers.contains_key(id)).then_some(());
-        self.store.until(REPORT_TIMEOUT, is_gone).await;
+        self.store.wait_for_view(REPORT_TIMEOUT, is_gone).await;
         timeout(RECORD_TIMEOUT, self.store.catch_up(id))
             .await
             .map_err(|_| unrecorded())?;
@@ -387,7 +399,7 @@ impl Router {
                     .to_owned(),
             ));
         }
-        if !self.retire(id, head.flag("v")).await {
+        if !self.remove_from_store(id, head.flag("v")).await {
             return Err(unrecorded());
         }
         Ok(if has_moved {
@@ -398,7 +410,7 @@ impl Router {
     }
 
     /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.
-    pub(super) async fn retire(&self, id: &str, with_volumes: bool) -> bool {
+    pub(super) async fn remove_from_store(&self, id: &str, with_volumes: bool) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
             self.store.catch_up(id).await;

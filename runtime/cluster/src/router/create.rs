@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Request, Tie, submit, withdraw};
+use berth_scheduler::{LocalResource, Request, submit, withdraw};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::head::Head;
-use super::pins::Pinned;
-use super::request::understand;
+use super::pins::PinResult;
+use super::request::parse_create_request;
+use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
 use super::{Route, Router};
 use crate::agent::steps::remove_if_unused;
@@ -34,45 +34,49 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait until the host has made it: it may have to fetch a large image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Unreachable hosts that one request passes over.
-const MAX_AVOIDED: usize = 3;
+const MAX_SKIPPED_HOSTS: usize = 3;
 
 impl Router {
-    pub(super) async fn create(self: &Arc<Self>, head: &Head, body: &[u8]) -> Result<Route, ClusterError> {
+    pub(super) async fn create(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        body: &[u8],
+    ) -> Result<Route, ClusterError> {
         // This host's engine refuses it in the words that clients look for: they pull an image that is missing.
         let local_error = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
             return local_error();
         };
-        let Ok(read) = from_value::<CreateRequest>(&body) else {
+        let Ok(parsed) = from_value::<CreateRequest>(&body) else {
             return local_error();
         };
-        if read.config.image.is_empty() {
+        if parsed.config.image.is_empty() {
             return local_error();
         }
         let name = head.parameter("name").unwrap_or_default();
-        let mut request = understand(body, &read, name.strip_prefix('/').unwrap_or(&name))?;
-        let Some((image, source)) = self.pin_image(&read.config.image).await? else {
+        let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
+        let Some((image, source)) = self.pin_image(&parsed.config.image).await? else {
             // The engine could take the name of a silent host's image for an id.
-            if is_short_id(&read.config.image) {
+            if is_short_id(&parsed.config.image) {
                 return Err(ClusterError::NotFound(format!(
                     "No such image: {}:latest",
-                    read.config.image
+                    parsed.config.image
                 )));
             }
             return local_error();
         };
         self.check_name(&request.name, None).await?;
-        let Pinned {
+        let PinResult {
             mut warnings,
-            empty_twins,
-        } = self.pin(&mut request, &read).await?;
+            empty_duplicates: empty_twins,
+        } = self.pin(&mut request, &parsed).await?;
         request.asked.clone_from(&self.identity.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
-        let (id, host, more) = self.place(&request).await?;
+        let (id, host, more) = self.schedule_container(&request).await?;
         warnings.extend(more);
         for pin in &request.pins {
-            if let berth_scheduler::Tie::Volume(name) = &pin.tie
+            if let berth_scheduler::LocalResource::Volume(name) = &pin.tie
                 && !self.until_volume_reported(&host, name).await
             {
                 warnings.push(format!(
@@ -95,14 +99,17 @@ impl Router {
 
     /// Has a host create the container; returns its id, the host and the engine's warnings. The client's next request needs that
     /// host, so one that turns out to be unreachable is reported to the scheduler, and the container is placed again.
-    async fn place(&self, request: &Request) -> Result<(String, String, Vec<String>), ClusterError> {
+    async fn schedule_container(
+        &self,
+        request: &Request,
+    ) -> Result<(String, String, Vec<String>), ClusterError> {
         let mut avoided = BTreeSet::new();
         loop {
             let id = random_id()? + &random_id()?;
             self.submit(&id, request).await?;
             let (host, warnings) = self.until_created(&id).await?;
             let may_move =
-                request.pins.is_empty() && avoided.len() < MAX_AVOIDED && avoided.insert(host.clone());
+                request.pins.is_empty() && avoided.len() < MAX_SKIPPED_HOSTS && avoided.insert(host.clone());
             if !may_move || self.engines.connect(&host).await.is_ok() {
                 return Ok((id, host, warnings));
             }
@@ -113,9 +120,9 @@ impl Router {
                     .contains(&host)
                     .then_some(())
             };
-            self.store.until(WRITE_TIMEOUT, is_reported).await;
-            if !self.retire(&id, false).await {
-                return Err(self.no_majority("no response in time").await);
+            self.store.wait_for_view(WRITE_TIMEOUT, is_reported).await;
+            if !self.remove_from_store(&id, false).await {
+                return Err(self.no_quorum_error("no response in time").await);
             }
         }
     }
@@ -129,13 +136,13 @@ impl Router {
             return Err(ClusterError::bad_request(message));
         }
         let (transaction, deadline) = (submit(id, request), Instant::now() + WRITE_TIMEOUT);
-        let mut why = "no answer in time".to_owned();
+        let mut reason = "no answer in time".to_owned();
         // The first attempt may have gone to a leader that has died. The id makes it safe to repeat.
         while let Ok(written) = timeout_at(deadline, self.store.writer.transaction(&transaction)).await {
             match written {
                 Ok(_) => return Ok(()),
                 Err(error) if is_conflict(&error) => return Ok(()),
-                Err(error) => why = error.chain(),
+                Err(error) => reason = error.chain(),
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -143,7 +150,7 @@ impl Router {
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
-                .until(CREATE_TIMEOUT, |view| {
+                .wait_for_view(CREATE_TIMEOUT, |view| {
                     view.containers.contains_key(&id).then_some(())
                 })
                 .await
@@ -152,15 +159,15 @@ impl Router {
                 store.write(&withdraw(&id)).await;
             }
         });
-        Err(self.no_majority(&why).await)
+        Err(self.no_quorum_error(&reason).await)
     }
 
     /// The error for a store that does not respond, with the members that cannot be reached.
-    async fn no_majority(&self, why: &str) -> ClusterError {
-        let mut calling = tokio::task::JoinSet::new();
+    async fn no_quorum_error(&self, reason: &str) -> ClusterError {
+        let mut probes = tokio::task::JoinSet::new();
         for member in self.hosts().into_iter().filter(|host| host.is_member) {
             let engines = Arc::clone(&self.engines);
-            calling.spawn(async move {
+            probes.spawn(async move {
                 engines
                     .connect(&member.id)
                     .await
@@ -168,15 +175,15 @@ impl Router {
                     .then(|| member.name.clone())
             });
         }
-        let mut missing: Vec<String> = calling.join_all().await.into_iter().flatten().collect();
+        let mut missing: Vec<String> = probes.join_all().await.into_iter().flatten().collect();
         missing.sort();
-        let why = if missing.is_empty() {
-            why.to_owned()
+        let reason = if missing.is_empty() {
+            reason.to_owned()
         } else {
             format!("it needs {} back", missing.join(" or "))
         };
         ClusterError::unavailable(format!(
-            "the cluster's store places no container now: {why}. Containers run on, and the host's own socket works without it"
+            "the cluster's store places no container now: {reason}. Containers run on, and the host's own socket works without it"
         ))
     }
 
@@ -202,7 +209,7 @@ impl Router {
                 container.observed()?.warnings.clone(),
             )))
         };
-        if let Some(outcome) = self.store.until(PLACEMENT_TIMEOUT, &mut outcome).await {
+        if let Some(outcome) = self.store.wait_for_view(PLACEMENT_TIMEOUT, &mut outcome).await {
             return outcome;
         }
         let plan = self
@@ -211,11 +218,11 @@ impl Router {
             .borrow()
             .containers
             .get(id)
-            .and_then(|one| one.plan.clone());
+            .and_then(|entry| entry.plan.clone());
         // It is refused if a host is at work.
         let withdrawn = self.store.write_for_client(&withdraw(id)).await;
         if withdrawn == CommitOutcome::Rejected
-            && let Some(outcome) = self.store.until(CREATE_TIMEOUT, outcome).await
+            && let Some(outcome) = self.store.wait_for_view(CREATE_TIMEOUT, outcome).await
         {
             return outcome;
         }
@@ -232,9 +239,9 @@ impl Router {
     async fn remove_placeholders(&self, request: &Request) {
         for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {
-                Tie::Network(id) => remove_if_unused(&self.agent, id).await,
-                Tie::Volume(name) => self.remove_placeholder(name).await,
-                Tie::Container(_) | Tie::Host => {}
+                LocalResource::Network(id) => remove_if_unused(&self.agent, id).await,
+                LocalResource::Volume(name) => self.remove_placeholder(name).await,
+                LocalResource::Container(_) | LocalResource::Host => {}
             }
         }
     }

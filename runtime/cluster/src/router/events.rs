@@ -19,12 +19,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::error::ClusterError;
 
 /// Events on their way to a client that reads slowly; then the hosts wait.
-const WAITING: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 /// Pause before the stream of a host is opened again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest event.
@@ -32,8 +32,12 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
     /// Ends when all hosts have said everything, which they do if the client named an end.
-    pub(super) async fn events(self: &Arc<Self>, head: &Head, client: &mut UnixStream) -> io::Result<()> {
-        let (sender, mut events) = mpsc::channel(WAITING);
+    pub(super) async fn events(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        client: &mut UnixStream,
+    ) -> io::Result<()> {
+        let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         // Dropping it ends the streams.
         let mut streams = JoinSet::new();
         // This host's engine validates the request, with an end that does not make it wait.
@@ -48,19 +52,22 @@ impl Router {
             .await
         {
             Ok(response) if response.status.is_client_error() => {
-                let route = Route::Respond(response.status, response.document().unwrap_or_default());
-                return self.carry_out(&head.closing(), client, Ok(route)).await.map(drop);
+                let route = Route::Respond(response.status, response.json().unwrap_or_default());
+                return self
+                    .dispatch(&head.without_keep_alive(), client, Ok(route))
+                    .await
+                    .map(drop);
             }
             Ok(_) => {}
             Err(error) => {
                 return self
-                    .carry_out(&head.closing(), client, Err(error))
+                    .dispatch(&head.without_keep_alive(), client, Err(error))
                     .await
                     .map(drop);
             }
         }
         streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
-        let begin = self.response_head(http::StatusCode::OK)
+        let begin = self.response_headers(http::StatusCode::OK)
             + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
         let disconnected = super::forward::disconnected(client)?;
@@ -80,7 +87,7 @@ impl Router {
     }
 
     /// Follows every host, and those that join before the end.
-    async fn follow_hosts(self: Arc<Self>, head: Head, events: mpsc::Sender<String>) {
+    async fn follow_hosts(self: Arc<Self>, head: RequestHead, events: mpsc::Sender<String>) {
         let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
         let (mut followed, mut positions) = (BTreeSet::new(), BTreeMap::new());
         let start = UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -95,7 +102,7 @@ impl Router {
                 let since = Arc::clone(
                     positions
                         .entry(host.name.clone())
-                        .or_insert_with(|| Arc::new(Since::at(start))),
+                        .or_insert_with(|| Arc::new(ResumePoint::at(start))),
                 );
                 let target = if is_first {
                     head.target.clone()
@@ -118,14 +125,14 @@ impl Router {
     async fn follow_host(
         self: Arc<Self>,
         host: Arc<HostDocument>,
-        head: Head,
-        (mut target, since): (String, Arc<Since>),
+        head: RequestHead,
+        (mut target, since): (String, Arc<ResumePoint>),
         events: mpsc::Sender<String>,
     ) {
         loop {
             let lease = self.store.view.borrow().leases.get(&host.id).cloned();
             // The connection to a host that has lost power stays silent. Its next process has another lease.
-            let restarted = self.store.until(Duration::MAX, |view| {
+            let restarted = self.store.wait_for_view(Duration::MAX, |view| {
                 let is_new = view
                     .leases
                     .get(&host.id)
@@ -152,7 +159,7 @@ impl Router {
         host: &HostDocument,
         target: &str,
         events: &mpsc::Sender<String>,
-        since: &Since,
+        since: &ResumePoint,
     ) -> Result<(), ClusterError> {
         let failed = |error: hyper::Error| ClusterError::internal("hearing of events", &error);
         let engine = self.engines.connect(&host.id).await?;
@@ -171,7 +178,7 @@ impl Router {
             buffer.extend_from_slice(&data);
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
-                let Some((event, time)) = named(&line, &host.name) else {
+                let Some((event, time)) = with_node_name(&line, &host.name) else {
                     continue;
                 };
                 if events.send(event).await.is_err() {
@@ -188,7 +195,7 @@ impl Router {
 }
 
 /// How long it is until the end that the client has named.
-fn time_left(head: &Head) -> Duration {
+fn time_left(head: &RequestHead) -> Duration {
     let Some(until) = head.parameter("until").filter(|until| !until.is_empty()) else {
         return Duration::MAX;
     };
@@ -198,14 +205,14 @@ fn time_left(head: &Head) -> Duration {
 
 /// Where a host's stream resumes, in nanoseconds since 1970.
 #[derive(Debug)]
-struct Since(AtomicU64);
+struct ResumePoint(AtomicU64);
 
-impl Since {
+impl ResumePoint {
     fn at(time: Duration) -> Self {
         Self(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).into())
     }
 
-    fn target(&self, head: &Head) -> String {
+    fn target(&self, head: &RequestHead) -> String {
         let time = Duration::from_nanos(self.0.load(Ordering::Relaxed));
         let (seconds, nanos) = (time.as_secs(), time.subsec_nanos());
         head.with_parameter("since", &format!("{seconds}.{nanos:09}"))
@@ -213,7 +220,7 @@ impl Since {
 }
 
 /// An event with the name of its host, as classic Swarm had it, and its time in nanoseconds.
-fn named(line: &[u8], host: &str) -> Option<(String, u64)> {
+fn with_node_name(line: &[u8], host: &str) -> Option<(String, u64)> {
     let mut event: Value = serde_json::from_slice(line).ok()?;
     if let Some(attributes) = event["Actor"]["Attributes"].as_object_mut() {
         attributes.insert("node.name".to_owned(), json!(host));
@@ -226,13 +233,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_names_its_host() {
+    fn event_includes_the_node_name() {
         let line = br#"{"Action":"start","Actor":{"Attributes":{"name":"web"}}}"#;
-        let (event, _) = named(line, "b").expect("an event");
+        let (event, _) = with_node_name(line, "b").expect("an event");
         assert_eq!(
             event,
             "{\"Action\":\"start\",\"Actor\":{\"Attributes\":{\"name\":\"web\",\"node.name\":\"b\"}}}\n"
         );
-        assert_eq!(named(b"\r\n", "b"), None);
+        assert_eq!(with_node_name(b"\r\n", "b"), None);
     }
 }

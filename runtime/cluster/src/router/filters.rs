@@ -8,7 +8,7 @@ use regex::bytes::RegexBuilder;
 use serde_json::Value;
 
 use super::short_ids::UNIQUE_DIGITS;
-use crate::agent::images::familiar;
+use crate::agent::images::familiar_name;
 
 /// The parameter `filters`, in either of the two forms that clients use.
 pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
@@ -67,7 +67,7 @@ fn matches_one(row: &Value, kind: &str, wanted: &str) -> bool {
             }),
         "id" => !wanted.is_empty() && text("Id").starts_with(wanted),
         "status" => text("State") == wanted,
-        "ancestor" => is_id(&row["ImageID"]) || familiar(text("Image")) == familiar(wanted),
+        "ancestor" => is_id(&row["ImageID"]) || familiar_name(text("Image")) == familiar_name(wanted),
         "volume" => list("Mounts").any(|mount| mount["Name"] == wanted || mount["Destination"] == wanted),
         "network" => {
             let mut networks = row["NetworkSettings"]["Networks"]
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_row_matches_only_what_it_shows() {
+    fn stored_entry_matches_only_on_stored_fields() {
         let mut row = json!({
             "Id": "abc", "Names": ["/web-db"], "State": "running", "Labels": { "a": "b" }, "Image": "app",
             "Ports": [{ "PublicPort": 8000, "PrivatePort": 80, "Type": "tcp" }], "Mounts": [{ "Name": "data" }],

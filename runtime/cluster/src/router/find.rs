@@ -18,10 +18,15 @@ use crate::transport::tls::CONNECT_TIMEOUT;
 /// How many execs the router remembers the host of; beyond that all are forgotten, and looked up again.
 const MAX_EXECS: usize = 10_000;
 /// Longest wait for a container that is on its way to another host.
-const ARRIVAL: Duration = Duration::from_secs(5);
+const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a container is the one that is meant, and how surely: by its name, by its whole id, or by the beginning of that.
-fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, reference: &str) -> bool {
+fn matches_reference<'a>(
+    id: &str,
+    names: impl IntoIterator<Item = &'a str>,
+    host: &str,
+    reference: &str,
+) -> bool {
     let reference = reference.trim_start_matches('/');
     let mut names = names.into_iter().map(|name| name.trim_start_matches('/'));
     let of_host = reference
@@ -34,7 +39,7 @@ fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, refe
 /// Whether a host has a container under the id of one that the cluster has elsewhere: it kept that when it left the cluster, and has
 /// joined again. Such a container belongs to the host's own socket.
 pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
-    let is_elsewhere = |one: &Container| one.is_settled() && one.host() != Some(host);
+    let is_elsewhere = |entry: &Container| entry.is_settled() && entry.host() != Some(host);
     is_reported_stray(view, host, id)
         || view.containers.get(id).is_some_and(is_elsewhere)
             && view.eviction(host, id).is_none()
@@ -49,12 +54,12 @@ pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
         && view
             .containers
             .get(id)
-            .is_some_and(|one| one.holder() != Some(host))
+            .is_some_and(|entry| entry.instance_host() != Some(host))
 }
 
 /// What an engine says about a container that the view has under a name. The view may be out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Checked {
+enum NameCheck {
     /// It agrees, or does not respond.
     Accepted,
     Renamed,
@@ -64,7 +69,7 @@ enum Checked {
 
 /// Fails if a reference is the id of both a placed container and a stray copy of it. Lists show both under that id.
 pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), ClusterError> {
-    let is_name = view.containers.values().any(|one| one.name() == reference);
+    let is_name = view.containers.values().any(|entry| entry.name() == reference);
     let Some((id, placed)) = view
         .containers
         .iter()
@@ -85,7 +90,7 @@ pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), Cl
 
 /// Chooses among the containers that engines have under a name. The one that the view means and its engine is `missing` may have
 /// moved, or its removal may be unrecorded. It gives way only to a successor, never to a namesake that was there before.
-fn choose(
+fn choose_container(
     view: &View,
     name: &str,
     missing: Option<(String, String)>,
@@ -95,13 +100,14 @@ fn choose(
         return holders.into_iter().next();
     };
     let has_moved = holders.iter().any(|(_, id)| id == old);
-    let is_namesake = |(host, id): &(String, String)| {
-        view.listed_on(host)
-            .any(|one| one.id == *id && fits(id, one.names.iter().map(String::as_str), "", name))
+    let is_preexisting = |(host, id): &(String, String)| {
+        view.listed_on(host).any(|entry| {
+            entry.id == *id && matches_reference(id, entry.names.iter().map(String::as_str), "", name)
+        })
     };
     holders
         .into_iter()
-        .find(|holder| !has_moved && !is_namesake(holder))
+        .find(|holder| !has_moved && !is_preexisting(holder))
         .or(missing)
 }
 
@@ -127,7 +133,7 @@ impl Router {
         let target = format!("/containers/{}/json", encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
             let document = response
-                .document::<Value>()
+                .json::<Value>()
                 .ok()
                 .filter(|_| response.status.is_success())?;
             let is_exact = !is_short_id(reference) || document["Name"] == format!("/{reference}");
@@ -149,26 +155,26 @@ impl Router {
             return Ok((self.identity.id.clone(), id.clone()));
         }
         let missing = match self.find_in_view(&view, reference, here.as_ref()).await {
-            Some((found, Checked::Missing)) => Some(found),
+            Some((found, NameCheck::Missing)) => Some(found),
             Some((found, _)) => return Ok(found),
             None => None,
         };
-        let responses = self.ask_others(&target).await.into_iter();
+        let responses = self.query_other_hosts(&target).await.into_iter();
         let holders =
             responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
         let mut holders: Vec<_> = holders.collect();
         if holders.is_empty() {
-            holders.extend(self.ask_named_host(&view, reference).await);
+            holders.extend(self.query_named_host(&view, reference).await);
         }
         holders.retain(|(host, id)| view.eviction(host, id).is_none());
-        if let Some(found) = choose(&view, reference, missing, holders) {
+        if let Some(found) = choose_container(&view, reference, missing, holders) {
             return Ok(found);
         }
         // Without the list of hosts, none of the others was asked.
         self.store.require_synced()?;
         // In the engine's own words, which clients look for.
         Err(own
-            .success()
+            .error_for_status()
             .err()
             .unwrap_or_else(|| ClusterError::NotFound(format!("No such container: {reference}"))))
     }
@@ -179,27 +185,27 @@ impl Router {
         view: &View,
         reference: &str,
         here: Option<&String>,
-    ) -> Option<((String, String), Checked)> {
+    ) -> Option<((String, String), NameCheck)> {
         for needs_name in [true, false] {
             let is_allowed =
                 |name: &str| !needs_name || name.trim_start_matches('/') == reference.trim_start_matches('/');
-            let placed = view.containers.iter().find(|(id, one)| {
-                let host = one.host().map_or("", |host| view.host_name(host));
-                one.observed().is_some()
-                    && is_allowed(one.name())
-                    && (here == Some(id) || fits(id, [one.name()], host, reference))
+            let placed = view.containers.iter().find(|(id, entry)| {
+                let host = entry.host().map_or("", |host| view.host_name(host));
+                entry.observed().is_some()
+                    && is_allowed(entry.name())
+                    && (here == Some(id) || matches_reference(id, [entry.name()], host, reference))
             });
             if let Some((id, _)) = placed
                 && let Some(host) = self.host_of(id).await
-                && let checked @ (Checked::Accepted | Checked::Missing) =
-                    self.check(view, (&host, id), reference).await
+                && let checked @ (NameCheck::Accepted | NameCheck::Missing) =
+                    self.verify_name(view, (&host, id), reference).await
             {
                 return Some(((host, id.clone()), checked));
             }
             if let Some((host, id)) =
-                self.reported(reference, |one| one.names.iter().any(|name| is_allowed(name)))
-                && let checked @ (Checked::Accepted | Checked::Missing) =
-                    self.check(view, (&host, &id), reference).await
+                self.find_in_reports(reference, |entry| entry.names.iter().any(|name| is_allowed(name)))
+                && let checked @ (NameCheck::Accepted | NameCheck::Missing) =
+                    self.verify_name(view, (&host, &id), reference).await
             {
                 return Some(((host, id), checked));
             }
@@ -208,88 +214,90 @@ impl Router {
     }
 
     /// Asks the engine of `HOST` for `NAME.HOST`.
-    async fn ask_named_host(&self, view: &View, reference: &str) -> Option<(String, String)> {
+    async fn query_named_host(&self, view: &View, reference: &str) -> Option<(String, String)> {
         let (host, name) = view.hosts.values().find_map(|host| {
             let name = reference.trim_start_matches('/').strip_suffix(&host.name)?;
             Some((&host.id, name.strip_suffix('.')?))
         })?;
-        let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(name)).await;
-        let seen = seen.ok()?.ok()??;
+        let inspected = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(name)).await;
+        let inspected = inspected.ok()?.ok()??;
         // The view decides which instance of a placed container counts.
         let is_elsewhere = view
             .containers
-            .get(&seen.id)
-            .is_some_and(|one| one.active_host() != Some(host));
-        (seen.name == format!("/{name}") && (!is_elsewhere || is_reported_stray(view, host, &seen.id)))
-            .then(|| (host.clone(), seen.id))
+            .get(&inspected.id)
+            .is_some_and(|entry| entry.active_host() != Some(host));
+        (inspected.name == format!("/{name}")
+            && (!is_elsewhere || is_reported_stray(view, host, &inspected.id)))
+        .then(|| (host.clone(), inspected.id))
     }
 
-    async fn check(&self, view: &View, (host, id): (&str, &str), reference: &str) -> Checked {
+    async fn verify_name(&self, view: &View, (host, id): (&str, &str), reference: &str) -> NameCheck {
         if id == reference {
-            return Checked::Accepted;
+            return NameCheck::Accepted;
         }
-        let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;
+        let inspected = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;
         let stored_host = view.containers.get(id).and_then(Container::host).unwrap_or(host);
-        let is_meant = |name: &str| {
+        let is_match = |name: &str| {
             [host, stored_host]
                 .iter()
-                .any(|host| fits(id, [name], view.host_name(host), reference))
+                .any(|host| matches_reference(id, [name], view.host_name(host), reference))
         };
-        match seen {
-            Ok(Ok(Some(seen))) if !is_meant(&seen.name) => Checked::Renamed,
+        match inspected {
+            Ok(Ok(Some(inspected))) if !is_match(&inspected.name) => NameCheck::Renamed,
             // One that moves keeps its name, though a host's own socket may have a namesake.
-            Ok(Ok(None)) if view.containers.get(id).is_none_or(Container::is_settled) => Checked::Missing,
-            _ => Checked::Accepted,
+            Ok(Ok(None)) if view.containers.get(id).is_none_or(Container::is_settled) => NameCheck::Missing,
+            _ => NameCheck::Accepted,
         }
     }
 
     /// The host that has one of the cluster's containers, after a short wait for one that moves.
     async fn host_of(&self, id: &str) -> Option<String> {
         let has_arrived = |view: &View| {
-            view.containers
-                .get(id)
-                .is_none_or(|one| one.is_settled() || one.host().is_some_and(|host| !view.is_ready(host)))
+            view.containers.get(id).is_none_or(|entry| {
+                entry.is_settled() || entry.host().is_some_and(|host| !view.is_ready(host))
+            })
         };
         self.store
-            .until(ARRIVAL, |view| has_arrived(view).then_some(()))
+            .wait_for_view(MOVE_WAIT_TIMEOUT, |view| has_arrived(view).then_some(()))
             .await;
         let view = self.store.snapshot();
         view.containers.get(id)?.active_host().map(str::to_owned)
     }
 
     /// The host and the id of the container of another host's own socket that is meant: the oldest of several.
-    pub(super) fn reported(
+    pub(super) fn find_in_reports(
         &self,
         reference: &str,
-        also: impl Fn(&ContainerSummary) -> bool,
+        predicate: impl Fn(&ContainerSummary) -> bool,
     ) -> Option<(String, String)> {
         let view = self.store.view.borrow();
         let others = view.hosts.values().filter(|host| host.id != self.identity.id);
         let found = others
             .flat_map(|host| view.listed_on(&host.id).map(move |container| (host, container)))
-            .filter(|(host, one)| {
-                fits(
-                    &one.id,
-                    one.names.iter().map(String::as_str),
+            .filter(|(host, entry)| {
+                matches_reference(
+                    &entry.id,
+                    entry.names.iter().map(String::as_str),
                     &host.name,
                     reference,
-                ) && also(one)
+                ) && predicate(entry)
             })
-            .filter(|(host, one)| {
+            .filter(|(host, entry)| {
                 // A report may be old, so a stray counts only under its name with that of its host.
                 let is_stray =
-                    reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &one.id);
+                    reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
                 is_stray
-                    || is_reported_stray(&view, &host.id, &one.id) && !one.id.starts_with(reference)
-                    || !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
+                    || is_reported_stray(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
+                    || !view.containers.contains_key(&entry.id)
+                        && view.eviction(&host.id, &entry.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
         Some((host.id.clone(), container.id.clone()))
     }
 
     /// The first other host that responds with success.
-    pub(super) async fn other_with(self: &Arc<Self>, target: &str) -> Option<String> {
-        let mut responses = self.ask_others(target).await.into_iter();
+    pub(super) async fn find_other_host(self: &Arc<Self>, target: &str) -> Option<String> {
+        let mut responses = self.query_other_hosts(target).await.into_iter();
         let found = responses.find(|(_, response)| {
             response
                 .as_ref()
@@ -317,7 +325,7 @@ impl Router {
         let host = if own.status.is_success() {
             Some(self.identity.id.clone())
         } else {
-            self.other_with(&target).await
+            self.find_other_host(&target).await
         };
         // This host says in its own words that there is none.
         let Some(host) = host else {
@@ -341,7 +349,7 @@ impl Router {
         if own.is_ok_and(|own| own.status.is_success()) {
             return self.identity.id.clone();
         }
-        self.other_with(&target)
+        self.find_other_host(&target)
             .await
             .unwrap_or_else(|| self.identity.id.clone())
     }
@@ -354,14 +362,14 @@ mod tests {
     #[test]
     fn a_container_that_has_moved_keeps_its_name() {
         let on = |host: &str, id: &str| (host.to_owned(), id.to_owned());
-        let chosen = |holders| choose(&View::default(), "web", Some(on("b", "old")), holders);
+        let chosen = |holders| choose_container(&View::default(), "web", Some(on("b", "old")), holders);
         assert_eq!(chosen(vec![on("c", "new")]), Some(on("c", "new")));
         assert_eq!(chosen(vec![on("c", "new"), on("d", "old")]), Some(on("b", "old")));
         assert_eq!(chosen(Vec::new()), Some(on("b", "old")));
     }
 
     #[test]
-    fn containers_are_meant_by_name_host_or_id() {
+    fn references_match_by_name_host_or_id() {
         for (reference, wanted) in [
             ("web", true),
             ("/web", true),
@@ -374,7 +382,7 @@ mod tests {
             ("", false),
         ] {
             assert_eq!(
-                fits("0123456789abcdef", ["/web"], "b", reference),
+                matches_reference("0123456789abcdef", ["/web"], "b", reference),
                 wanted,
                 "{reference}"
             );

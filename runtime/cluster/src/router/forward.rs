@@ -12,17 +12,17 @@ use tokio::net::UnixStream;
 use tokio::net::unix::WriteHalf;
 use tokio::time::{Instant, sleep};
 
-use super::head::Head;
+use super::request_head::RequestHead;
 use crate::transport::tls::Duplex;
 
 /// How often a silent client is checked for having disconnected.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may take to read the head of an upgrade response; then the stream follows anyway.
-const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often that is checked.
-const HEAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const HEADER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A longer response head is forwarded like any other bytes.
-const MAX_HEAD_BYTES: u64 = 64 << 10;
+const MAX_HEADER_BYTES: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 32 << 10;
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
@@ -44,7 +44,7 @@ pub(super) async fn forward(
             disconnected.await;
             Err::<(), _>(io::Error::from(io::ErrorKind::BrokenPipe))
         };
-        return tokio::try_join!(upload, download(from_engine, to_client)).map(drop);
+        return tokio::try_join!(upload, forward_upgrade_response(from_engine, to_client)).map(drop);
     }
     tokio::select! {
         copied = copy_bidirectional(client, &mut engine) => copied.map(drop),
@@ -56,7 +56,7 @@ pub(super) async fn forward(
 pub(super) async fn exchange(
     client: &mut UnixStream,
     mut engine: Box<dyn Duplex>,
-    request: &Head,
+    request: &RequestHead,
     target: &str,
 ) -> io::Result<bool> {
     engine.write_all(&request.with_target(target)).await?;
@@ -65,7 +65,7 @@ pub(super) async fn exchange(
         BufReader::with_capacity(BUFFER_BYTES, engine),
     );
     let response = async {
-        let head = read_head(&mut engine).await?;
+        let head = read_headers(&mut engine).await?;
         let lines = || head.split_inclusive(|byte| *byte == b'\n');
         let header = |name: &str| {
             lines().find_map(|line| {
@@ -110,21 +110,24 @@ pub(super) async fn exchange(
     }
 }
 
-async fn read_head(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let (mut limited, mut head) = (engine.take(MAX_HEAD_BYTES), Vec::new());
+async fn read_headers(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let (mut limited, mut head) = (engine.take(MAX_HEADER_BYTES), Vec::new());
     while !head.ends_with(b"\r\n\r\n") && limited.read_until(b'\n', &mut head).await? > 0 {}
     Ok(head)
 }
 
 /// Forwards an upgrade response. The stream follows only when the client has read the head: docker-py reads ahead, and drops
 /// the output that arrives together with the head. The engine does the same, but its client is this relay.
-async fn download(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
+async fn forward_upgrade_response(
+    engine: impl AsyncRead + Unpin,
+    mut client: WriteHalf<'_>,
+) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
-    let head = read_head(&mut engine).await?;
+    let head = read_headers(&mut engine).await?;
     client.write_all(&head).await?;
-    let deadline = Instant::now() + HEAD_READ_TIMEOUT;
+    let deadline = Instant::now() + HEADER_READ_TIMEOUT;
     while berth_exec::unread(client.as_ref()).is_ok_and(|bytes| bytes > 0) && Instant::now() < deadline {
-        sleep(HEAD_POLL_INTERVAL).await;
+        sleep(HEADER_POLL_INTERVAL).await;
     }
     copy_buf(&mut engine, &mut client).await?;
     client.shutdown().await
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn output_that_arrives_with_the_head_is_delivered_after_it() -> io::Result<()> {
+    async fn output_is_held_until_the_headers_are_read() -> io::Result<()> {
         let ((mut client, near), (far, mut engine)) = (UnixStream::pair()?, UnixStream::pair()?);
         let head = b"HTTP/1.1 101 UPGRADED\r\nUpgrade: tcp\r\n\r\n";
         engine.write_all(&[&head[..], b"output"].concat()).await?;
@@ -157,7 +160,7 @@ mod tests {
         tokio::spawn(async move { forward(&mut { near }, Box::new(far), b"request", true).await });
         // A slow client: the relay has had the time to send everything.
         client.readable().await?;
-        sleep(20 * HEAD_POLL_INTERVAL).await;
+        sleep(20 * HEADER_POLL_INTERVAL).await;
         let mut buffer = [0; 512];
         let count = client.read(&mut buffer).await?;
         assert_eq!(&buffer[..count], head);

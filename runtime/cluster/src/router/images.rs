@@ -9,28 +9,32 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::{RESPONSE_TIMEOUT, Route, Router};
-use crate::agent::images::familiar;
+use crate::agent::images::familiar_name;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, encode, from_value, image_path};
 
 /// When an image got the name by which it was inspected.
-fn tagged(image: &ImageInspect) -> Option<OffsetDateTime> {
+fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
 }
 
 /// A name as engines list it, without its tag.
 fn repository(name: &str) -> String {
-    familiar(name).rsplit_once(':').unwrap_or_default().0.to_owned()
+    familiar_name(name)
+        .rsplit_once(':')
+        .unwrap_or_default()
+        .0
+        .to_owned()
 }
 
 impl Router {
     /// The exact reference to the image of a request, and the request's target with it.
     pub(super) async fn image_target(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         image: &str,
     ) -> Result<(String, String), ClusterError> {
         let exact = self.exact_image(image).await?;
@@ -44,22 +48,22 @@ impl Router {
     /// Placement copies images, so that a client would not know on how many hosts it has to remove one.
     pub(super) async fn remove_image(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         image: &str,
     ) -> Result<Route, ClusterError> {
         let (image, target) = self.image_target(head, image).await?;
         let view = self.store.snapshot();
-        let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
+        let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
         let responses = self
-            .ask_some(&image_path(&image, "json"), is_asked, RESPONSE_TIMEOUT)
+            .query_hosts(&image_path(&image, "json"), is_selected, RESPONSE_TIMEOUT)
             .await;
         let mut holders: Vec<_> = responses
             .into_iter()
             .filter_map(|(host, response)| {
                 let image: ImageInspect = response
-                    .and_then(BufferedResponse::success)
+                    .and_then(BufferedResponse::error_for_status)
                     .ok()?
-                    .document()
+                    .json()
                     .ok()?;
                 Some((host, image))
             })
@@ -67,7 +71,7 @@ impl Router {
         // The name must not fall back to an older image that a host refuses to remove, so the current one goes last.
         let current = holders
             .iter()
-            .max_by_key(|(_, image)| tagged(image))
+            .max_by_key(|(_, image)| last_tag_time(image))
             .map(|(_, image)| image.id.clone());
         let is_current = |image: &ImageInspect| Some(&image.id) == current.as_ref();
         holders.sort_by_key(|(_, image)| is_current(image));
@@ -77,10 +81,10 @@ impl Router {
                 .engines
                 .send(&host.id, (Method::DELETE, &target), &Value::Null, LOCAL_TIMEOUT)
                 .await;
-            match response.and_then(BufferedResponse::success) {
+            match response.and_then(BufferedResponse::error_for_status) {
                 Ok(response) => {
                     let all = removed.get_or_insert_default();
-                    let mut items: Vec<Value> = response.document().unwrap_or_default();
+                    let mut items: Vec<Value> = response.json().unwrap_or_default();
                     items.retain(|item| !all.contains(item));
                     all.extend(items);
                     done.push(host.name.as_str());
@@ -99,14 +103,16 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), target));
         };
         for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
-            self.remove_unnamed_copies(id).await;
+            self.remove_untagged_copies(id).await;
         }
         for id in holders
             .iter()
             .map(|(_, image)| &image.id)
             .collect::<BTreeSet<_>>()
         {
-            if removed.iter().any(|item| item["Deleted"] == **id) && self.is_kept(id, is_asked).await {
+            if removed.iter().any(|item| item["Deleted"] == **id)
+                && self.exists_on_any_host(id, is_selected).await
+            {
                 removed.retain(|item| item["Deleted"] != **id);
             }
         }
@@ -114,19 +120,22 @@ impl Router {
     }
 
     /// Whether a host still has an image, under another name.
-    async fn is_kept(self: &Arc<Self>, id: &str, is_asked: impl Fn(&str) -> bool) -> bool {
+    async fn exists_on_any_host(self: &Arc<Self>, id: &str, is_selected: impl Fn(&str) -> bool) -> bool {
         let responses = self
-            .ask_some(&image_path(id, "json"), is_asked, RESPONSE_TIMEOUT)
+            .query_hosts(&image_path(id, "json"), is_selected, RESPONSE_TIMEOUT)
             .await;
         responses
             .iter()
-            .any(|(_, response)| response.as_ref().is_ok_and(|one| one.status.is_success()))
+            .any(|(_, response)| response.as_ref().is_ok_and(|entry| entry.status.is_success()))
     }
 
     /// Placement copies an image without its name if that means another image on the host. An engine keeps one that is in use.
-    async fn remove_unnamed_copies(&self, id: &str) {
+    async fn remove_untagged_copies(&self, id: &str) {
         let view = self.store.snapshot();
-        let mut requests = view.containers.values().filter_map(|one| one.request.as_ref());
+        let mut requests = view
+            .containers
+            .values()
+            .filter_map(|entry| entry.request.as_ref());
         if requests.any(|request| request.image.id == id) {
             return;
         }
@@ -148,15 +157,19 @@ impl Router {
     }
 
     /// `docker push`, which has the tag in a parameter. Without one it means all tags of the repository.
-    pub(super) async fn push_image(self: &Arc<Self>, head: &Head, name: &str) -> Result<Route, ClusterError> {
+    pub(super) async fn push_image(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        name: &str,
+    ) -> Result<Route, ClusterError> {
         let mut names = BTreeSet::new();
         if let Some(tag) = head.parameter("tag").filter(|tag| !tag.is_empty()) {
             names.insert(format!("{}:{tag}", repository(name)));
         } else if name.rsplit('/').next().is_some_and(|last| last.contains(':')) {
             names.insert(name.to_owned());
         } else {
-            let lists = self.ask_all("/images/json").await.into_iter();
-            let images = lists.filter_map(|(_, list)| list.ok()?.document::<Vec<ImageSummary>>().ok());
+            let lists = self.query_all_hosts("/images/json").await.into_iter();
+            let images = lists.filter_map(|(_, list)| list.ok()?.json::<Vec<ImageSummary>>().ok());
             let all = images.flatten().flat_map(|image| image.repo_tags);
             names.extend(all.filter(|other| repository(other) == repository(name)));
         }
@@ -168,11 +181,11 @@ impl Router {
                     .map(|(host, image)| (name, host, image.id)),
             );
         }
-        self.route_to_all(head, &images, "push").await
+        self.route_to_host_with_all(head, &images, "push").await
     }
 
     /// `docker save`.
-    pub(super) async fn save_images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+    pub(super) async fn save_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
             let Some((host, image)) = self.current_image(&name).await? else {
@@ -182,14 +195,14 @@ impl Router {
             };
             images.push((name, host, image.id));
         }
-        self.route_to_all(head, &images, "save").await
+        self.route_to_host_with_all(head, &images, "save").await
     }
 
     /// One host handles a request about several images, each with its name, a host and its id. So each name has to mean there what
     /// it means in the cluster.
-    async fn route_to_all(
+    async fn route_to_host_with_all(
         &self,
-        head: &Head,
+        head: &RequestHead,
         images: &[(String, String, String)],
         verb: &str,
     ) -> Result<Route, ClusterError> {
@@ -212,13 +225,13 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
         let view = self.store.snapshot();
-        let places: Vec<String> = images
+        let locations: Vec<String> = images
             .iter()
             .map(|(name, host, _)| format!("{name} is on {}", view.host_name(host)))
             .collect();
         Err(ClusterError::Conflict(format!(
             "no host has all these images ({}): {verb} them one by one",
-            places.join(", ")
+            locations.join(", ")
         )))
     }
 
@@ -241,12 +254,12 @@ impl Router {
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.exact_image(name).await?, "json");
         let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
-        let holders = self.holders(&target, |_| false).await?;
+        let holders = self.locate_object(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {
             // Other hosts are asked only if one has reported another image under one of its names.
             let view = self.store.snapshot();
-            let namesakes = |host: &str| {
+            let with_same_tag = |host: &str| {
                 let status = view
                     .status
                     .get(host)
@@ -257,16 +270,16 @@ impl Router {
             let is_contested = view
                 .hosts
                 .keys()
-                .any(|host| namesakes(host).any(|(id, _)| *id != own.id));
-            let is_asked = |host: &str| is_contested && namesakes(host).next().is_some();
-            let responses = self.ask_some(&target, is_asked, RESPONSE_TIMEOUT).await;
+                .any(|host| with_same_tag(host).any(|(id, _)| *id != own.id));
+            let is_selected = |host: &str| is_contested && with_same_tag(host).next().is_some();
+            let responses = self.query_hosts(&target, is_selected, RESPONSE_TIMEOUT).await;
             images.extend(responses.into_iter().filter_map(|(host, response)| {
                 Some((
                     host.id.clone(),
                     response
-                        .and_then(BufferedResponse::success)
+                        .and_then(BufferedResponse::error_for_status)
                         .ok()?
-                        .document()
+                        .json()
                         .ok()?,
                 ))
             }));
@@ -276,7 +289,7 @@ impl Router {
         images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
         let latest = images
             .iter()
-            .max_by_key(|(_, image)| tagged(image))
+            .max_by_key(|(_, image)| last_tag_time(image))
             .map(|(_, image)| image.id.clone());
         Ok(images
             .into_iter()

@@ -11,18 +11,18 @@ use serde_json::{Value, json};
 
 use super::filters::{matches, parse};
 use super::find::{is_reported_stray, is_stray};
-use super::head::Head;
-use super::merge::{self, Rows};
+use super::merge::{self, HostContainers};
+use super::request_head::RequestHead;
 use super::{Responses, Route, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
 
 /// Longest wait for what one host has to say of one container.
-const INSPECTION: Duration = Duration::from_secs(10);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The engine rejects filters that cannot be read.
-fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
+fn filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
     head.parameter("filters")
         .and_then(|text| parse(&text))
         .unwrap_or_default()
@@ -45,33 +45,33 @@ fn take_host_filters(filters: &mut BTreeMap<String, Vec<String>>) -> impl Fn(&Ho
 }
 
 /// Whether a request has the filter `node`.
-pub(super) fn names_node(head: &Head) -> bool {
+pub(super) fn has_node_filter(head: &RequestHead) -> bool {
     filters(head).contains_key("node")
 }
 
 /// The row of a placed container that no engine has listed.
-fn row_of(id: &str, one: &Container, status: &str) -> Option<Value> {
-    let request = one.request.as_ref()?;
+fn row_of(id: &str, entry: &Container, status: &str) -> Option<Value> {
+    let request = entry.request.as_ref()?;
     Some(json!({
-        "Id": id, "Names": [format!("/{}", one.name())], "Image": request.image.name, "ImageID": request.image.id,
+        "Id": id, "Names": [format!("/{}", entry.name())], "Image": request.image.name, "ImageID": request.image.id,
         "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
         "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
     }))
 }
 
 /// Rows for the placed containers that no engine has, because `host` has taken them over and not created them. They hold their names.
-fn uncreated(view: &View, host: &str) -> Vec<Value> {
-    let rows = view.containers.iter().filter_map(|(id, one)| {
-        one.report.as_ref().filter(|report| {
+fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
+    let rows = view.containers.iter().filter_map(|(id, entry)| {
+        entry.report.as_ref().filter(|report| {
             !report.is_created && report.observed.is_some() && report.placement.host == host
         })?;
-        let waits = one.plan.as_ref().map_or("", |plan| &plan.waits);
+        let waits = entry.plan.as_ref().map_or("", |plan| &plan.waits);
         let status = if waits.is_empty() {
             "Moving".to_owned()
         } else {
             format!("Moving ({waits})")
         };
-        row_of(id, one, &status)
+        row_of(id, entry, &status)
     });
     rows.collect()
 }
@@ -79,15 +79,15 @@ fn uncreated(view: &View, host: &str) -> Vec<Value> {
 /// The containers of a host as the store has them. It records a command before the host's status has it.
 fn last_reported(view: &View, host: &str) -> Vec<Value> {
     let mut rows: Vec<Value> = view.listed_on(host).map(|container| json!(container)).collect();
-    let is_created = |one: &Container| one.report.as_ref().is_some_and(|report| report.is_created);
+    let is_created = |entry: &Container| entry.report.as_ref().is_some_and(|report| report.is_created);
     let placed = view.containers.iter();
-    for (id, one) in placed.filter(|(_, one)| one.holder() == Some(host) && is_created(one)) {
+    for (id, entry) in placed.filter(|(_, entry)| entry.instance_host() == Some(host) && is_created(entry)) {
         if rows.iter().all(|row| row["Id"] != **id) {
-            rows.extend(row_of(id, one, ""));
+            rows.extend(row_of(id, entry, ""));
         }
         if let Some(row) = rows.iter_mut().find(|row| row["Id"] == **id) {
-            row["Names"] = json!([format!("/{}", one.name())]);
-            row["State"] = json!(match one.run_state() {
+            row["Names"] = json!([format!("/{}", entry.name())]);
+            row["State"] = json!(match entry.run_state() {
                 RunState::Created => "created",
                 RunState::Running if row["State"] == "paused" => "paused",
                 RunState::Running if row["State"] == "restarting" => "restarting",
@@ -105,7 +105,7 @@ fn local_error(responses: &Responses) -> Option<Route> {
         Some((_, Ok(response))) if response.status.is_success() => None,
         Some((_, Ok(response))) => Some(Route::Respond(
             response.status,
-            response.document().unwrap_or_default(),
+            response.json().unwrap_or_default(),
         )),
         Some((_, Err(error))) => Some(Route::Respond(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -116,7 +116,7 @@ fn local_error(responses: &Responses) -> Option<Route> {
 }
 
 fn rows(response: &BufferedResponse) -> Vec<Value> {
-    response.document().unwrap_or_default()
+    response.json().unwrap_or_default()
 }
 
 /// The cluster has removed a host's copy of a container, or another host has taken over.
@@ -128,16 +128,16 @@ fn is_replaced(view: &View, host: &str, id: &str) -> bool {
 }
 
 impl Router {
-    pub(super) async fn containers(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        let asked = filters(head);
-        let mut filters = asked.clone();
+    pub(super) async fn containers(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        let requested = filters(head);
+        let mut filters = requested.clone();
         let is_wanted = take_host_filters(&mut filters);
         let ages = self.take_age_filters(&mut filters).await?;
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
         let limit = limit.filter(|limit: &usize| *limit > 0);
         let all = head.flag("all") || limit.is_some();
         let mut forwarded = head.clone();
-        if filters != asked {
+        if filters != requested {
             let others = json!(filters).to_string();
             forwarded.target = head.with_parameter("filters", if filters.is_empty() { "" } else { &others });
         }
@@ -146,7 +146,7 @@ impl Router {
             forwarded.target = forwarded.with_parameter("limit", &i32::MAX.to_string());
         }
         let before = self.store.snapshot();
-        let mut responses = self.ask_all(&forwarded.target).await;
+        let mut responses = self.query_all_hosts(&forwarded.target).await;
         if let Some(error) = local_error(&responses) {
             return Ok(error);
         }
@@ -165,13 +165,13 @@ impl Router {
                     response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
                 is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
             });
-            for row in uncreated(&view, &host.id) {
+            for row in uncreated_rows(&view, &host.id) {
                 if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
                     rows.push(row);
                 }
             }
             let rows = self.filter_by_age(&host.id, rows, &ages).await;
-            lists.push(Rows { host, rows });
+            lists.push(HostContainers { host, rows });
         }
         self.qualify_names(&view, &mut lists).await;
         Route::json(&merge::containers(lists, &view, limit))
@@ -185,12 +185,12 @@ impl Router {
         filters: &BTreeMap<String, Vec<String>>,
     ) -> Vec<Value> {
         let view = self.store.snapshot();
-        let silence = self.engines.silence(host);
+        let silence = self.engines.unreachable_message(host);
         let mut rows = last_reported(&view, &host.id);
         rows.retain(|row| matches(row, all, filters));
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
-            let waits = container.and_then(|one| view.waits(one));
+            let waits = container.and_then(|entry| view.wait_reason(entry));
             let waits = waits.map(|waits| format!("; {waits}")).unwrap_or_default();
             row["Status"] = json!(format!("Unknown ({silence}{waits})"));
             row["State"] = json!("unknown");
@@ -201,19 +201,19 @@ impl Router {
     /// What the engine says of a container, with its host as classic Swarm had it.
     pub(super) async fn inspect(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         reference: &str,
     ) -> Result<Route, ClusterError> {
         let (id, container) = self.find_container(reference).await?;
         let response = self
             .engines
-            .get(&id, &head.with_segment(1, &container), INSPECTION)
+            .get(&id, &head.with_segment(1, &container), INSPECT_TIMEOUT)
             .await?;
-        let mut document: Value = response.document().unwrap_or_default();
+        let mut document: Value = response.json().unwrap_or_default();
         let view = self.store.snapshot();
         if let Some(host) = view.hosts.get(&id).filter(|_| response.status.is_success()) {
             if id != self.identity.id {
-                merge::lead_bindings(&mut document, &host.address);
+                merge::rewrite_binding_ips(&mut document, &host.address);
             }
             document["Node"] = json!({
                 "ID": host.id, "IP": host.address, "Addr": crate::state::view::host_port(&host.address, host.port),
@@ -224,19 +224,18 @@ impl Router {
     }
 
     /// Sums of all hosts.
-    pub(super) async fn info(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        let responses = self.ask_all(&head.target).await;
+    pub(super) async fn info(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_error(&responses) {
             return Ok(error);
         }
         let read: Vec<(&HostDocument, Result<Value, String>)> = responses
             .iter()
             .map(|(host, response)| {
-                let info = response.as_ref().map_err(|_| self.engines.silence(host));
-                (
-                    &**host,
-                    info.map(|info| info.document::<Value>().unwrap_or_default()),
-                )
+                let info = response
+                    .as_ref()
+                    .map_err(|_| self.engines.unreachable_message(host));
+                (&**host, info.map(|info| info.json::<Value>().unwrap_or_default()))
             })
             .collect();
         let mut sum = read
@@ -261,16 +260,16 @@ impl Router {
             .iter()
             .map(|(host, info)| (*host, info.as_ref().map_err(Clone::clone)))
             .collect();
-        sum["SystemStatus"] = merge::status(&self.store.view.borrow(), &hosts);
+        sum["SystemStatus"] = merge::system_status(&self.store.view.borrow(), &hosts);
         Route::json(&sum)
     }
 
-    async fn all_of(
+    async fn list_on_all_hosts(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         list: impl Fn(&BufferedResponse) -> Vec<Value>,
     ) -> Result<Vec<Vec<Value>>, Route> {
-        let responses = self.ask_all(&head.target).await;
+        let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_error(&responses) {
             return Err(error);
         }
@@ -280,8 +279,8 @@ impl Router {
         Ok(lists.collect())
     }
 
-    pub(super) async fn images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        let mut images = match self.all_of(head, rows).await {
+    pub(super) async fn images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        let mut images = match self.list_on_all_hosts(head, rows).await {
             Ok(images) => merge::images(images),
             Err(error) => return Ok(error),
         };
@@ -292,7 +291,7 @@ impl Router {
                     .as_str()
                     .is_some_and(|tag| !tag.starts_with('<'))
             };
-            let responses = self.ask_all("/images/json").await;
+            let responses = self.query_all_hosts("/images/json").await;
             let all = responses.iter().flat_map(|(_, response)| response).flat_map(rows);
             let mut tagged: HashSet<Value> =
                 all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
@@ -308,17 +307,17 @@ impl Router {
     }
 
     /// Each host has the same three networks of its own: those of the host that was asked stand for all.
-    pub(super) async fn networks(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        match self.all_of(head, rows).await {
+    pub(super) async fn networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        match self.list_on_all_hosts(head, rows).await {
             Ok(networks) => {
-                let mut networks = merge::once(networks, "Id");
-                let mut seen = Vec::new();
+                let mut networks = merge::dedup_by_field(networks, "Id");
+                let mut seen_names = Vec::new();
                 networks.retain(|network| {
                     let name = network["Name"].as_str().unwrap_or_default().to_owned();
-                    let is_usual = matches!(name.as_str(), "bridge" | "host" | "none");
-                    let is_first = !seen.contains(&name);
-                    seen.push(name);
-                    is_first || !is_usual
+                    let is_builtin = matches!(name.as_str(), "bridge" | "host" | "none");
+                    let is_first = !seen_names.contains(&name);
+                    seen_names.push(name);
+                    is_first || !is_builtin
                 });
                 Route::json(&networks)
             }
@@ -326,12 +325,12 @@ impl Router {
         }
     }
 
-    pub(super) async fn volumes(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+    pub(super) async fn volumes(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let list = |response: &BufferedResponse| {
-            let mut document: Value = response.document().unwrap_or_default();
+            let mut document: Value = response.json().unwrap_or_default();
             document["Volumes"].take().as_array().cloned().unwrap_or_default()
         };
-        match self.all_of(head, list).await {
+        match self.list_on_all_hosts(head, list).await {
             Ok(mut volumes) => {
                 if !filters(head).is_empty() {
                     // `rm` of a twin's name takes this host's volume, which has to pass the filters itself.
@@ -341,27 +340,29 @@ impl Router {
                         others.retain(|volume| !own.contains(volume["Name"].as_str().unwrap_or_default()));
                     }
                 }
-                Route::json(&json!({ "Volumes": merge::once(volumes, "Mountpoint"), "Warnings": null }))
+                Route::json(
+                    &json!({ "Volumes": merge::dedup_by_field(volumes, "Mountpoint"), "Warnings": null }),
+                )
             }
             Err(error) => Ok(error),
         }
     }
 
     /// What the images, containers and volumes of all hosts take: each host has its own copy.
-    pub(super) async fn disk_use(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        let responses = self.ask_all(&head.target).await;
+    pub(super) async fn disk_usage(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+        let responses = self.query_all_hosts(&head.target).await;
         if let Some(error) = local_error(&responses) {
             return Ok(error);
         }
         let documents = responses
             .iter()
             .filter_map(|(_, response)| response.as_ref().ok());
-        let documents = documents.filter_map(|response| response.document().ok());
+        let documents = documents.filter_map(|response| response.json().ok());
         Route::json(&merge::sum(documents.collect()))
     }
 
     /// A prune names one host: an object that is unused there may be the last one of its kind in the cluster.
-    pub(super) fn prune(&self, head: &Head) -> Result<Route, ClusterError> {
+    pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut filters = filters(head);
         let nodes = filters.remove("node").unwrap_or_default();
         let hosts = self.hosts();

@@ -11,14 +11,18 @@ use crate::state::view::View;
 pub(super) const HOST_LABEL: &str = "berth.host";
 
 /// A host's response, or its last report.
-pub(super) struct Rows<'a> {
+pub(super) struct HostContainers<'a> {
     pub(super) host: &'a HostDocument,
     pub(super) rows: Vec<Value>,
 }
 
 /// Containers of all hosts, the newest first. The first list is that of the host that was asked: its containers keep their names; of
 /// others that have the same name the placed or else the oldest one does, and the next ones have that of their host behind theirs.
-pub(super) fn containers(mut lists: Vec<Rows<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
+pub(super) fn containers(
+    mut lists: Vec<HostContainers<'_>>,
+    view: &View,
+    limit: Option<usize>,
+) -> Vec<Value> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
         names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
@@ -52,10 +56,10 @@ pub(super) fn containers(mut lists: Vec<Rows<'_>>, view: &View, limit: Option<us
         }
     }
     let mut all: Vec<Value> = Vec::new();
-    for Rows { host, rows } in lists {
+    for HostContainers { host, rows } in lists {
         all.extend(rows.into_iter().map(|mut row| {
-            lead_ports(&mut row, &host.address);
-            name_host(&mut row, &host.name);
+            rewrite_port_ips(&mut row, &host.address);
+            add_host_name(&mut row, &host.name);
             row
         }));
     }
@@ -73,7 +77,7 @@ fn names_of(row: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Says where a container is: for people in its status, before what that has in brackets at its end; for programs by a label.
-fn name_host(row: &mut Value, host: &str) {
+fn add_host_name(row: &mut Value, host: &str) {
     row["Labels"][HOST_LABEL] = json!(host);
     let status = row["Status"].as_str().unwrap_or_default();
     if row["State"] != "unknown" {
@@ -86,12 +90,12 @@ fn name_host(row: &mut Value, host: &str) {
 }
 
 /// A port of every address of a host is reached at the address of that host from elsewhere.
-fn lead_ports(row: &mut Value, address: &str) {
+fn rewrite_port_ips(row: &mut Value, address: &str) {
     replace_wildcards(row.get_mut("Ports"), "IP", address);
 }
 
 /// The same for the document of `inspect`, which `docker port` reads.
-pub(super) fn lead_bindings(document: &mut Value, address: &str) {
+pub(super) fn rewrite_binding_ips(document: &mut Value, address: &str) {
     let ports = document
         .pointer_mut("/NetworkSettings/Ports")
         .and_then(Value::as_object_mut);
@@ -119,7 +123,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
 }
 
 /// Documents of all hosts, each once.
-pub(super) fn once(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
+pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
     let mut seen = HashSet::new();
     let all = lists.into_iter().flatten();
     all.filter(|document| seen.insert(document[by].to_string()))
@@ -139,7 +143,7 @@ pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
             }
         }
     }
-    let mut all = once(lists, "Id");
+    let mut all = dedup_by_field(lists, "Id");
     for image in &mut all {
         for kind in ["RepoTags", "RepoDigests"] {
             if let Some(known) = names
@@ -159,7 +163,7 @@ pub(super) fn sum(documents: Vec<Value>) -> Value {
         (Value::Object(mut sum), Value::Object(next)) => {
             for (name, value) in next {
                 let before = sum.get(&name).cloned().unwrap_or_default();
-                sum.insert(name, added(before, value));
+                sum.insert(name, add_values(before, value));
             }
             Value::Object(sum)
         }
@@ -168,7 +172,7 @@ pub(super) fn sum(documents: Vec<Value>) -> Value {
     documents.into_iter().reduce(add).unwrap_or_default()
 }
 
-fn added(before: Value, value: Value) -> Value {
+fn add_values(before: Value, value: Value) -> Value {
     match (before, value) {
         (Value::Array(mut before), Value::Array(value)) => {
             before.extend(value);
@@ -183,7 +187,7 @@ fn added(before: Value, value: Value) -> Value {
 }
 
 /// What classic Swarm said about its hosts in `docker info`, which shows it.
-pub(super) fn status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
+pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
     let reserved = berth_scheduler::reserved_by_host(view);
     let mut lines = vec![
         json!(["Strategy", view.strategy.as_str()]),
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hosts_take_is_added() {
+    fn disk_usage_is_summed() {
         let one = json!({ "LayersSize": 5, "Images": [1], "BuildCache": null });
         let other = json!({ "LayersSize": 7, "Images": [2, 3], "BuildCache": [4] });
         let both = json!({ "LayersSize": 12, "Images": [1, 2, 3], "BuildCache": [4] });
@@ -273,18 +277,18 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_there_once() {
+    fn duplicate_names_get_a_host_suffix() {
         let (a, b, c) = (host("a"), host("bb"), host("ccc"));
         let lists = vec![
-            Rows {
+            HostContainers {
                 host: &a,
                 rows: vec![row("web", 5)],
             },
-            Rows {
+            HostContainers {
                 host: &b,
                 rows: vec![row("web", 1), row("db", 3)],
             },
-            Rows {
+            HostContainers {
                 host: &c,
                 rows: vec![row("db", 2)],
             },
@@ -295,7 +299,7 @@ mod tests {
         assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
         assert_eq!(
             containers(
-                vec![Rows {
+                vec![HostContainers {
                     host: &a,
                     rows: vec![row("x", 1), row("y", 2)]
                 }],
@@ -308,28 +312,28 @@ mod tests {
     }
 
     #[test]
-    fn an_image_has_the_names_that_any_host_has_for_it() {
+    fn image_tags_are_merged_across_hosts() {
         let image = |names: &[&str]| vec![json!({ "Id": "1", "RepoTags": names, "RepoDigests": [] })];
         let lists = vec![image(&["<none>:<none>"]), image(&["a:1"]), image(&["a:1", "b:1"])];
         assert_eq!(images(lists), image(&["a:1", "b:1"]));
     }
 
     #[test]
-    fn the_status_names_the_host() {
+    fn status_includes_the_host_name() {
         for (status, wanted) in [
             ("Up 3 seconds (healthy)", "Up 3 seconds on b (healthy)"),
             ("Exited (0) 1 second ago", "Exited (0) 1 second ago on b"),
         ] {
             let mut row = json!({ "Status": status, "Labels": null });
-            name_host(&mut row, "b");
+            add_host_name(&mut row, "b");
             assert_eq!(row, json!({ "Status": wanted, "Labels": { "berth.host": "b" } }));
         }
     }
 
     #[test]
-    fn a_silent_host_is_named() {
+    fn system_status_lists_unreachable_hosts() {
         let (a, info) = (host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
-        let lines = status(
+        let lines = system_status(
             &View::default(),
             &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))],
         )

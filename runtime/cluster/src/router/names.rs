@@ -10,7 +10,7 @@ use http::Method;
 use serde_json::Value;
 
 use super::find::is_stray;
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -18,7 +18,7 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
 
 /// Seconds that a name is kept for a rename, should this host fall silent meanwhile.
-const CLAIM: u64 = 30;
+const NAME_CLAIM_TTL_SECS: u64 = 30;
 /// Longest wait until the cluster has heard that a container was removed or renamed.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,7 @@ fn conflict(name: &str, holder: &str) -> ClusterError {
 }
 
 /// The cluster's container of this name. Of several requests for it, the oldest gets it.
-fn placed<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
+fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
     view.containers
         .iter()
         .filter(|(_, container)| container.name() == name)
@@ -44,19 +44,20 @@ impl Router {
     pub(super) async fn check_name(
         self: &Arc<Self>,
         name: &str,
-        but: Option<&str>,
+        except: Option<&str>,
     ) -> Result<(), ClusterError> {
         if name.is_empty() {
             return Ok(());
         }
         let view = self.store.snapshot();
-        let placed_holder = placed(&view, name);
-        if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != but)
+        let placed_holder = find_by_name(&view, name);
+        if let Some((id, _)) =
+            placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != except)
         {
             return Err(conflict(name, id));
         }
         let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
-        let reported = self.reported(name, |one| {
+        let reported = self.find_in_reports(name, |one| {
             one.names
                 .iter()
                 .any(|known| known.strip_prefix('/') == Some(name))
@@ -73,7 +74,7 @@ impl Router {
                 .await;
             let holder = match response {
                 Ok(response) => {
-                    let found: Value = response.document().unwrap_or_default();
+                    let found: Value = response.json().unwrap_or_default();
                     let has_it =
                         found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
                     found["Id"].as_str().filter(|_| has_it).map(str::to_owned)
@@ -81,16 +82,16 @@ impl Router {
                 Err(error) if host == self.identity.id => return Err(error),
                 Err(_) => Some(id),
             };
-            if let Some(holder) =
-                holder.filter(|holder| Some(holder.as_str()) != but && view.eviction(&host, holder).is_none())
+            if let Some(holder) = holder
+                .filter(|holder| Some(holder.as_str()) != except && view.eviction(&host, holder).is_none())
             {
                 return Err(conflict(name, &holder));
             }
         }
-        if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != but) {
+        if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != except) {
             let is_free = |view: &View| view.containers.get(id).is_none_or(|one| one.name() != name);
             self.store
-                .until(VIEW_TIMEOUT, |view| is_free(view).then_some(()))
+                .wait_for_view(VIEW_TIMEOUT, |view| is_free(view).then_some(()))
                 .await;
         }
         Ok(())
@@ -98,7 +99,7 @@ impl Router {
 
     pub(super) async fn rename(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         reference: &str,
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
@@ -108,7 +109,7 @@ impl Router {
         if name.is_empty()
             || !name
                 .chars()
-                .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
+                .all(|ch| ch.is_ascii_alphanumeric() || "_.-".contains(ch))
         {
             // The engine refuses it in its own words.
             return Ok(Route::Forward(host, target));
@@ -127,7 +128,7 @@ impl Router {
                 .engines
                 .send(&host, (Method::POST, &target), &Value::Null, LOCAL_TIMEOUT)
                 .await?
-                .success()?;
+                .error_for_status()?;
             if !was_stray {
                 self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
                     .await?;
@@ -148,7 +149,7 @@ impl Router {
     /// Keeps a name for a moment, and waits until this host has seen every request that came before.
     async fn claim(&self, name: &str) -> Result<(), ClusterError> {
         let options = SetOptions {
-            ttl: Some(CLAIM),
+            ttl: Some(NAME_CLAIM_TTL_SECS),
             prev_exist: Some(false),
             ..SetOptions::default()
         };
@@ -161,7 +162,7 @@ impl Router {
             Ok(response) => {
                 let index = response.event.node.modified_index;
                 self.store
-                    .until(VIEW_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .wait_for_view(VIEW_TIMEOUT, |view| (view.index >= index).then_some(()))
                     .await;
                 Ok(())
             }

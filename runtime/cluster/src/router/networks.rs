@@ -7,7 +7,7 @@ use berth_scheduler::is_fixed_endpoint;
 use berth_wire::cluster::{Availability, Inventory};
 use serde_json::Value;
 
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body};
 use crate::agent::steps::{ensure_network, remove_if_unused};
@@ -24,9 +24,9 @@ pub(super) fn network_id_in<'a>(inventory: &'a Inventory, name: &str) -> Option<
 
 impl Router {
     /// `network connect` and `disconnect`.
-    pub(super) async fn of_network_change(
+    pub(super) async fn change_network_membership(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         network: &str,
         body: &[u8],
     ) -> Result<Route, ClusterError> {
@@ -98,7 +98,7 @@ impl Router {
 
     /// The twin of an empty Compose network that has the project's containers, and its host. An `up` makes an empty twin when it
     /// does not see the network, because that one's host is silent.
-    pub(super) async fn twin_in_use(
+    pub(super) async fn find_duplicate_in_use(
         self: &Arc<Self>,
         host: &str,
         network: &Value,
@@ -108,7 +108,7 @@ impl Router {
             network["Name"].as_str()?,
         );
         let view = self.store.snapshot();
-        let has_twin = |other: &String| {
+        let has_duplicate = |other: &String| {
             let mut networks = view
                 .status
                 .get(other)
@@ -117,23 +117,23 @@ impl Router {
             let is_active = view.is_ready(other) && view.availability(other) == Availability::Active;
             other != host && is_active && networks.any(|known| known == name)
         };
-        if !view.hosts.keys().any(has_twin) {
+        if !view.hosts.keys().any(has_duplicate) {
             return None;
         }
         let (engine, label) = (self.engines.on(host), format!("{COMPOSE_PROJECT}={project}"));
         // With volumes of its own, the host has a project of its own by that name.
         if engine.is_unused("network", name).await != Ok(true)
-            || engine.has_volume_with(&label).await != Ok(false)
+            || engine.has_volume_with_label(&label).await != Ok(false)
         {
             return None;
         }
-        for other in view.hosts.keys().filter(|other| has_twin(other)) {
+        for other in view.hosts.keys().filter(|other| has_duplicate(other)) {
             let engine = self.engines.on(other);
-            if let Ok(Some(twin)) = engine.network(name).await
-                && twin["Labels"][COMPOSE_PROJECT] == project
+            if let Ok(Some(duplicate)) = engine.network(name).await
+                && duplicate["Labels"][COMPOSE_PROJECT] == project
                 && engine.is_unused("network", name).await == Ok(false)
             {
-                return Some((other.clone(), twin));
+                return Some((other.clone(), duplicate));
             }
         }
         None
@@ -142,7 +142,7 @@ impl Router {
     /// `network rm`. One that only a silent host has is not "not found".
     pub(super) async fn remove_network(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         name: &str,
     ) -> Result<Route, ClusterError> {
         let name = &self.exact_network(&self.identity.id, name).await?;
@@ -150,7 +150,9 @@ impl Router {
         if self.engines.local().network(name).await?.is_none() {
             self.require_majority("network", name).await?;
         }
-        let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
+        let holders = self
+            .locate_object(&format!("/networks/{}", encode(name)), has)
+            .await?;
         // A network keeps its id in a move, and the old host may still have its copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {

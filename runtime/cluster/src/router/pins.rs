@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, Pin, Request, Tie, meets_constraints};
+use berth_scheduler::{Image, LocalResource, Pin, Request, meets_constraints};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::Value;
 
 use super::networks::network_id_in;
-use super::request::{address_of_host, path_of_host, volumes};
+use super::request::{host_ip, host_path, volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body, shared_with};
 use crate::agent::references::PIN_PREFIX;
@@ -18,52 +18,54 @@ use crate::state::view::View;
 use crate::transport::http::encode;
 
 /// The hosts that have an object, each with its document; null for a host that does not respond.
-pub(super) type Holders = Vec<(String, Value)>;
+pub(super) type ObjectLocations = Vec<(String, Value)>;
 
 /// What is left to do after pinning.
 #[derive(Debug, Default)]
-pub(super) struct Pinned {
+pub(super) struct PinResult {
     /// For the client.
     pub(super) warnings: Vec<String>,
     /// The ids of this host's empty networks that were passed over. They are removed once the container exists.
-    pub(super) empty_twins: Vec<String>,
+    pub(super) empty_duplicates: Vec<String>,
 }
 
 impl Router {
     /// This host if it has something, and else all others that have.
-    pub(super) async fn holders(
+    pub(super) async fn locate_object(
         self: &Arc<Self>,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
-    ) -> Result<Holders, ClusterError> {
+    ) -> Result<ObjectLocations, ClusterError> {
         let own = &self.identity.id;
         let response = self.engines.get(own, target, RESPONSE_TIMEOUT).await?;
         if response.status.is_success() {
-            return Ok(vec![(own.clone(), response.document().unwrap_or_default())]);
+            return Ok(vec![(own.clone(), response.json().unwrap_or_default())]);
         }
-        Ok(self.other_holders(&self.store.snapshot(), target, has).await)
+        Ok(self
+            .locate_on_other_hosts(&self.store.snapshot(), target, has)
+            .await)
     }
 
     /// The other hosts that have an object; those that respond come first.
-    pub(super) async fn other_holders(
+    pub(super) async fn locate_on_other_hosts(
         self: &Arc<Self>,
         view: &View,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
-    ) -> Holders {
+    ) -> ObjectLocations {
         let own = &self.identity.id;
         let responses = self
-            .ask_some(
+            .query_hosts(
                 target,
                 |host| host != own && !view.is_lost(host),
                 RESPONSE_TIMEOUT,
             )
             .await;
-        let mut holders = Holders::new();
+        let mut holders = ObjectLocations::new();
         for host in view.hosts.keys().filter(|host| *host != own) {
-            match responses.iter().find(|(asked, _)| asked.id == *host) {
+            match responses.iter().find(|(queried, _)| queried.id == *host) {
                 Some((_, Ok(response))) if response.status.is_success() => {
-                    holders.insert(0, (host.clone(), response.document().unwrap_or_default()));
+                    holders.insert(0, (host.clone(), response.json().unwrap_or_default()));
                 }
                 Some((_, Ok(_))) => {}
                 _ if view.status.get(host).is_some_and(|status| has(&status.inventory)) => {
@@ -99,32 +101,32 @@ impl Router {
     pub(super) async fn pin(
         self: &Arc<Self>,
         request: &mut Request,
-        read: &CreateRequest,
-    ) -> Result<Pinned, ClusterError> {
-        let mut pinned = Pinned::default();
-        let config = &read.host_config;
+        parsed: &CreateRequest,
+    ) -> Result<PinResult, ClusterError> {
+        let mut pinned = PinResult::default();
+        let config = &parsed.host_config;
         for name in shared_with(config) {
             // A link may be to a service; the engine refuses what is neither.
             if let Ok((host, id)) = self.find_container(name).await {
-                add(
+                add_pin(
                     request,
-                    Tie::Container(id),
+                    LocalResource::Container(id),
                     format!("{PIN_PREFIX}{name}"),
                     vec![host],
                     false,
                 );
             }
         }
-        let networks = read
+        let networks = parsed
             .networking_config
             .endpoints_config
             .keys()
             .chain([&config.network_mode]);
         let networks: Vec<&String> = networks.filter(|name| is_user_network(name)).collect();
-        let is_bound_here = !networks.is_empty() && self.is_bound_here(request, config).await?;
+        let is_bound_here = !networks.is_empty() && self.requires_local_host(request, config).await?;
         for name in networks {
             pinned
-                .empty_twins
+                .empty_duplicates
                 .extend(self.pin_network(request, name, is_bound_here).await?);
         }
         for name in volumes(config) {
@@ -134,21 +136,21 @@ impl Router {
                 .bound
                 .get_or_insert_with(|| format!("volume {name}"));
         }
-        if let Some(address) = address_of_host(config).map(|address| address.to_string()) {
+        if let Some(address) = host_ip(config).map(|address| address.to_string()) {
             let owner = self.owner_of(&address);
             request
                 .requirements
                 .bound
                 .get_or_insert_with(|| format!("address {address}"));
-            add(
+            add_pin(
                 request,
-                Tie::Host,
+                LocalResource::Host,
                 format!("address {address}"),
                 vec![owner],
                 false,
             );
         }
-        if let Some(description) = path_of_host(config) {
+        if let Some(description) = host_path(config) {
             // A client that chooses hosts by their labels means the path on these.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request
@@ -156,9 +158,9 @@ impl Router {
                 .bound
                 .get_or_insert_with(|| description.clone());
             let description = format!("{description} of the host that was asked");
-            add(
+            add_pin(
                 request,
-                Tie::Host,
+                LocalResource::Host,
                 description,
                 vec![self.identity.id.clone()],
                 is_chosen,
@@ -168,20 +170,20 @@ impl Router {
     }
 
     /// Whether a request needs a path, an address, a volume or a container of this host.
-    async fn is_bound_here(
+    async fn requires_local_host(
         self: &Arc<Self>,
         request: &Request,
         config: &HostConfig,
     ) -> Result<bool, ClusterError> {
         let own = &self.identity.id;
         for name in volumes(config) {
-            if self.has_volume(name).await? && self.leads_here(name).await? {
+            if self.has_volume(name).await? && self.volume_resolves_locally(name).await? {
                 return Ok(true);
             }
         }
         Ok(
-            path_of_host(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
-                || address_of_host(config).is_some_and(|address| self.owner_of(&address.to_string()) == *own)
+            host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
+                || host_ip(config).is_some_and(|address| self.owner_of(&address.to_string()) == *own)
                 || request.pins.iter().any(|pin| pin.hosts.contains(own)),
         )
     }
@@ -202,29 +204,29 @@ impl Router {
         let exact = self.exact_network(&self.identity.id, name).await?;
         let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
         let holders = self
-            .holders(&format!("/networks/{}", encode(&exact)), |one| {
+            .locate_object(&format!("/networks/{}", encode(&exact)), |one| {
                 id_in(one).is_some()
             })
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
             // As on one host, the network has to be there at the start; the client will make it where it asks.
-            add(
+            add_pin(
                 request,
-                Tie::Host,
+                LocalResource::Host,
                 format!("network {name}"),
                 vec![self.identity.id.clone()],
                 false,
             );
             return Ok(None);
         };
-        let (is_own, mut empty_twin) = (host == self.identity.id, None);
+        let (is_own, mut empty_duplicate) = (host == self.identity.id, None);
         if network["Name"] == name
             && !(is_own && is_bound_here)
-            && let Some(twin) = self.twin_in_use(&host, &network).await
-            && meets_constraints(&self.store.snapshot(), &twin.0, request)
+            && let Some(duplicate) = self.find_duplicate_in_use(&host, &network).await
+            && meets_constraints(&self.store.snapshot(), &duplicate.0, request)
         {
-            empty_twin = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
-            (host, network) = twin;
+            empty_duplicate = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
+            (host, network) = duplicate;
         }
         let reported = || id_in(&self.store.view.borrow().status.get(&host)?.inventory);
         let id = network["Id"]
@@ -245,21 +247,31 @@ impl Router {
             Some(project) => self.host_of_project(project).await,
             None => None,
         };
-        add(
+        add_pin(
             request,
-            Tie::Network(id),
+            LocalResource::Network(id),
             format!("network {name}"),
             vec![with_data.unwrap_or(host)],
             is_soft,
         );
-        Ok(empty_twin)
+        Ok(empty_duplicate)
     }
 }
 
-pub(super) fn add(request: &mut Request, tie: Tie, description: String, hosts: Vec<String>, is_soft: bool) {
-    if matches!(tie, Tie::Network(_) | Tie::Container(_)) && !request.requirements.ties.insert(tie.clone()) {
+pub(super) fn add_pin(
+    request: &mut Request,
+    tie: LocalResource,
+    description: String,
+    hosts: Vec<String>,
+    is_soft: bool,
+) {
+    if matches!(tie, LocalResource::Network(_) | LocalResource::Container(_))
+        && !request.requirements.ties.insert(tie.clone())
+    {
         // A move needs every reference to a container.
-        if matches!(tie, Tie::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
+        if matches!(tie, LocalResource::Network(_))
+            || request.pins.iter().any(|pin| pin.description == description)
+        {
             return;
         }
     }

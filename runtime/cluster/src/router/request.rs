@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use berth_scheduler::{Request, Reschedule, Rule, SINGLE_LABEL};
+use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use crate::agent::documents::{ports_of, resources};
 use crate::error::ClusterError;
 
 /// Each kind of expression: what it begins with among the variables, and the label that holds a list of them.
-const KINDS: [(&str, &str); 3] = [
+const EXPRESSION_KINDS: [(&str, &str); 3] = [
     ("constraint:", "com.docker.swarm.constraints"),
     ("affinity:", "com.docker.swarm.affinities"),
     ("reschedule:", "com.docker.swarm.reschedule-policies"),
@@ -22,11 +22,15 @@ const KINDS: [(&str, &str); 3] = [
 const MAX_EXPRESSIONS: usize = 100;
 
 /// Devices that every host has.
-const USUAL_DEVICES: [&str; 4] = ["/dev/fuse", "/dev/net/tun", "/dev/null", "/dev/urandom"];
+const COMMON_DEVICES: [&str; 4] = ["/dev/fuse", "/dev/net/tun", "/dev/null", "/dev/urandom"];
 
 /// The request without what other hosts have to be asked for. Expressions leave the variables and become labels.
-pub(super) fn understand(mut body: Value, read: &CreateRequest, name: &str) -> Result<Request, ClusterError> {
-    let [constraints, affinities, policies] = KINDS.map(|kind| take_expressions(&mut body, kind));
+pub(super) fn parse_create_request(
+    mut body: Value,
+    parsed: &CreateRequest,
+    name: &str,
+) -> Result<Request, ClusterError> {
+    let [constraints, affinities, policies] = EXPRESSION_KINDS.map(|kind| take_expressions(&mut body, kind));
     let rules = |kind: &str, texts: Vec<String>| -> Result<Vec<Rule>, ClusterError> {
         let rules = texts.iter().map(|text| Rule::parse(text));
         rules
@@ -34,37 +38,37 @@ pub(super) fn understand(mut body: Value, read: &CreateRequest, name: &str) -> R
             .map_err(|error| ClusterError::bad_request(format!("{kind} {error}")))
     };
     let reschedule = match policies?.last().map(String::as_str) {
-        None => Reschedule::ByPolicy,
-        Some("on-node-failure") => Reschedule::Always,
-        Some("no" | "off") => Reschedule::Never,
+        None => ReschedulePolicy::ByPolicy,
+        Some("on-node-failure") => ReschedulePolicy::Always,
+        Some("no" | "off") => ReschedulePolicy::Never,
         Some(other) => {
             return Err(ClusterError::bad_request(format!(
                 "reschedule {other:?}: write on-node-failure or no"
             )));
         }
     };
-    let single = read.config.labels.get(SINGLE_LABEL);
+    let single = parsed.config.labels.get(SINGLE_LABEL);
     if let Some(other) = single.filter(|value| !matches!(value.as_str(), "true" | "false")) {
         return Err(ClusterError::bad_request(format!(
             "label {SINGLE_LABEL}={other:?}: write true or false"
         )));
     }
-    let (service, slot) = service_and_slot(&read.config.labels);
+    let (service, slot) = service_and_slot(&parsed.config.labels);
     let mut request = Request {
         name: name.to_owned(),
         constraints: rules("constraint", constraints?)?,
         affinities: rules("affinity", affinities?)?,
         reschedule,
-        service: service.unwrap_or_else(|| read.config.image.clone()),
+        service: service.unwrap_or_else(|| parsed.config.image.clone()),
         slot: slot.unwrap_or_default(),
         create: body,
         ..Request::default()
     };
     request.requirements.reserved = Reserved {
-        ports: ports_of(&read.host_config.port_bindings)
+        ports: ports_of(&parsed.host_config.port_bindings)
             .map(|(_, port)| port)
             .collect(),
-        ..resources(&read.host_config)
+        ..resources(&parsed.host_config)
     };
     Ok(request)
 }
@@ -81,7 +85,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
             let text = variable.as_str().and_then(|text| text.strip_prefix(prefix));
             // Compose writes a variable without a value with its sign.
             let text = text.map(|text| {
-                if prefix == KINDS[2].0 {
+                if prefix == EXPRESSION_KINDS[2].0 {
                     text.trim_end_matches('=')
                 } else {
                     text
@@ -138,7 +142,7 @@ pub(super) fn volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
 }
 
 /// Describes a path or a device of the host that a request names.
-pub(super) fn path_of_host(host: &HostConfig) -> Option<String> {
+pub(super) fn host_path(host: &HostConfig) -> Option<String> {
     let path = sources(host)
         .find(|source| source.starts_with('/'))
         .map(|path| format!("path {path}"));
@@ -149,13 +153,13 @@ pub(super) fn path_of_host(host: &HostConfig) -> Option<String> {
         .map(|device| device.path_on_host.as_str());
     path.or_else(|| {
         devices
-            .find(|path| !USUAL_DEVICES.contains(path))
+            .find(|path| !COMMON_DEVICES.contains(path))
             .map(|path| format!("device {path}"))
     })
 }
 
 /// An address at which a request publishes a port, and which only one host has.
-pub(super) fn address_of_host(host: &HostConfig) -> Option<IpAddr> {
+pub(super) fn host_ip(host: &HostConfig) -> Option<IpAddr> {
     let bindings = host.port_bindings.values().flatten().flatten();
     let mut addresses = bindings.filter_map(|binding| binding.host_ip.parse::<IpAddr>().ok());
     addresses.find(|address| !address.is_unspecified() && !address.is_loopback())
@@ -167,8 +171,8 @@ mod tests {
 
     use super::*;
 
-    fn understood(body: &Value) -> Result<Request, ClusterError> {
-        understand(
+    fn parse(body: &Value) -> Result<Request, ClusterError> {
+        parse_create_request(
             body.clone(),
             &serde_json::from_value(body.clone()).expect("a request"),
             "web",
@@ -176,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn expressions_leave_the_variables_and_become_labels() {
-        let request = understood(&json!({ "Image": "app",
+    fn expressions_move_from_env_to_labels() {
+        let request = parse(&json!({ "Image": "app",
             "Env": ["A=1", "constraint:storage=ssd", "affinity:container!=db*", "reschedule:on-node-failure="],
             "Labels": { "com.docker.swarm.constraints": "[\"zone==~eu\"]" },
             "HostConfig": { "Memory": 64, "CpuQuota": 50_000, "PortBindings": { "53/udp": [{ "HostPort": "53" }, { "HostPort": "" }] } } }))
@@ -188,14 +192,14 @@ mod tests {
             r#"["zone==~eu","storage=ssd"]"#
         );
         assert_eq!((request.constraints.len(), request.affinities.len()), (2, 1));
-        assert_eq!(request.reschedule, Reschedule::Always);
+        assert_eq!(request.reschedule, ReschedulePolicy::Always);
         let reserved = request.requirements.reserved;
         assert_eq!((reserved.memory, reserved.nano_cpus), (64, 500_000_000));
         assert_eq!(reserved.ports, ["53/udp".to_owned()].into());
     }
 
     #[test]
-    fn wrong_expressions_are_refused_by_name() {
+    fn invalid_expressions_are_rejected_with_details() {
         for (body, description) in [
             (
                 json!({ "Env": ["constraint:ssd"] }),
@@ -211,7 +215,7 @@ mod tests {
                 "more than 100",
             ),
         ] {
-            let error = understood(&body).expect_err(description);
+            let error = parse(&body).expect_err(description);
             assert!(
                 error.status() == StatusCode::BAD_REQUEST && error.to_string().contains(description),
                 "{error:?}"

@@ -24,21 +24,21 @@ pub(super) fn is_short_id(reference: &str) -> bool {
 type StoredIds = fn(&View, &str, bool) -> Vec<String>;
 
 /// A placed container may be on no engine while it moves.
-fn stored_containers(view: &View, host: &str, is_silent: bool) -> Vec<String> {
-    let listed = view.listed_on(host).filter(|_| is_silent).map(|one| &one.id);
+fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+    let listed = view.listed_on(host).filter(|_| is_unreachable).map(|one| &one.id);
     let placed = view.containers.iter().filter(|(_, one)| one.host() == Some(host));
     listed.chain(placed.map(|(id, _)| id)).cloned().collect()
 }
 
-fn stored_images(view: &View, host: &str, is_silent: bool) -> Vec<String> {
-    let status = view.status.get(host).filter(|_| is_silent).into_iter();
+fn stored_images(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+    let status = view.status.get(host).filter(|_| is_unreachable).into_iter();
     status
         .flat_map(|status| status.inventory.images.keys().cloned())
         .collect()
 }
 
-fn stored_networks(view: &View, host: &str, is_silent: bool) -> Vec<String> {
-    let status = view.status.get(host).filter(|_| is_silent).into_iter();
+fn stored_networks(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+    let status = view.status.get(host).filter(|_| is_unreachable).into_iter();
     status
         .flat_map(|status| status.inventory.networks.keys().cloned())
         .collect()
@@ -53,18 +53,18 @@ impl Router {
         stored: StoredIds,
     ) -> Result<Option<String>, ClusterError> {
         let view = self.store.snapshot();
-        let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
-        let (mut ids, mut silent) = (BTreeSet::new(), BTreeSet::from_iter(view.hosts.keys()));
-        for (host, response) in self.ask_some(target, is_asked, RESPONSE_TIMEOUT).await {
+        let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
+        let (mut ids, mut unreachable) = (BTreeSet::new(), BTreeSet::from_iter(view.hosts.keys()));
+        for (host, response) in self.query_hosts(target, is_selected, RESPONSE_TIMEOUT).await {
             let Ok(response) = response else { continue };
-            silent.remove(&host.id);
+            unreachable.remove(&host.id);
             if response.status != StatusCode::NOT_FOUND {
-                let document: Value = response.success()?.document().unwrap_or_default();
+                let document: Value = response.error_for_status()?.json().unwrap_or_default();
                 ids.extend(document["Id"].as_str().map(str::to_owned));
             }
         }
         for host in view.hosts.keys() {
-            ids.extend(stored(&view, host, silent.contains(host)));
+            ids.extend(stored(&view, host, unreachable.contains(host)));
         }
         ids.retain(|id| id.trim_start_matches("sha256:").starts_with(reference));
         if ids.len() > 1 {
@@ -72,7 +72,7 @@ impl Router {
                 "multiple IDs found with provided prefix: {reference}"
             )));
         }
-        let is_complete = view.is_known && silent.is_empty();
+        let is_complete = view.is_synced && unreachable.is_empty();
         if !(ids.is_empty() || is_complete || self.had_lease() && self.store.has_majority_now().await) {
             return Err(ClusterError::unavailable(format!(
                 "the cluster's store does not respond, and {reference} may mean something else on a silent host: use \
@@ -104,7 +104,7 @@ impl Router {
         }
         let name = format!("{reference}:latest");
         let target = image_path(&name, "json");
-        let holders = self.holders(&target, |host| {
+        let holders = self.locate_object(&target, |host| {
             host.images.values().any(|names| names.contains(&name))
         });
         if !holders.await?.is_empty() {
@@ -136,8 +136,8 @@ impl Router {
         }
         let (view, target) = (self.store.snapshot(), format!("/networks/{}", encode(reference)));
         let mut named = BTreeSet::new();
-        for (host, response) in self.ask_all(&target).await {
-            let network = response.map(|response| response.document::<Value>().unwrap_or_default());
+        for (host, response) in self.query_all_hosts(&target).await {
+            let network = response.map(|response| response.json::<Value>().unwrap_or_default());
             let id = match &network {
                 Ok(network) => network["Id"].as_str().filter(|_| is_named(network)),
                 Err(_) => view

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use super::head::Head;
+use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::COMPOSE_PROJECT;
 use crate::error::ClusterError;
@@ -31,7 +31,7 @@ impl Router {
     /// `PUT /containers/ID/archive`.
     pub(super) async fn upload(
         self: &Arc<Self>,
-        head: &mut Head,
+        head: &mut RequestHead,
         client: &mut UnixStream,
         reference: &str,
     ) -> io::Result<Result<Route, ClusterError>> {
@@ -54,7 +54,7 @@ impl Router {
                 let copied = self.engines.on(&host).upload(&id, head.query(), archive).await;
                 return Ok(async {
                     copied?;
-                    self.keep(&id, upload).await
+                    self.store_upload(&id, upload).await
                 }
                 .await);
             }
@@ -66,7 +66,7 @@ impl Router {
         Ok(Ok(Route::Forward(host, head.with_segment(1, &id))))
     }
 
-    async fn keep(&self, id: &str, files: Upload) -> Result<Route, ClusterError> {
+    async fn store_upload(&self, id: &str, files: Upload) -> Result<Route, ClusterError> {
         let container = self
             .store
             .snapshot()

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{Request, Tie};
+use berth_scheduler::{LocalResource, Request};
 use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
-use super::head::Head;
-use super::pins::{Holders, add};
+use super::pins::{ObjectLocations, add_pin};
+use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_anonymous, is_volume_reported, pick};
 use crate::error::ClusterError;
@@ -26,7 +26,7 @@ use crate::transport::tls::CONNECT_TIMEOUT;
 /// Names that `volume create` is remembered for; beyond that all are forgotten.
 const MAX_REQUESTED: usize = 10_000;
 /// For how long a lost host that did not respond is not asked for a volume again: each attempt costs a second.
-const SILENCE_LIFETIME: Duration = Duration::from_secs(5);
+const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
 
@@ -36,16 +36,16 @@ fn path(name: &str) -> String {
 
 /// Where the volumes of one name are.
 #[derive(Debug)]
-enum Location {
+enum VolumeLocation {
     Nowhere,
     /// Only here, without data, options or containers: it can follow its first container to any host.
     Placeholder(Value),
     /// The first of these hosts is the one that the name leads to.
-    Hosts(Holders),
+    Hosts(ObjectLocations),
 }
 
 impl Router {
-    async fn locate_volume(self: &Arc<Self>, name: &str) -> Result<Location, ClusterError> {
+    async fn locate_volume(self: &Arc<Self>, name: &str) -> Result<VolumeLocation, ClusterError> {
         let path = path(name);
         let own = self.engines.local().volume(name).await?;
         let is_placeholder = match &own {
@@ -58,54 +58,63 @@ impl Router {
         }
         // One view decides which hosts count as lost, so that each is asked.
         let view = self.store.snapshot();
-        let others = self.other_holders(&view, &path, |inventory| inventory.volumes.contains(name));
-        let mut others = self.rank_twins(name, others.await).await;
+        let others = self.locate_on_other_hosts(&view, &path, |inventory| inventory.volumes.contains(name));
+        let mut others = self.rank_duplicates(name, others.await).await;
         if others.is_empty() && (own.is_none() || is_placeholder) {
-            others = self.unreported_holders(&view, name).await?;
+            others = self.locate_unreported(&view, name).await?;
         }
         Ok(match own {
-            None if others.is_empty() => Location::Nowhere,
-            Some(volume) if is_placeholder && others.is_empty() => Location::Placeholder(volume),
+            None if others.is_empty() => VolumeLocation::Nowhere,
+            Some(volume) if is_placeholder && others.is_empty() => VolumeLocation::Placeholder(volume),
             Some(volume) => {
                 let position = if is_placeholder { others.len() } else { 0 };
                 others.insert(position, (self.identity.id.clone(), volume));
-                Location::Hosts(others)
+                VolumeLocation::Hosts(others)
             }
-            None => Location::Hosts(others),
+            None => VolumeLocation::Hosts(others),
         })
     }
 
     /// Hosts that have a volume and have not reported it. One that is cut off from the store may still respond.
-    async fn unreported_holders(self: &Arc<Self>, view: &View, name: &str) -> Result<Holders, ClusterError> {
-        let mut silent = self
-            .silent_hosts
+    async fn locate_unreported(
+        self: &Arc<Self>,
+        view: &View,
+        name: &str,
+    ) -> Result<ObjectLocations, ClusterError> {
+        let mut unreachable = self
+            .unresponsive_hosts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        silent.retain(|host, since| view.is_lost(host) && since.elapsed() < SILENCE_LIFETIME);
+        unreachable.retain(|host, since| view.is_lost(host) && since.elapsed() < UNREACHABLE_CACHE_TTL);
         let is_unknown = |host: &str| {
-            let is_cut = view
+            let is_truncated = view
                 .status
                 .get(host)
                 .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
-            (is_cut || is_anonymous(name) || view.restored.contains_key(host))
+            (is_truncated || is_anonymous(name) || view.restored.contains_key(host))
                 && view.hosts.contains_key(host)
         };
-        let is_asked = |host: &str| {
-            host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !silent.contains_key(host)
+        let is_selected = |host: &str| {
+            host != self.identity.id
+                && (view.is_lost(host) || is_unknown(host))
+                && !unreachable.contains_key(host)
         };
-        let mut holders = Holders::new();
-        for (host, response) in self.ask_some(&path(name), is_asked, CONNECT_TIMEOUT).await {
+        let mut holders = ObjectLocations::new();
+        for (host, response) in self.query_hosts(&path(name), is_selected, CONNECT_TIMEOUT).await {
             match response {
                 Ok(response) if response.status.is_success() => {
-                    holders.push((host.id.clone(), response.document().unwrap_or_default()))
+                    holders.push((host.id.clone(), response.json().unwrap_or_default()))
                 }
                 Ok(_) => {}
-                Err(_) => drop(silent.insert(host.id.clone(), Instant::now())),
+                Err(_) => drop(unreachable.insert(host.id.clone(), Instant::now())),
             }
         }
-        let unknown = silent.keys().find(|host| is_unknown(host)).cloned();
-        *self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner) = silent;
+        let unknown = unreachable.keys().find(|host| is_unknown(host)).cloned();
+        *self
+            .unresponsive_hosts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = unreachable;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
                 "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, or the host has \
@@ -116,10 +125,10 @@ impl Router {
     }
 
     /// Twins in use come first, then those of silent hosts, which may be in use, then those with data, and then the oldest.
-    async fn rank_twins(&self, name: &str, holders: Holders) -> Holders {
-        let (has_twins, mut ranked) = (holders.len() > 1, Vec::new());
+    async fn rank_duplicates(&self, name: &str, holders: ObjectLocations) -> ObjectLocations {
+        let (has_duplicates, mut ranked) = (holders.len() > 1, Vec::new());
         for (host, volume) in holders {
-            let is_used = has_twins
+            let is_used = has_duplicates
                 && !volume.is_null()
                 && self.engines.on(&host).is_unused("volume", name).await == Ok(false);
             let created = OffsetDateTime::parse(volume["CreatedAt"].as_str().unwrap_or_default(), &Rfc3339);
@@ -139,7 +148,7 @@ impl Router {
         let names: BTreeSet<&String> = names.filter(|name| name.starts_with(&prefix)).collect();
         let mut found = Vec::new();
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
-            if let Ok(Location::Hosts(holders)) = self.locate_volume(name).await
+            if let Ok(VolumeLocation::Hosts(holders)) = self.locate_volume(name).await
                 && let Some((host, volume)) =
                     holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
                 && let owner = volume["Labels"][COMPOSE_PROJECT].as_str()
@@ -158,14 +167,14 @@ impl Router {
     }
 
     /// Whether a container with this volume has to be on this host.
-    pub(super) async fn leads_here(self: &Arc<Self>, name: &str) -> Result<bool, ClusterError> {
+    pub(super) async fn volume_resolves_locally(self: &Arc<Self>, name: &str) -> Result<bool, ClusterError> {
         let location = self.locate_volume(name).await?;
-        Ok(matches!(location, Location::Hosts(holders) if holders[0].0 == self.identity.id))
+        Ok(matches!(location, VolumeLocation::Hosts(holders) if holders[0].0 == self.identity.id))
     }
 
     /// The host that handles requests about a volume: this one if none has it.
     pub(super) async fn find_volume(self: &Arc<Self>, name: &str) -> Result<String, ClusterError> {
-        let Location::Hosts(mut holders) = self.locate_volume(name).await? else {
+        let VolumeLocation::Hosts(mut holders) = self.locate_volume(name).await? else {
             return Ok(self.identity.id.clone());
         };
         let (host, volume) = holders.swap_remove(0);
@@ -182,14 +191,14 @@ impl Router {
     /// Of twins, this host's own is removed: it may be the empty one. Between those of other hosts the client has to choose.
     pub(super) async fn remove_volume(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         name: &str,
     ) -> Result<Route, ClusterError> {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
         self.require_majority("volume", name).await?;
-        if let Location::Hosts(holders) = self.locate_volume(name).await?
+        if let VolumeLocation::Hosts(holders) = self.locate_volume(name).await?
             && holders.len() > 1
         {
             let view = self.store.snapshot();
@@ -205,7 +214,7 @@ impl Router {
     /// Creating a volume that exists returns that volume, as on one host.
     pub(super) async fn create_volume(
         self: &Arc<Self>,
-        head: &Head,
+        head: &RequestHead,
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -244,7 +253,7 @@ impl Router {
         }
         Ok(Route::Respond(
             response.status,
-            response.document().unwrap_or_default(),
+            response.json().unwrap_or_default(),
         ))
     }
 
@@ -252,7 +261,10 @@ impl Router {
     /// timeout.
     pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
-        self.store.until(QUORUM_TIMEOUT, is_reported).await.is_some()
+        self.store
+            .wait_for_view(QUORUM_TIMEOUT, is_reported)
+            .await
+            .is_some()
     }
 
     /// Whether a client has asked for a new volume of this name here since the last container with it.
@@ -271,9 +283,9 @@ impl Router {
     ) -> Result<Option<String>, ClusterError> {
         let (is_requested, mut warning) = (self.was_requested(name), None);
         let (hosts, template, is_soft) = match self.locate_volume(name).await? {
-            Location::Nowhere => (Vec::new(), None, true),
-            Location::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
-            Location::Hosts(holders) => {
+            VolumeLocation::Nowhere => (Vec::new(), None, true),
+            VolumeLocation::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
+            VolumeLocation::Hosts(holders) => {
                 let (mut hosts, mut volumes): (Vec<String>, Vec<Value>) = holders.into_iter().unzip();
                 let mut template = None;
                 let named = self.named_host(request).filter(|named| !hosts.contains(named));
@@ -312,9 +324,9 @@ impl Router {
             body["DriverOpts"] = volume["Options"].clone();
             request.volumes.insert(name.to_owned(), body);
         }
-        add(
+        add_pin(
             request,
-            Tie::Volume(name.to_owned()),
+            LocalResource::Volume(name.to_owned()),
             format!("volume {name}"),
             hosts,
             is_soft,

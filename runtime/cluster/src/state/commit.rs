@@ -53,21 +53,21 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
 impl ClusterStore {
     /// Sends a transaction, and waits until the view has it.
     pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
-        self.write_by(&self.writer, transaction).await
+        self.write_with(&self.writer, transaction).await
     }
 
     /// The same for a client, which would rather wait for a slow store than try again.
     pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> CommitOutcome {
-        self.write_by(&self.client, transaction).await
+        self.write_with(&self.client, transaction).await
     }
 
-    async fn write_by(&self, store: &EtcdClient, transaction: &Transaction) -> CommitOutcome {
+    async fn write_with(&self, store: &EtcdClient, transaction: &Transaction) -> CommitOutcome {
         match store.transaction(transaction).await {
             Ok(response) => {
-                let seen = self
-                    .until(VIEW_TIMEOUT, |view| (view.index >= response.index).then_some(()))
+                let visible = self
+                    .wait_for_view(VIEW_TIMEOUT, |view| (view.index >= response.index).then_some(()))
                     .await;
-                seen.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
+                visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
             }
             Err(error) => {
                 tracing::debug!(error = error.chain(), "a write about containers was not made");

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::{EventOrGap, Events, missing_at};
+use berth_discovery::follow::{EventOrGap, ResumableWatch, not_found_index};
 use berth_scheduler::{State, keys};
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
@@ -24,9 +24,9 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct View {
     pub(crate) state: State,
     /// Since when hosts are lost or stopped, as far as it was seen.
-    silent: BTreeMap<String, Instant>,
+    down_since: BTreeMap<String, Instant>,
     /// The store was read: a host that is not here does not belong to the cluster.
-    pub(crate) is_known: bool,
+    pub(crate) is_synced: bool,
 }
 
 impl Deref for View {
@@ -39,10 +39,10 @@ impl Deref for View {
 
 impl View {
     /// The view of a whole listing, which the store made at this index.
-    fn of(listing: Node, index: u64, before: &View) -> View {
+    fn from_listing(listing: Node, index: u64, before: &View) -> View {
         let mut view = View {
-            silent: before.silent.clone(),
-            is_known: true,
+            down_since: before.down_since.clone(),
+            is_synced: true,
             ..View::default()
         };
         (view.state.index, view.state.version) = (index, before.version + 1);
@@ -53,34 +53,34 @@ impl View {
             }
             nodes.extend(node.nodes);
         }
-        view.note_silence();
+        view.track_down_hosts();
         view
     }
 
     /// What one member has, however old that is. It is for display only.
-    pub(crate) async fn unconfirmed(store: &EtcdClient) -> Option<View> {
+    pub(crate) async fn read_stale(store: &EtcdClient) -> Option<View> {
         let listing = store
             .send(&KeysCall::get(DIRECTORY, true, false, false))
             .await
             .ok()?;
         Some(View {
-            is_known: false,
-            ..View::of(listing.event.node, listing.index, &View::default())
+            is_synced: false,
+            ..View::from_listing(listing.event.node, listing.index, &View::default())
         })
     }
 
     /// A key has this value from now on, or is gone.
     fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.state.apply(key, value, index);
-        self.note_silence();
+        self.track_down_hosts();
     }
 
-    fn note_silence(&mut self) {
+    fn track_down_hosts(&mut self) {
         let state = &self.state;
-        self.silent
+        self.down_since
             .retain(|id, _| state.hosts.contains_key(id) && !state.is_ready(id));
         for id in state.hosts.keys().filter(|id| !state.is_ready(id)) {
-            self.silent.entry(id.clone()).or_insert_with(Instant::now);
+            self.down_since.entry(id.clone()).or_insert_with(Instant::now);
         }
     }
 
@@ -97,8 +97,8 @@ impl View {
     }
 
     /// For how long a host has been lost or stopped; `None` if it is ready.
-    pub(crate) fn silent_for(&self, id: &str) -> Option<Duration> {
-        self.silent.get(id).map(Instant::elapsed)
+    pub(crate) fn down_for(&self, id: &str) -> Option<Duration> {
+        self.down_since.get(id).map(Instant::elapsed)
     }
 
     /// Hosts as people see them, in the order of their names.
@@ -119,7 +119,7 @@ impl View {
             is_own: host.id == own,
             // The view may still have the lease that this host left when it stopped.
             silent: self
-                .silent_for(&host.id)
+                .down_for(&host.id)
                 .filter(|_| host.id != own || self.is_lost(own))
                 .map(|silent| silent.as_secs()),
             running: count(running.count()),
@@ -136,13 +136,13 @@ impl View {
     }
 
     /// `HOST:PORT` of hosts that have a member of the store, those that are there first.
-    pub(crate) fn members(&self, but: &str) -> Vec<String> {
+    pub(crate) fn members(&self, except: &str) -> Vec<String> {
         let members = self
             .hosts
             .values()
-            .filter(|host| host.is_member && host.id != but);
+            .filter(|host| host.is_member && host.id != except);
         let mut members: Vec<&Arc<HostDocument>> = members.collect();
-        members.sort_by_key(|host| (self.silent.contains_key(&host.id), host.since));
+        members.sort_by_key(|host| (self.down_since.contains_key(&host.id), host.since));
         members
             .into_iter()
             .map(|host| host_port(&host.address, host.port))
@@ -177,7 +177,7 @@ pub(super) async fn last_write(store: &EtcdClient) -> Result<u64, Failures> {
 async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
         Ok(response) => Ok((response.event.node, response.index)),
-        Err(failures) => missing_at(&failures)
+        Err(failures) => not_found_index(&failures)
             .map(|index| (Node::default(), index))
             .ok_or(failures),
     }
@@ -186,15 +186,15 @@ async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
 /// The state as a majority of the members confirms it now. Every destructive decision rests on this, not on the followed view,
 /// which may be stale or not yet synced.
 #[derive(Debug)]
-pub(crate) struct Confirmed {
+pub(crate) struct QuorumView {
     view: View,
     /// The index of [`keys::membership`], if that key exists.
     membership: Option<u64>,
-    /// Whether [`keys::next_authority`] exists.
-    pub(crate) is_replacing_authority: bool,
+    /// Whether [`keys::next_ca`] exists.
+    pub(crate) is_rotating_ca: bool,
 }
 
-impl Deref for Confirmed {
+impl Deref for QuorumView {
     type Target = View;
 
     fn deref(&self) -> &View {
@@ -202,20 +202,20 @@ impl Deref for Confirmed {
     }
 }
 
-impl Confirmed {
+impl QuorumView {
     /// Makes a quorum read.
     pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
         let (listing, index) = list(store).await.map_err(Failures::into_error)?;
         let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
-        let next = keys::next_authority();
+        let next = keys::next_ca();
         Ok(Self {
-            is_replacing_authority: listing
+            is_rotating_ca: listing
                 .nodes
                 .iter()
                 .flat_map(|node| &node.nodes)
                 .any(|node| node.key == next),
             membership: membership.map(|node| node.modified_index),
-            view: View::of(listing, index, &View::default()),
+            view: View::from_listing(listing, index, &View::default()),
         })
     }
 
@@ -231,7 +231,7 @@ impl Confirmed {
 }
 
 /// Follows the documents until the last receiver is dropped.
-pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
+pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
         let (listing, index) = match list(&store).await {
             Ok(listed) => listed,
@@ -242,10 +242,10 @@ pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
                 continue;
             }
         };
-        let view = View::of(listing, index, &views.borrow());
+        let view = View::from_listing(listing, index, &views.borrow());
         views.send_replace(Arc::new(view));
         let mut events =
-            Events::new(&store, DIRECTORY, true, Some(index + 1)).streaming_from_berth(WATCH_TIMEOUT);
+            ResumableWatch::new(&store, DIRECTORY, true, Some(index + 1)).streaming_from_berth(WATCH_TIMEOUT);
         loop {
             match events.next().await {
                 Ok(EventOrGap::Event(response)) => {
@@ -286,20 +286,17 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_a_lease_is_silent() {
+    fn host_without_a_lease_is_down() {
         let files = [
             (key("hosts", "a"), host("a", true)),
             (key("hosts", "bb"), host("bb", true)),
             (key("leases", "a"), "x".to_owned()),
         ];
-        let mut view = View::of(Node::default(), 1, &View::default());
+        let mut view = View::from_listing(Node::default(), 1, &View::default());
         for (key, value) in files {
             view.apply(&key, Some(&value), 2);
         }
-        assert_eq!(
-            (view.silent_for("a"), view.silent_for("bb").is_some()),
-            (None, true)
-        );
+        assert_eq!((view.down_for("a"), view.down_for("bb").is_some()), (None, true));
         assert_eq!(view.members(""), ["192.0.2.1:2377", "192.0.2.2:2377"]);
         view.apply(&key("leases", "bb"), Some("y"), 3);
         view.apply(&key("leases", "a"), None, 3);

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::engines::Engines;
-use super::http::{BufferedResponse, ask, encode, hand_over, image_path};
+use super::http::{BufferedResponse, encode, image_path, send_request, stream_between};
 use crate::error::ClusterError;
 
 /// How long another host may take to respond about one object. A busy host must not be taken for one that lacks it.
@@ -52,7 +52,7 @@ impl Engine<'_> {
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let document = response.success()?.document().map(Some);
+        let document = response.error_for_status()?.json().map(Some);
         document.map_err(|error| ClusterError::internal("reading a response of the engine", &error))
     }
 
@@ -64,7 +64,7 @@ impl Engine<'_> {
         if response.status == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
-        response.success()
+        response.error_for_status()
     }
 
     /// Succeeds also if the object is gone already.
@@ -76,7 +76,7 @@ impl Engine<'_> {
         if response.status == StatusCode::NOT_FOUND {
             return Ok(());
         }
-        response.success().map(drop)
+        response.error_for_status().map(drop)
     }
 
     pub(crate) async fn containers(self) -> Result<Vec<ContainerSummary>, ClusterError> {
@@ -112,7 +112,7 @@ impl Engine<'_> {
             encode(options.image_id)
         );
         let response = self.post(&target, body).await?;
-        Ok(response.document::<CreateResponse>().unwrap_or_default().warnings)
+        Ok(response.json::<CreateResponse>().unwrap_or_default().warnings)
     }
 
     /// Extracts an archive in a container.
@@ -121,10 +121,10 @@ impl Engine<'_> {
             self.engines.connect(self.host).await?,
             format!("/containers/{id}/archive?{query}"),
         );
-        let response = ask(engine, Method::PUT, &target, archive, CHANGE_TIMEOUT).await;
+        let response = send_request(engine, Method::PUT, &target, archive, CHANGE_TIMEOUT).await;
         response
             .map_err(|error| ClusterError::internal("copying files", &error))?
-            .success()
+            .error_for_status()
             .map(drop)
     }
 
@@ -164,7 +164,7 @@ impl Engine<'_> {
 
     pub(crate) async fn pull(self, reference: &str) -> Result<(), ClusterError> {
         let target = format!("/images/create?fromImage={}", encode(reference));
-        self.post(&target, &Value::Null).await?.finished()
+        self.post(&target, &Value::Null).await?.check_progress_stream()
     }
 
     /// Loads an image from the engine of another host.
@@ -173,10 +173,10 @@ impl Engine<'_> {
             self.engines.connect(from).await?,
             self.engines.connect(self.host).await?,
         );
-        let copied = hand_over(source, &image_path(id, "get"), target, "/images/load?quiet=1").await;
+        let copied = stream_between(source, &image_path(id, "get"), target, "/images/load?quiet=1").await;
         copied
             .map_err(|error| ClusterError::internal("copying it from another host", &error))?
-            .finished()
+            .check_progress_stream()
     }
 
     pub(crate) async fn networks(self) -> Result<Vec<NetworkResource>, ClusterError> {
@@ -216,7 +216,7 @@ impl Engine<'_> {
     }
 
     /// Whether a volume of the host has this `KEY=VALUE`.
-    pub(crate) async fn has_volume_with(self, label: &str) -> Result<bool, ClusterError> {
+    pub(crate) async fn has_volume_with_label(self, label: &str) -> Result<bool, ClusterError> {
         let filters = encode(&json!({ "label": [label] }).to_string());
         let list: Option<Value> = self.get(&format!("/volumes?filters={filters}")).await?;
         Ok(list.is_some_and(|list| !list["Volumes"][0].is_null()))

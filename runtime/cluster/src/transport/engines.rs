@@ -19,46 +19,46 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::tls::PeerTransport;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
-use crate::transport::http::{BufferedResponse, ask, get, open};
-use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, Purpose};
+use crate::transport::http::{BufferedResponse, get, open, send_request};
+use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, PeerService};
 
 /// Timeout for the engine of this host, without which a request cannot be served at all.
 pub(crate) const LOCAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Between two requests that keep a connection open: an engine closes one that has rested for 30 s.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// For at least so long after its last client the cluster socket stays connected with all hosts. All hosts connected with all others all the
 /// time would be a million connections for a thousand.
-const WARM: Duration = Duration::from_secs(3_600);
+const KEEP_WARM_DURATION: Duration = Duration::from_secs(3_600);
 /// The first client's own request goes ahead by this.
-const HEAD_START: Duration = Duration::from_secs(1);
+const WARM_UP_DELAY: Duration = Duration::from_secs(1);
 
 /// One idle connection for each host, by its id and its address. A handshake costs more than
 /// a list does, and `docker ps` needs one with every host.
 #[derive(Debug, Default)]
-pub(crate) struct KeptConnections {
-    resting: Mutex<Resting>,
+pub(crate) struct EnginePool {
+    idle: Mutex<IdleConnections>,
     /// A client has come to the cluster socket.
-    pub(crate) wanted: Notify,
+    pub(crate) client_connected: Notify,
 }
 
-type Resting = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
+type IdleConnections = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
 
-impl KeptConnections {
-    fn all(&self) -> MutexGuard<'_, Resting> {
-        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+impl EnginePool {
+    fn all(&self) -> MutexGuard<'_, IdleConnections> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Keeps a connection with each host that has its lease, while the cluster socket is in use.
 pub(crate) async fn keep_warm(engines: Arc<Engines>) {
     loop {
-        engines.kept.wanted.notified().await;
-        let until = Instant::now() + WARM;
-        sleep(HEAD_START).await;
+        engines.pool.client_connected.notified().await;
+        let until = Instant::now() + KEEP_WARM_DURATION;
+        sleep(WARM_UP_DELAY).await;
         // Further clients are noted meanwhile, so that the last one has its time at least.
         while Instant::now() < until {
-            let next = Instant::now() + KEEP_ALIVE;
+            let next = Instant::now() + KEEP_ALIVE_INTERVAL;
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
             for id in ids {
                 if engines.view.borrow().is_ready(&id) {
@@ -80,7 +80,7 @@ pub(crate) struct Engines {
     pub(crate) socket: PathBuf,
     transport: Arc<PeerTransport>,
     view: watch::Receiver<Arc<View>>,
-    pub(crate) kept: KeptConnections,
+    pub(crate) pool: EnginePool,
     /// Hosts that had their lease when the last connection to them failed.
     pub(crate) unreachable: watch::Sender<BTreeSet<String>>,
 }
@@ -97,7 +97,7 @@ impl Engines {
             socket,
             transport,
             view,
-            kept: KeptConnections::default(),
+            pool: EnginePool::default(),
             unreachable: watch::Sender::default(),
         }
     }
@@ -113,14 +113,14 @@ impl Engines {
         let host = self.view.borrow().hosts.get(id).cloned();
         let host = host.ok_or_else(|| ClusterError::unavailable("the host has left the cluster"))?;
         let endpoint = host_port(&host.address, host.port);
-        let mut called = self.transport.call(&endpoint, Purpose::Engine).await;
+        let mut called = self.transport.dial(&endpoint, PeerService::Engine).await;
         if called
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && self.view.borrow().is_ready(id)
         {
             // It has its lease, and may only be busy.
-            called = self.transport.call(&endpoint, Purpose::Engine).await;
+            called = self.transport.dial(&endpoint, PeerService::Engine).await;
         }
         if called
             .as_ref()
@@ -140,14 +140,14 @@ impl Engines {
             Ok(engine) => Ok(Box::new(engine)),
             Err(error) => Err(ClusterError::unavailable(format!(
                 "{}: {error}",
-                self.silence(&host)
+                self.unreachable_message(&host)
             ))),
         }
     }
 
     /// The error message for a host that does not respond.
-    pub(crate) fn silence(&self, host: &HostDocument) -> String {
-        match self.view.borrow().silent_for(&host.id) {
+    pub(crate) fn unreachable_message(&self, host: &HostDocument) -> String {
+        match self.view.borrow().down_for(&host.id) {
             Some(silent) => format!("{} silent for {} s", host.name, silent.as_secs()),
             None => format!("{} does not answer", host.name),
         }
@@ -167,7 +167,7 @@ impl Engines {
         } else {
             body.to_string().into()
         };
-        let response = ask(engine, method, target, body, limit).await;
+        let response = send_request(engine, method, target, body, limit).await;
         response.map_err(|error| {
             ClusterError::unavailable(format!(
                 "no response from {}: {error}",
@@ -192,32 +192,32 @@ impl Engines {
                 .filter(|_| id == self.id || view.is_ready(id))
                 .map(|address| (id.to_owned(), address))
         };
-        let no_answer = |why: &dyn std::fmt::Display| {
+        let no_response = |reason: &dyn std::fmt::Display| {
             ClusterError::unavailable(format!(
-                "{} does not answer: {why}",
+                "{} does not answer: {reason}",
                 self.view.borrow().host_name(id)
             ))
         };
-        let mut kept = key.as_ref().and_then(|key| self.kept.all().remove(key));
+        let mut pooled = key.as_ref().and_then(|key| self.pool.all().remove(key));
         loop {
-            let is_new = kept.is_none();
-            let mut sender = match kept.take() {
+            let is_new = pooled.is_none();
+            let mut sender = match pooled.take() {
                 Some(sender) => sender,
                 None => open(self.connect(id).await?)
                     .await
-                    .map_err(|error| no_answer(&error))?,
+                    .map_err(|error| no_response(&error))?,
             };
             match timeout(limit, get(&mut sender, target))
                 .await
-                .map_err(|late| no_answer(&late))?
+                .map_err(|elapsed| no_response(&elapsed))?
             {
                 Ok(response) => {
-                    let mut all = self.kept.all();
+                    let mut all = self.pool.all();
                     all.retain(|_, sender| !sender.is_closed());
                     all.extend(key.map(|key| (key, sender)));
                     return Ok(response);
                 }
-                Err(error) if is_new => return Err(no_answer(&error)),
+                Err(error) if is_new => return Err(no_response(&error)),
                 // The other side has closed it while it rested.
                 Err(_) => {}
             }

@@ -77,7 +77,7 @@ impl FirstRequest {
 }
 
 /// Responds with an error, and reads on for a moment: unread bytes would make the kernel reset the connection.
-pub(crate) async fn refuse(
+pub(crate) async fn reject(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     status: http::StatusCode,
     text: &str,
@@ -99,7 +99,7 @@ mod tests {
     use super::FirstRequest;
 
     #[tokio::test]
-    async fn only_a_plain_read_is_stale_and_nothing_follows_it() {
+    async fn only_plain_reads_are_stale_and_pipelined_requests_are_dropped() {
         for (line, is_stale) in [
             ("GET /health", true),
             ("GET /v2/keys/a?recursive=true&quorum=false", true),

@@ -31,16 +31,16 @@ pub(crate) struct BufferedResponse {
 
 impl BufferedResponse {
     /// Its document.
-    pub(crate) fn document<T: DeserializeOwned>(&self) -> io::Result<T> {
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> io::Result<T> {
         serde_json::from_slice(&self.body).map_err(io::Error::other)
     }
 
     /// Itself, or the engine's error.
-    pub(crate) fn success(self) -> Result<Self, ClusterError> {
+    pub(crate) fn error_for_status(self) -> Result<Self, ClusterError> {
         if self.status.is_success() {
             return Ok(self);
         }
-        let document: Value = self.document().unwrap_or_default();
+        let document: Value = self.json().unwrap_or_default();
         let message = document["message"].as_str().map(str::to_owned);
         Err(ClusterError::Upstream(
             self.status,
@@ -49,8 +49,8 @@ impl BufferedResponse {
     }
 
     /// The same for a stream of progress messages: its last line is the error, if there is one.
-    pub(crate) fn finished(self) -> Result<(), ClusterError> {
-        let body = self.success()?.body;
+    pub(crate) fn check_progress_stream(self) -> Result<(), ClusterError> {
+        let body = self.error_for_status()?.body;
         let text = String::from_utf8_lossy(&body);
         let last: Value =
             serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
@@ -72,7 +72,7 @@ pub(crate) fn image_path(image: &str, action: &str) -> String {
 }
 
 /// Sends a request and reads its response, with a timeout.
-pub(crate) async fn ask(
+pub(crate) async fn send_request(
     stream: impl Duplex + 'static,
     method: Method,
     target: &str,
@@ -96,13 +96,16 @@ pub(crate) async fn send(
     let headers = request.headers_mut();
     headers.insert(header::HOST, HeaderValue::from_static("berth"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let asking = async { whole(begin(stream, request).await?).await };
-    let slow = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
-    timeout(limit, asking).await.map_err(|_| slow())?
+    let exchange = async { buffer_response(send_streaming(stream, request).await?).await };
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    timeout(limit, exchange).await.map_err(|_| timed_out())?
 }
 
 /// Sends a request and reads the head of its response. A task drives the connection while the body is read.
-async fn begin<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
+async fn send_streaming<B>(
+    stream: impl Duplex + 'static,
+    request: Request<B>,
+) -> io::Result<Response<Incoming>>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
@@ -122,7 +125,7 @@ pub(crate) async fn get(
         .body(Empty::new());
     let request = request.map_err(io::Error::other)?;
     sender.ready().await.map_err(io::Error::other)?;
-    whole(sender.send_request(request).await.map_err(io::Error::other)?).await
+    buffer_response(sender.send_request(request).await.map_err(io::Error::other)?).await
 }
 
 /// Speaks HTTP on a connection.
@@ -142,7 +145,7 @@ where
 }
 
 /// Gets something from one engine, and gives it to another one while it comes.
-pub(crate) async fn hand_over(
+pub(crate) async fn stream_between(
     source: impl Duplex + 'static,
     from: &str,
     target: impl Duplex + 'static,
@@ -155,17 +158,17 @@ pub(crate) async fn hand_over(
             .header(header::HOST, "berth")
             .header(header::CONNECTION, "close")
     };
-    let getting = request(Method::GET, from).body(Empty::new());
-    let got = begin(source, getting.map_err(io::Error::other)?).await?;
-    if !got.status().is_success() {
-        return whole(got).await;
+    let download = request(Method::GET, from).body(Empty::new());
+    let response = send_streaming(source, download.map_err(io::Error::other)?).await?;
+    if !response.status().is_success() {
+        return buffer_response(response).await;
     }
-    let giving = request(Method::POST, to).header(header::CONTENT_TYPE, "application/x-tar");
-    let giving = giving.body(got.into_body()).map_err(io::Error::other)?;
-    whole(begin(target, giving).await?).await
+    let upload = request(Method::POST, to).header(header::CONTENT_TYPE, "application/x-tar");
+    let upload = upload.body(response.into_body()).map_err(io::Error::other)?;
+    buffer_response(send_streaming(target, upload).await?).await
 }
 
-async fn whole(response: Response<Incoming>) -> io::Result<BufferedResponse> {
+async fn buffer_response(response: Response<Incoming>) -> io::Result<BufferedResponse> {
     let status = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
         .collect()
@@ -183,7 +186,7 @@ pub(crate) async fn post_json<T: DeserializeOwned>(
 ) -> Result<T, ClusterError> {
     let body = serde_json::to_vec(document).unwrap_or_default();
     let failed = |error: io::Error| ClusterError::internal("asking another host of the cluster", &error);
-    let response = ask(stream, Method::POST, target, body.into(), limit)
+    let response = send_request(stream, Method::POST, target, body.into(), limit)
         .await
         .map_err(failed)?;
     if !response.status.is_success() {
@@ -192,7 +195,7 @@ pub(crate) async fn post_json<T: DeserializeOwned>(
             String::from_utf8_lossy(&response.body).trim().to_owned(),
         ));
     }
-    response.document().map_err(failed)
+    response.json().map_err(failed)
 }
 
 /// Like [`serde_json::from_value`], which would compile the parser of a large document a second time.
@@ -205,7 +208,7 @@ mod tests {
     use super::image_path;
 
     #[test]
-    fn names_of_several_parts_keep_them() {
+    fn image_path_keeps_slashes() {
         assert_eq!(image_path("a/b:1", "json"), "/images/a/b%3A1/json");
     }
 }

@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::ClusterError;
 use crate::identity::random_id;
-use crate::transport::first_request::{FirstRequest, refuse};
+use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::http::send;
-use crate::transport::tls::{PeerTransport, Purpose, probe_closely, probe_silence};
+use crate::transport::tls::{PeerService, PeerTransport, enable_fast_keepalive, enable_keepalive};
 
 /// How long a member may take to report its health.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the addresses may still belong to the store that has just ended.
-const HELD: Duration = Duration::from_secs(5);
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept or bind.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -63,7 +63,7 @@ pub(crate) struct Upstreams {
     /// Gateways begin with different members, which share the load.
     offset: usize,
     /// Notified when a request to the store has failed or is slow.
-    pub(crate) suspected: Notify,
+    pub(crate) probe_requested: Notify,
 }
 
 /// The state of a member, the best first.
@@ -105,10 +105,10 @@ impl Relay {
 
 /// Takes an address that another part of this process may still hold.
 pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match TcpListener::bind(address).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && begun.elapsed() < HELD => {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < BIND_TIMEOUT => {
                 sleep(RETRY_INTERVAL).await;
             }
             bound => return bound,
@@ -153,7 +153,7 @@ impl Upstreams {
             announced: watch::Sender::default(),
             current: watch::Sender::default(),
             offset: random_id()?.bytes().map(usize::from).sum(),
-            suspected: Notify::new(),
+            probe_requested: Notify::new(),
         })
     }
 
@@ -186,7 +186,7 @@ impl Upstreams {
         let is_exempt = request.is_http2()
             || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.hosts_key());
         if !is_exempt && let Err(text) = check(request.header("host")) {
-            refuse(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
+            reject(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok(request.bytes)
@@ -194,20 +194,20 @@ impl Upstreams {
 
     async fn forward(&self, mut client: TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
-        probe_silence(&client)?;
+        enable_keepalive(&client)?;
         let first = self.check_host(&mut client).await?;
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
+        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
         let mut current = self.current.subscribe();
         for address in self.candidates() {
-            let mut member = match self.transport.call(&address, Purpose::Store).await {
+            let mut member = match self.transport.dial(&address, PeerService::Store).await {
                 Ok(member) => member,
                 Err(error) => {
-                    self.suspected.notify_one();
-                    last = error;
+                    self.probe_requested.notify_one();
+                    last_error = error;
                     continue;
                 }
             };
-            probe_closely(member.get_ref().0)?;
+            enable_fast_keepalive(member.get_ref().0)?;
             member.write_all(&first).await?;
             member.flush().await?;
             // The first choice closes no connection.
@@ -223,13 +223,13 @@ impl Upstreams {
                 () = replaced => Ok(()),
             };
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Switches to the best member whenever the current one is suspected.
     async fn supervise(self: Arc<Self>) {
         loop {
-            self.suspected.notified().await;
+            self.probe_requested.notified().await;
             let mut probes = JoinSet::new();
             for (order, address) in self.candidates().into_iter().enumerate() {
                 let upstreams = Arc::clone(&self);
@@ -247,7 +247,7 @@ impl Upstreams {
     }
 
     async fn health(&self, address: &str) -> Health {
-        let Ok(member) = self.transport.call(address, Purpose::Store).await else {
+        let Ok(member) = self.transport.dial(address, PeerService::Store).await else {
             return Health::Unreachable;
         };
         let mut request = Request::default();

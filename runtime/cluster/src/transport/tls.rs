@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_tls::{Authorities, Clients, Pem, Servers, Shown, public_key, validity};
+use berth_tls::{CaClientVerifier, CaServerVerifier, Pem, TlsIdentity, TrustedCas, public_key, validity};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -24,14 +24,14 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::error::ClusterError;
-use crate::identity::authority::HOST;
-use crate::identity::own_host::{AUTHORITY, Folder, IDENTITY};
+use crate::identity::ca::TLS_SERVER_NAME;
+use crate::identity::local_host::{CA_CERT_FILE, ClusterDir, HOST_PEM_FILE};
 
 /// Longest way to another host: a connection and a handshake. One that is there needs milliseconds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Sessions with one host that can be resumed.
-const TICKETS: usize = 8;
+const SESSION_CACHE_SIZE: usize = 8;
 
 /// Both directions of a connection.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -40,7 +40,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// The services of the peer server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum PeerService {
     /// Joining and certificates.
     Joining,
     /// The engine's API.
@@ -49,19 +49,19 @@ pub(crate) enum Purpose {
     Store,
 }
 
-impl Purpose {
-    const ALL: [Purpose; 3] = [Purpose::Joining, Purpose::Engine, Purpose::Store];
+impl PeerService {
+    const ALL: [PeerService; 3] = [PeerService::Joining, PeerService::Engine, PeerService::Store];
 
     fn protocol(self) -> &'static [u8] {
         match self {
-            Purpose::Joining => b"berth-join/1",
-            Purpose::Engine => b"berth-engine/1",
-            Purpose::Store => b"berth-store/1",
+            PeerService::Joining => b"berth-join/1",
+            PeerService::Engine => b"berth-engine/1",
+            PeerService::Store => b"berth-store/1",
         }
     }
 
     /// What a caller has named.
-    pub(crate) fn of(protocol: Option<&[u8]>) -> Option<Purpose> {
+    pub(crate) fn from_alpn(protocol: Option<&[u8]>) -> Option<PeerService> {
         Self::ALL
             .into_iter()
             .find(|purpose| Some(purpose.protocol()) == protocol)
@@ -69,7 +69,7 @@ impl Purpose {
 }
 
 /// The files of a host, read.
-struct Current {
+struct TlsConfigs {
     server: Arc<ServerConfig>,
     client: ClientConfig,
     /// What resumes a session, by the place of its host.
@@ -78,36 +78,36 @@ struct Current {
 
 /// The ways of a host that belongs to a cluster.
 pub(crate) struct PeerTransport {
-    folder: Folder,
-    current: Mutex<Arc<Current>>,
+    dir: ClusterDir,
+    current: Mutex<Arc<TlsConfigs>>,
 }
 
 impl std::fmt::Debug for PeerTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Ways").field(&self.folder).finish()
+        f.debug_tuple("Ways").field(&self.dir).finish()
     }
 }
 
-fn unusable(error: &(dyn std::error::Error + 'static)) -> ClusterError {
+fn certificate_error(error: &(dyn std::error::Error + 'static)) -> ClusterError {
     ClusterError::internal("using the cluster's certificates", error)
 }
 
 impl PeerTransport {
-    pub(crate) fn open(folder: Folder) -> Result<Self, ClusterError> {
+    pub(crate) fn open(dir: ClusterDir) -> Result<Self, ClusterError> {
         Ok(Self {
-            current: Mutex::new(Arc::new(read(&folder)?)),
-            folder,
+            current: Mutex::new(Arc::new(load_configs(&dir)?)),
+            dir,
         })
     }
 
     /// Takes new files from now on.
     pub(crate) fn reload(&self) -> Result<(), ClusterError> {
-        let current = Arc::new(read(&self.folder)?);
+        let current = Arc::new(load_configs(&self.dir)?);
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = current;
         Ok(())
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<TlsConfigs> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -116,8 +116,12 @@ impl PeerTransport {
         TlsAcceptor::from(Arc::clone(&self.current().server))
     }
 
-    /// Calls a host at `HOST:PORT`.
-    pub(crate) async fn call(&self, endpoint: &str, purpose: Purpose) -> io::Result<TlsStream<TcpStream>> {
+    /// Calls a host at `TLS_SERVER_NAME:PORT`.
+    pub(crate) async fn dial(
+        &self,
+        endpoint: &str,
+        purpose: PeerService,
+    ) -> io::Result<TlsStream<TcpStream>> {
         let current = self.current();
         let mut config = current.client.clone();
         // All hosts are called by one name, under which each would replace the ticket of the one before.
@@ -125,7 +129,7 @@ impl PeerTransport {
             let mut tickets = current.tickets.lock().unwrap_or_else(PoisonError::into_inner);
             tickets
                 .entry(endpoint.to_owned())
-                .or_insert_with(|| Resumption::in_memory_sessions(TICKETS))
+                .or_insert_with(|| Resumption::in_memory_sessions(SESSION_CACHE_SIZE))
                 .clone()
         };
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
@@ -133,19 +137,19 @@ impl PeerTransport {
     }
 
     /// Calls a host for a new certificate. `authority` may have ended: any certificate with its key is as good.
-    pub(crate) async fn call_to_renew(
+    pub(crate) async fn dial_for_renewal(
         &self,
         endpoint: &str,
         authority: &CertificateDer<'_>,
     ) -> io::Result<TlsStream<TcpStream>> {
         let mut config = self.current().client.clone();
-        let pinned = Pinned {
-            pin: Pin::Key(public_key(authority).ok_or(io::ErrorKind::InvalidData)?),
+        let pinned = PinnedCaVerifier {
+            pin: CaPin::Key(public_key(authority).ok_or(io::ErrorKind::InvalidData)?),
             provider: Arc::clone(config.crypto_provider()),
         };
         config.dangerous().set_certificate_verifier(Arc::new(pinned));
         config.resumption = Resumption::disabled();
-        config.alpn_protocols = vec![Purpose::Joining.protocol().to_vec()];
+        config.alpn_protocols = vec![PeerService::Joining.protocol().to_vec()];
         connect(endpoint, config).await
     }
 }
@@ -154,59 +158,71 @@ async fn connect(endpoint: &str, config: ClientConfig) -> io::Result<TlsStream<T
     let connecting = async {
         let stream = TcpStream::connect(endpoint).await?;
         stream.set_nodelay(true)?;
-        probe_silence(&stream)?;
-        let name = ServerName::try_from(HOST).map_err(io::Error::other)?;
+        enable_keepalive(&stream)?;
+        let name = ServerName::try_from(TLS_SERVER_NAME).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     };
-    let slow = || {
+    let timed_out = || {
         io::Error::new(
             io::ErrorKind::TimedOut,
             format!("{endpoint} did not answer in time"),
         )
     };
-    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| slow())?
+    timeout(CONNECT_TIMEOUT, connecting)
+        .await
+        .map_err(|_| timed_out())?
 }
 
 /// Has the kernel end a connection whose other host is gone: a stream may be silent for long.
-pub(crate) fn probe_silence(stream: &TcpStream) -> io::Result<()> {
-    probe(stream, 10, 5, 3)
+pub(crate) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
+    set_keepalive(stream, 10, 5, 3)
 }
 
 /// The same within 5 s, for a connection that rests for a later request: that of a lost host has to end before its lease does.
-pub(crate) fn probe_closely(stream: &TcpStream) -> io::Result<()> {
-    probe(stream, 3, 1, 2)
+pub(crate) fn enable_fast_keepalive(stream: &TcpStream) -> io::Result<()> {
+    set_keepalive(stream, 3, 1, 2)
 }
 
-fn probe(stream: &TcpStream, after_seconds: u64, every_seconds: u64, times: u32) -> io::Result<()> {
+fn set_keepalive(stream: &TcpStream, idle_secs: u64, interval_secs: u64, probes: u32) -> io::Result<()> {
     use rustix::net::sockopt;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(after_seconds))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(every_seconds))?;
-    sockopt::set_tcp_keepcnt(stream, times)?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(idle_secs))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(interval_secs))?;
+    sockopt::set_tcp_keepcnt(stream, probes)?;
     Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
-fn read(folder: &Folder) -> Result<Current, ClusterError> {
+fn load_configs(dir: &ClusterDir) -> Result<TlsConfigs, ClusterError> {
     let provider = Arc::new(berth_tls::provider());
-    let pem = |file| Pem::read(&folder.path(file)).map_err(|error| unusable(&error));
-    let known = pem(AUTHORITY)?.certificates().map_err(|error| unusable(&error))?;
-    let known = Authorities::new(known, Arc::clone(&provider)).map_err(|error| unusable(&error))?;
-    let known = Arc::new(known);
-    let shown = Shown::new(&pem(IDENTITY)?, &pem(IDENTITY)?, &provider).map_err(|error| match error {
-        berth_tls::ShownError::Cert(error) | berth_tls::ShownError::Key(error) => unusable(&error),
-    })?;
+    let pem = |file| Pem::read(&dir.path(file)).map_err(|error| certificate_error(&error));
+    let roots = pem(CA_CERT_FILE)?
+        .certificates()
+        .map_err(|error| certificate_error(&error))?;
+    let roots = TrustedCas::new(roots, Arc::clone(&provider)).map_err(|error| certificate_error(&error))?;
+    let roots = Arc::new(roots);
+    let identity = TlsIdentity::new(&pem(HOST_PEM_FILE)?, &pem(HOST_PEM_FILE)?, &provider).map_err(
+        |error| match error {
+            berth_tls::TlsIdentityError::Cert(error) | berth_tls::TlsIdentityError::Key(error) => {
+                certificate_error(&error)
+            }
+        },
+    )?;
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| unusable(&error))?
-        .with_client_cert_verifier(Arc::new(Callers(Clients::new(Arc::clone(&known)))))
-        .with_cert_resolver(shown.to_all());
-    server.alpn_protocols = Purpose::ALL.map(|purpose| purpose.protocol().to_vec()).to_vec();
+        .map_err(|error| certificate_error(&error))?
+        .with_client_cert_verifier(Arc::new(PeerClientVerifier(CaClientVerifier::new(Arc::clone(
+            &roots,
+        )))))
+        .with_cert_resolver(identity.resolver());
+    server.alpn_protocols = PeerService::ALL
+        .map(|purpose| purpose.protocol().to_vec())
+        .to_vec();
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| unusable(&error))?
+        .map_err(|error| certificate_error(&error))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Servers::new(known)))
-        .with_client_cert_resolver(shown.to_all());
-    Ok(Current {
+        .with_custom_certificate_verifier(Arc::new(CaServerVerifier::new(roots)))
+        .with_client_cert_resolver(identity.resolver());
+    Ok(TlsConfigs {
         server: Arc::new(server),
         client,
         tickets: Mutex::default(),
@@ -220,8 +236,8 @@ pub(crate) async fn connect_pinned(
     fingerprint: [u8; 32],
 ) -> io::Result<TlsStream<TcpStream>> {
     let provider = Arc::new(berth_tls::provider());
-    let pinned = Pinned {
-        pin: Pin::Fingerprint(fingerprint),
+    let pinned = PinnedCaVerifier {
+        pin: CaPin::Fingerprint(fingerprint),
         provider: Arc::clone(&provider),
     };
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -230,14 +246,14 @@ pub(crate) async fn connect_pinned(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(pinned))
         .with_no_client_auth();
-    config.alpn_protocols = vec![Purpose::Joining.protocol().to_vec()];
+    config.alpn_protocols = vec![PeerService::Joining.protocol().to_vec()];
     connect(endpoint, config).await
 }
 
 /// The SHA-256 of the first certificate of a PEM file.
-pub(crate) fn fingerprint(folder: &Folder) -> Result<[u8; 32], ClusterError> {
-    let pem = Pem::read(&folder.path(AUTHORITY)).map_err(|error| unusable(&error))?;
-    let certificates = pem.certificates().map_err(|error| unusable(&error))?;
+pub(crate) fn fingerprint(dir: &ClusterDir) -> Result<[u8; 32], ClusterError> {
+    let pem = Pem::read(&dir.path(CA_CERT_FILE)).map_err(|error| certificate_error(&error))?;
+    let certificates = pem.certificates().map_err(|error| certificate_error(&error))?;
     let first = certificates.first().map(|first| Sha256::digest(first).into());
     first.ok_or_else(|| ClusterError::unavailable("the cluster has no authority"))
 }
@@ -249,7 +265,7 @@ pub(crate) fn is_host(stream: &TlsStream<TcpStream>, id: &str) -> bool {
 }
 
 /// Whether a call has failed because no trusted authority has signed the other host's certificate.
-pub(crate) fn is_unknown_authority(error: &io::Error) -> bool {
+pub(crate) fn is_unknown_ca(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(
         cause,
@@ -260,7 +276,7 @@ pub(crate) fn is_unknown_authority(error: &io::Error) -> bool {
 }
 
 /// Whether a certificate holds now; how long it still does.
-pub(crate) fn holds_for(certificate: &CertificateDer<'_>) -> Option<Duration> {
+pub(crate) fn remaining_validity(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     let valid = validity(certificate)?;
     let rest = Duration::from_secs(valid.end).checked_sub(now);
@@ -270,9 +286,9 @@ pub(crate) fn holds_for(certificate: &CertificateDer<'_>) -> Option<Duration> {
 /// Verifies client certificates. A joining host has none, and one that was off for too long has an expired one. Those may ask for a new
 /// certificate and nothing else, which the peer server enforces.
 #[derive(Debug)]
-struct Callers(Clients);
+struct PeerClientVerifier(CaClientVerifier);
 
-impl ClientCertVerifier for Callers {
+impl ClientCertVerifier for PeerClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -283,29 +299,30 @@ impl ClientCertVerifier for Callers {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(shown, between, within(shown)?)
+        self.0
+            .verify_client_cert(cert, intermediates, time_within_validity(cert)?)
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, shown, signed)
+        self.0.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, shown, signed)
+        self.0.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -314,14 +331,14 @@ impl ClientCertVerifier for Callers {
 }
 
 /// A time at which a certificate is valid.
-fn within(shown: &CertificateDer<'_>) -> Result<UnixTime, Error> {
-    let valid = validity(shown).ok_or(CertificateError::BadEncoding)?;
+fn time_within_validity(cert: &CertificateDer<'_>) -> Result<UnixTime, Error> {
+    let valid = validity(cert).ok_or(CertificateError::BadEncoding)?;
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(valid.start)))
 }
 
 /// What is known of an authority.
 #[derive(Debug)]
-enum Pin {
+enum CaPin {
     /// The SHA-256 of its certificate.
     Fingerprint([u8; 32]),
     /// Its public key.
@@ -330,57 +347,60 @@ enum Pin {
 
 /// Looks at a host that shows the certificate of its authority, which is not known here.
 #[derive(Debug)]
-struct Pinned {
-    pin: Pin,
+struct PinnedCaVerifier {
+    pin: CaPin,
     provider: Arc<rustls::crypto::CryptoProvider>,
 }
 
-impl Pinned {
-    fn servers(&self, known: Vec<CertificateDer<'static>>) -> Servers {
-        Servers::new(Arc::new(Authorities::known(known, Arc::clone(&self.provider))))
+impl PinnedCaVerifier {
+    fn servers(&self, roots: Vec<CertificateDer<'static>>) -> CaServerVerifier {
+        CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(
+            roots,
+            Arc::clone(&self.provider),
+        )))
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut all = between.iter();
-        let (known, time) = match &self.pin {
-            Pin::Fingerprint(sum) => (
+        let mut all = intermediates.iter();
+        let (roots, time) = match &self.pin {
+            CaPin::Fingerprint(sum) => (
                 all.find(|one| <[u8; 32]>::from(Sha256::digest(one)) == *sum),
-                within(shown)?,
+                time_within_validity(cert)?,
             ),
-            Pin::Key(key) => (all.find(|one| public_key(one).as_ref() == Some(key)), now),
+            CaPin::Key(key) => (all.find(|one| public_key(one).as_ref() == Some(key)), now),
         };
-        let known = known.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
-        self.servers(vec![known])
-            .verify_server_cert(shown, &[], name, ocsp, time)
+        let roots = roots.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
+        self.servers(vec![roots])
+            .verify_server_cert(cert, &[], name, ocsp, time)
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.servers(Vec::new())
-            .verify_tls12_signature(message, shown, signed)
+            .verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.servers(Vec::new())
-            .verify_tls13_signature(message, shown, signed)
+            .verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,20 +1,20 @@
 //! Further processes in containers as their document shows them.
 
-use berth_engine::FoundExec;
+use berth_engine::ExecHandle;
 use berth_wire::docker::{ExecInspect, ExecProcess};
 
 /// The inspect document.
-pub(crate) fn exec(found: &FoundExec) -> ExecInspect {
+pub(crate) fn exec(found: &ExecHandle) -> ExecInspect {
     let (exec, state) = (&found.exec, found.state.borrow());
-    let words = exec.config.cmd.clone().unwrap_or_default().0;
+    let args = exec.config.cmd.clone().unwrap_or_default().0;
     ExecInspect {
         id: exec.id.clone(),
         running: state.running,
         exit_code: state.exit_code,
         process_config: ExecProcess {
             tty: exec.config.tty,
-            entrypoint: words.first().cloned().unwrap_or_default(),
-            arguments: words.get(1..).unwrap_or_default().to_vec(),
+            entrypoint: args.first().cloned().unwrap_or_default(),
+            arguments: args.get(1..).unwrap_or_default().to_vec(),
             privileged: exec.config.privileged,
             user: exec.config.user.clone(),
         },

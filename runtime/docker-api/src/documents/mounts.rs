@@ -7,13 +7,13 @@ use berth_plan::{MountSource, Propagation, UserMount};
 use berth_wire::docker::MountPoint;
 
 /// In the order of their places.
-pub(crate) fn points(container: &Container, volumes: Volumes<'_>) -> Vec<MountPoint> {
-    let asked = |mount: &UserMount| asked(container, mount);
+pub(crate) fn mount_points(container: &Container, volumes: Volumes<'_>) -> Vec<MountPoint> {
+    let origin_of = |mount: &UserMount| mount_origin(container, mount);
     let mut points: Vec<MountPoint> = container
         .spec
         .mounts
         .iter()
-        .filter_map(|mount| point(mount, asked(mount), volumes))
+        .filter_map(|mount| mount_point(mount, origin_of(mount), volumes))
         .collect();
     points.sort_by(|one, other| one.destination.cmp(&other.destination));
     points
@@ -29,28 +29,28 @@ enum MountOrigin<'a> {
     Other,
 }
 
-fn asked<'a>(container: &'a Container, mount: &UserMount) -> MountOrigin<'a> {
+fn mount_origin<'a>(container: &'a Container, mount: &UserMount) -> MountOrigin<'a> {
     let host = &container.host_config;
-    let here = |target: &str| Path::new(target).components().eq(mount.target.components());
+    let is_target = |target: &str| Path::new(target).components().eq(mount.target.components());
     let mut binds = host.binds.iter().flatten().map(|text| {
         let mut parts = text.splitn(3, ':').skip(1);
         (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
     });
-    if let Some((_, options)) = binds.find(|(target, _)| here(target)) {
+    if let Some((_, options)) = binds.find(|(target, _)| is_target(target)) {
         return MountOrigin::Bind(options);
     }
-    if host.mounts.iter().flatten().any(|mount| here(&mount.target)) {
+    if host.mounts.iter().flatten().any(|mount| is_target(&mount.target)) {
         return MountOrigin::Mount;
     }
     MountOrigin::Other
 }
 
-fn point(mount: &UserMount, asked: MountOrigin<'_>, volumes: Volumes<'_>) -> Option<MountPoint> {
+fn mount_point(mount: &UserMount, origin: MountOrigin<'_>, volumes: Volumes<'_>) -> Option<MountPoint> {
     let read_only = if mount.flags.read_only { "ro" } else { "" };
     let common = MountPoint {
         destination: mount.target.to_string_lossy().into_owned(),
         rw: !mount.flags.read_only,
-        mode: match asked {
+        mode: match origin {
             MountOrigin::Bind(options) => options,
             MountOrigin::Mount => "",
             MountOrigin::Other => read_only,
@@ -78,14 +78,14 @@ fn point(mount: &UserMount, asked: MountOrigin<'_>, volumes: Volumes<'_>) -> Opt
             source: volumes.data(&volume.name).to_string_lossy().into_owned(),
             driver: "local".to_owned(),
             // What dockerd shows of a volume of the request without options.
-            mode: match asked {
+            mode: match origin {
                 MountOrigin::Bind("") | MountOrigin::Mount => "z".to_owned(),
                 MountOrigin::Bind(_) | MountOrigin::Other => common.mode.clone(),
             },
             ..common
         },
         // Docker shows those of `--mount` only, and of them nothing but the place.
-        MountSource::Tmpfs { .. } => match asked {
+        MountSource::Tmpfs { .. } => match origin {
             MountOrigin::Mount => MountPoint {
                 kind: "tmpfs".to_owned(),
                 ..common

@@ -7,7 +7,7 @@ use berth_wire::docker::{
 };
 
 /// The document of a container that runs; `before` is the sample before this one.
-pub(crate) fn document(
+pub(crate) fn from_samples(
     container: &Container,
     before: Option<&Sample>,
     sample: &Sample,
@@ -38,12 +38,12 @@ pub(crate) fn document(
             limit: memory.limit.map_or(memory_total, |limit| limit.min(memory_total)),
         },
         networks: sample.networks.clone(),
-        ..nothing(container)
+        ..empty(container)
     }
 }
 
 /// The document of a container that does not run.
-pub(crate) fn nothing(container: &Container) -> ContainerStats {
+pub(crate) fn empty(container: &Container) -> ContainerStats {
     ContainerStats {
         read: clock::render(0),
         preread: clock::render(0),

@@ -4,13 +4,13 @@
 use regex::bytes::{Regex, RegexBuilder};
 
 /// Longest pattern; a longer one is none, and matches nothing.
-const LONGEST: usize = 256;
+const MAX_PATTERN_BYTES: usize = 256;
 
 /// Parts in parts: sixteen groups in groups, each a repeated choice of rows.
-const DEEPEST: u32 = 4 * 16;
+const MAX_NESTING_DEPTH: u32 = 4 * 16;
 
 /// What a pattern may take in memory. Without counted repetitions the longest takes far less.
-const LARGEST: usize = 1 << 20;
+const MAX_COMPILED_BYTES: usize = 1 << 20;
 
 /// A pattern that can be matched.
 #[derive(Debug)]
@@ -19,12 +19,15 @@ pub(super) struct Pattern(Regex);
 impl Pattern {
     /// Reads a pattern; none for what is no such pattern.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        if text.len() > LONGEST || !is_plain(text) {
+        if text.len() > MAX_PATTERN_BYTES || !is_supported_syntax(text) {
             return None;
         }
         let mut builder = RegexBuilder::new(text);
         // Names are ASCII.
-        builder.unicode(false).nest_limit(DEEPEST).size_limit(LARGEST);
+        builder
+            .unicode(false)
+            .nest_limit(MAX_NESTING_DEPTH)
+            .size_limit(MAX_COMPILED_BYTES);
         builder.build().ok().map(Self)
     }
 
@@ -36,12 +39,12 @@ impl Pattern {
 
 /// Whether a pattern keeps to what is described above: no flags, no names of classes or boundaries, and no counted repetitions,
 /// by which a short pattern becomes a large one.
-fn is_plain(text: &str) -> bool {
-    let (mut class, mut letters) = (false, text.chars());
-    while let Some(letter) = letters.next() {
-        let rest = letters.as_str();
-        match letter {
-            '\\' => match letters.next() {
+fn is_supported_syntax(text: &str) -> bool {
+    let (mut class, mut chars) = (false, text.chars());
+    while let Some(ch) = chars.next() {
+        let rest = chars.as_str();
+        match ch {
+            '\\' => match chars.next() {
                 Some('d' | 'w' | 's') => {}
                 Some(escaped) if !escaped.is_alphanumeric() => {}
                 Some(_) | None => return false,
@@ -61,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_and_texts() {
+    fn matches_supported_syntax_and_rejects_the_rest() {
         for (pattern, texts, others) in [
             ("web", vec!["web", "/web", "a-web-1"], vec!["we", "WEB"]),
             ("^web$", vec!["web"], vec!["/web", "web1"]),
@@ -87,7 +90,7 @@ mod tests {
                 assert!(!read.matches(text), "{pattern} {text:?}");
             }
         }
-        for nonsense in [
+        for invalid in [
             "[",
             "(",
             ")",
@@ -99,12 +102,12 @@ mod tests {
             "(?i)a",
             &"(".repeat(99),
         ] {
-            assert!(Pattern::parse(nonsense).is_none(), "{nonsense}");
+            assert!(Pattern::parse(invalid).is_none(), "{invalid}");
         }
     }
 
     #[test]
-    fn hostile_patterns_take_no_longer() {
+    fn pathological_patterns_do_not_backtrack() {
         let text = "a".repeat(4000);
         for pattern in ["(a*)*b", "(a|a)*b", "(a+)+$b", "((((a*)*)*)*)*b"] {
             assert!(!Pattern::parse(pattern).unwrap().matches(&text), "{pattern}");

@@ -13,30 +13,30 @@ use tokio::io::{AsyncRead, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use super::control::{self, Control, KEYS};
-use super::frame::{self, Frame, Frames, PIECE};
+use super::control::{self, ControlSocket, KEYS};
+use super::frame::{self, CHUNK_BYTES, Frame, FrameBuffer};
 use crate::config::TlsFiles;
 use crate::error::DaemonError;
-use crate::tls::{Material, TlsError, server_config};
+use crate::tls::{TlsError, TlsMaterial, server_config};
 
 /// How often the engine looks whether the files have changed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long either half waits for the other: some megabytes between two processes.
-const TRANSFER_TIME: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends what the files hold, now and after each change. Returns when the front is gone.
-pub(super) async fn send_changes(control: &Control, files: &TlsFiles) {
-    let mut known = Vec::new();
+pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
+    let mut last_stamps = Vec::new();
     loop {
-        match look(files, &mut known).await {
+        match read_if_changed(files, &mut last_stamps).await {
             Ok(None) => {}
-            Ok(Some(material)) => match timeout(TRANSFER_TIME, send(control, &material)).await {
+            Ok(Some(material)) => match timeout(TRANSFER_TIMEOUT, send(control, &material)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => return tracing::debug!(%error, "the front takes no certificates"),
                 Err(_) => {
                     tracing::warn!("the front does not take new certificates: they are sent again");
-                    known.clear();
+                    last_stamps.clear();
                 }
             },
             Err(error) => tracing::error!(
@@ -44,22 +44,25 @@ pub(super) async fn send_changes(control: &Control, files: &TlsFiles) {
                 "new certificates of the TCP ports cannot be read; going on with the old ones"
             ),
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// What the files hold, if that is news. What cannot be read is told once.
-async fn look(files: &TlsFiles, known: &mut Vec<Stamp>) -> Result<Option<Material>, TlsError> {
-    let (files, before) = (files.clone(), known.clone());
-    let looked = tokio::task::spawn_blocking(move || {
+async fn read_if_changed(
+    files: &TlsFiles,
+    last_stamps: &mut Vec<Stamp>,
+) -> Result<Option<TlsMaterial>, TlsError> {
+    let (files, before) = (files.clone(), last_stamps.clone());
+    let task = tokio::task::spawn_blocking(move || {
         // Before the files: what changes meanwhile is read again.
-        let stamps = stamps(&files.all());
-        let read = (stamps != before).then(|| Material::read(&files));
+        let stamps = stamps(&files.paths());
+        let read = (stamps != before).then(|| TlsMaterial::read(&files));
         (stamps, read)
     });
-    match looked.await {
+    match task.await {
         Ok((stamps, read)) => {
-            *known = stamps;
+            *last_stamps = stamps;
             read.transpose()
         }
         // The engine ends.
@@ -67,15 +70,15 @@ async fn look(files: &TlsFiles, known: &mut Vec<Stamp>) -> Result<Option<Materia
     }
 }
 
-async fn send(control: &Control, material: &Material) -> io::Result<()> {
-    let (near, far) = control::streams()?;
+async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()> {
+    let (near, far) = control::stream_pair()?;
     control.send(KEYS, &[far.as_fd()]).await?;
     drop(far);
     let mut stream = UnixStream::from_std(StdStream::from(near))?;
-    let mut frames = Frames::default();
+    let mut frames = FrameBuffer::default();
     for part in material.parts() {
-        for piece in part.chunks(PIECE) {
-            frames.data(piece)?;
+        for chunk in part.chunks(CHUNK_BYTES) {
+            frames.data(chunk)?;
             frames.send(&mut stream).await?;
         }
         frames.end()?;
@@ -92,19 +95,22 @@ pub(super) async fn receive(
     let stream = control::stream(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
     let stream = UnixStream::from_std(StdStream::from(stream)).map_err(failed)?;
     let mut stream = BufReader::new(stream);
-    let parts = timeout(TRANSFER_TIME, parts(&mut stream, files.count())).await;
+    let parts = timeout(TRANSFER_TIMEOUT, parts(&mut stream, files.count())).await;
     let parts = parts.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
-    Ok(server_config(&Material::of(parts.map_err(failed)?, files))?)
+    Ok(server_config(&TlsMaterial::from_parts(
+        parts.map_err(failed)?,
+        files,
+    ))?)
 }
 
 async fn parts<R: AsyncRead + Unpin>(reader: &mut R, count: usize) -> io::Result<Vec<Vec<u8>>> {
-    let longest = usize::try_from(MAX_FILE_BYTES).unwrap_or(usize::MAX);
+    let max_bytes = usize::try_from(MAX_FILE_BYTES).unwrap_or(usize::MAX);
     let mut parts = Vec::new();
     for _ in 0..count {
         let mut part = Vec::new();
         loop {
             match frame::read(reader).await? {
-                Frame::Data(piece) if part.len() + piece.len() <= longest => part.extend_from_slice(&piece),
+                Frame::Data(chunk) if part.len() + chunk.len() <= max_bytes => part.extend_from_slice(&chunk),
                 Frame::End => break,
                 Frame::Data(_) | Frame::Head(_) => return Err(io::ErrorKind::InvalidData.into()),
             }

@@ -16,10 +16,10 @@ use tokio::net::UnixDatagram;
 pub(super) const MAX_DESCRIPTORS: usize = 32;
 
 /// The longest settings: they have paths.
-pub(super) const MAX_SETTINGS: usize = 32 * 1024;
+pub(super) const MAX_SETTINGS_BYTES: usize = 32 * 1024;
 
 /// The longest of all other messages.
-const MAX_WORD: usize = 64;
+const MAX_MESSAGE_BYTES: usize = 64;
 
 /// A new request; comes with its stream.
 pub(super) const REQUEST: &[u8] = b"request";
@@ -39,7 +39,7 @@ pub(super) fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {
 }
 
 /// Both ends of a stream. Nobody can wait on either, so that the half that did not make it is not held up.
-pub(super) fn streams() -> Result<(OwnedFd, OwnedFd), Errno> {
+pub(super) fn stream_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None)
 }
@@ -60,8 +60,8 @@ pub(super) fn send(
 }
 
 /// One message without waiting; no bytes are the end of the other half.
-pub(super) fn receive(socket: BorrowedFd<'_>, longest: usize) -> Result<(Vec<u8>, Vec<OwnedFd>), Errno> {
-    let mut buffer = vec![0; longest];
+pub(super) fn receive(socket: BorrowedFd<'_>, max_bytes: usize) -> Result<(Vec<u8>, Vec<OwnedFd>), Errno> {
+    let mut buffer = vec![0; max_bytes];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
@@ -85,9 +85,9 @@ pub(super) fn receive(socket: BorrowedFd<'_>, longest: usize) -> Result<(Vec<u8>
 
 /// One half's end. The type of the library is only what waits: every message goes through the calls above.
 #[derive(Debug)]
-pub(super) struct Control(UnixDatagram);
+pub(super) struct ControlSocket(UnixDatagram);
 
-impl Control {
+impl ControlSocket {
     /// One end of a [`pair`]. To be called in a runtime.
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
         UnixDatagram::from_std(socket.into()).map(Self)
@@ -101,7 +101,7 @@ impl Control {
 
     /// The next message; no bytes are the end of the other half.
     pub(super) async fn receive(&self) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
-        let receive = || Ok(receive(self.0.as_fd(), MAX_WORD)?);
+        let receive = || Ok(receive(self.0.as_fd(), MAX_MESSAGE_BYTES)?);
         self.0.async_io(Interest::READABLE, receive).await
     }
 }

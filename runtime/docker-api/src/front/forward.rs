@@ -21,30 +21,30 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::control::{self, Control, REQUEST};
-use super::frame::{self, Ask, Frame, Frames, PIECE, Reply};
+use super::control::{self, ControlSocket, REQUEST};
+use super::frame::{self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer};
 use crate::http::{DrainOnDrop, Hangup};
-use crate::socket::Respond;
+use crate::socket::RequestHandler;
 
 /// Answers of this length are taken whole.
-const SHORT: u64 = 64 * 1024;
+const MAX_BUFFERED_RESPONSE_BYTES: u64 = 64 * 1024;
 
 /// Pieces of a long answer on their way to the client; then the engine waits.
-const PIECES: usize = 2;
+const CHUNK_QUEUE_CAPACITY: usize = 2;
 
 /// Hands requests to the engine.
 #[derive(Debug)]
-pub(super) struct Forward {
-    control: Arc<Control>,
+pub(super) struct Forwarder {
+    control: Arc<ControlSocket>,
     /// Each connection that has become a stream has a copy.
-    talk: mpsc::Sender<()>,
+    drain_guard: mpsc::Sender<()>,
 }
 
 /// Ends the sending of a body together with its request.
 #[derive(Debug)]
-struct Upload(Option<JoinHandle<io::Result<OwnedWriteHalf>>>);
+struct UploadGuard(Option<JoinHandle<io::Result<OwnedWriteHalf>>>);
 
-impl Drop for Upload {
+impl Drop for UploadGuard {
     fn drop(&mut self) {
         if let Some(task) = &self.0 {
             task.abort();
@@ -52,10 +52,10 @@ impl Drop for Upload {
     }
 }
 
-impl Forward {
+impl Forwarder {
     /// `talk` is closed when all is said.
-    pub(super) fn new(control: Arc<Control>, talk: mpsc::Sender<()>) -> Self {
-        Self { control, talk }
+    pub(super) fn new(control: Arc<ControlSocket>, drain_guard: mpsc::Sender<()>) -> Self {
+        Self { control, drain_guard }
     }
 
     /// Hands over one request. Fails when the engine breaks off before it has answered.
@@ -64,22 +64,22 @@ impl Forward {
         mut request: Request<DrainOnDrop>,
         hangup: Hangup,
     ) -> io::Result<Response<AnyBody>> {
-        let Some(ask) = Ask::new(&request, request.body().size_hint().exact()) else {
-            return Ok(no_such_page());
+        let Some(forwarded) = ForwardedRequest::new(&request, request.body().size_hint().exact()) else {
+            return Ok(not_found());
         };
         let on_upgrade = hyper::upgrade::on(&mut request);
-        let (near, far) = control::streams()?;
+        let (near, far) = control::stream_pair()?;
         self.control.send(REQUEST, &[far.as_fd()]).await?;
         drop(far);
         let (reader, mut writer) = UnixStream::from_std(StdStream::from(near))?.into_split();
         let mut reader = BufReader::new(reader);
-        let mut frames = Frames::default();
-        if let Err(error) = frames.head(&ask) {
+        let mut frames = FrameBuffer::default();
+        if let Err(error) = frames.head(&forwarded) {
             tracing::debug!(%error, "a request was not handed on");
-            return Ok(too_long());
+            return Ok(uri_too_long());
         }
         let body = request.into_body();
-        let mut upload = Upload(None);
+        let mut upload = UploadGuard(None);
         let mut sent = None;
         if body.is_end_stream() {
             frames.end()?;
@@ -91,17 +91,17 @@ impl Forward {
         let Frame::Head(head) = frame::read(&mut reader).await? else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        let reply = Reply::parse(&head)?;
+        let reply = ForwardedResponse::parse(&head)?;
         if reply.is_upgrade() {
             let writer = match (sent, upload.0.take()) {
                 (Some(writer), _) => writer,
                 (None, Some(task)) => task.await.map_err(io::Error::other)??,
                 (None, None) => return Err(io::ErrorKind::InvalidData.into()),
             };
-            let talk = self.talk.clone();
+            let drain_guard = self.drain_guard.clone();
             tokio::spawn(async move {
-                converse(on_upgrade, reader, writer).await;
-                drop(talk);
+                proxy_upgraded(on_upgrade, reader, writer).await;
+                drop(drain_guard);
             });
             let mut response = reply.into_response(AnyBody::empty())?;
             let reason = ReasonPhrase::from_static(b"UPGRADED");
@@ -109,14 +109,14 @@ impl Forward {
             return Ok(response);
         }
         let length = reply.length;
-        if let Some(length) = length.filter(|length| *length <= SHORT) {
-            let body = whole(&mut reader, length).await?;
+        if let Some(length) = length.filter(|length| *length <= MAX_BUFFERED_RESPONSE_BYTES) {
+            let body = read_buffered_body(&mut reader, length).await?;
             return reply.into_response(AnyBody::from(body));
         }
-        let (sender, pieces) = mpsc::channel(PIECES);
-        tokio::spawn(take_body(reader, sender, hangup));
-        let body = LongBody {
-            pieces,
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
+        tokio::spawn(stream_response_body(reader, sender, hangup));
+        let body = StreamingBody {
+            chunks,
             length,
             _parts: (sent, upload),
         };
@@ -124,18 +124,18 @@ impl Forward {
     }
 }
 
-impl Respond for Arc<Forward> {
-    async fn answer(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<AnyBody>> {
+impl RequestHandler for Arc<Forwarder> {
+    async fn handle(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<AnyBody>> {
         self.serve(request, hangup).await
     }
 }
 
 /// An answer of a known, short length.
-async fn whole(reader: &mut BufReader<OwnedReadHalf>, length: u64) -> io::Result<Bytes> {
+async fn read_buffered_body(reader: &mut BufReader<OwnedReadHalf>, length: u64) -> io::Result<Bytes> {
     let mut bytes = BytesMut::new();
     loop {
         match frame::read(reader).await? {
-            Frame::Data(piece) => bytes.extend_from_slice(&piece),
+            Frame::Data(chunk) => bytes.extend_from_slice(&chunk),
             Frame::End => break,
             Frame::Head(_) => return Err(io::ErrorKind::InvalidData.into()),
         }
@@ -148,13 +148,13 @@ async fn whole(reader: &mut BufReader<OwnedReadHalf>, length: u64) -> io::Result
 
 /// Sends a body and then keeps the stream open: its end would tell the engine that the client is gone.
 async fn send_body(
-    mut frames: Frames,
+    mut frames: FrameBuffer,
     mut body: DrainOnDrop,
     mut writer: OwnedWriteHalf,
 ) -> io::Result<OwnedWriteHalf> {
-    while let Some(piece) = body.frame().await {
-        let piece = piece.map_err(io::Error::other)?;
-        if let Some(bytes) = piece.data_ref() {
+    while let Some(chunk) = body.frame().await {
+        let chunk = chunk.map_err(io::Error::other)?;
+        if let Some(bytes) = chunk.data_ref() {
             frames.data(bytes)?;
             frames.send(&mut writer).await?;
         }
@@ -166,30 +166,30 @@ async fn send_body(
 
 /// Takes a long answer from the engine. When the engine breaks it off while the client takes nothing, the connection is
 /// closed from here.
-async fn take_body(
+async fn stream_response_body(
     mut reader: BufReader<OwnedReadHalf>,
     sender: mpsc::Sender<io::Result<Bytes>>,
     hangup: Hangup,
 ) {
     loop {
-        let piece = match frame::read(&mut reader).await {
-            Ok(Frame::Data(piece)) => Ok(piece),
+        let chunk = match frame::read(&mut reader).await {
+            Ok(Frame::Data(chunk)) => Ok(chunk),
             Ok(Frame::End) => return,
             Ok(Frame::Head(_)) => Err(io::ErrorKind::InvalidData.into()),
             Err(error) => Err(error),
         };
-        let failed = piece.is_err();
+        let failed = chunk.is_err();
         tokio::select! {
-            sent = sender.send(piece) => if failed || sent.is_err() {
+            sent = sender.send(chunk) => if failed || sent.is_err() {
                 return;
             },
-            () = broken_off(reader.get_ref()) => return hangup.hang_up(),
+            () = wait_for_abort(reader.get_ref()) => return hangup.hang_up(),
         }
     }
 }
 
 /// The engine closes a complete answer only after this half has, so a closed stream is one that was broken off.
-async fn broken_off(reader: &OwnedReadHalf) {
+async fn wait_for_abort(reader: &OwnedReadHalf) {
     loop {
         match reader.ready(tokio::io::Interest::READABLE).await {
             Ok(ready) if !ready.is_read_closed() => std::future::pending::<()>().await,
@@ -200,14 +200,14 @@ async fn broken_off(reader: &OwnedReadHalf) {
 
 /// The body of a long answer.
 #[derive(Debug)]
-struct LongBody {
-    pieces: mpsc::Receiver<io::Result<Bytes>>,
+struct StreamingBody {
+    chunks: mpsc::Receiver<io::Result<Bytes>>,
     length: Option<u64>,
     /// What must live as long as the answer.
-    _parts: (Option<OwnedWriteHalf>, Upload),
+    _parts: (Option<OwnedWriteHalf>, UploadGuard),
 }
 
-impl Body for LongBody {
+impl Body for StreamingBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -215,9 +215,9 @@ impl Body for LongBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Piece<Bytes>, io::Error>>> {
-        self.pieces
+        self.chunks
             .poll_recv(context)
-            .map(|piece| piece.map(|piece| piece.map(Piece::data)))
+            .map(|chunk| chunk.map(|chunk| chunk.map(Piece::data)))
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -226,14 +226,18 @@ impl Body for LongBody {
 }
 
 /// Both directions until the engine's output ends. The client's end of input ends only the input.
-async fn converse(on_upgrade: OnUpgrade, mut reader: BufReader<OwnedReadHalf>, mut writer: OwnedWriteHalf) {
+async fn proxy_upgraded(
+    on_upgrade: OnUpgrade,
+    mut reader: BufReader<OwnedReadHalf>,
+    mut writer: OwnedWriteHalf,
+) {
     let connection = match on_upgrade.await {
         Ok(connection) => TokioIo::new(connection),
         Err(error) => return tracing::debug!(%error, "a client left before its connection was upgraded"),
     };
     let (client_reader, mut client_writer) = tokio::io::split(connection);
     let input = async {
-        let mut client_reader = BufReader::with_capacity(PIECE, client_reader);
+        let mut client_reader = BufReader::with_capacity(CHUNK_BYTES, client_reader);
         drop(tokio::io::copy_buf(&mut client_reader, &mut writer).await);
         drop(writer.shutdown().await);
         std::future::pending::<()>().await;
@@ -248,7 +252,7 @@ async fn converse(on_upgrade: OnUpgrade, mut reader: BufReader<OwnedReadHalf>, m
     }
 }
 
-fn plain(status: StatusCode, text: &'static str) -> Response<AnyBody> {
+fn json_response(status: StatusCode, text: &'static str) -> Response<AnyBody> {
     let mut response = Response::new(AnyBody::from(text));
     *response.status_mut() = status;
     response
@@ -257,12 +261,12 @@ fn plain(status: StatusCode, text: &'static str) -> Response<AnyBody> {
     response
 }
 
-fn no_such_page() -> Response<AnyBody> {
-    plain(StatusCode::NOT_FOUND, "{\"message\":\"page not found\"}\n")
+fn not_found() -> Response<AnyBody> {
+    json_response(StatusCode::NOT_FOUND, "{\"message\":\"page not found\"}\n")
 }
 
-fn too_long() -> Response<AnyBody> {
-    plain(
+fn uri_too_long() -> Response<AnyBody> {
+    json_response(
         StatusCode::URI_TOO_LONG,
         "{\"message\":\"the address of the request is too long\"}\n",
     )

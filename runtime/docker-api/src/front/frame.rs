@@ -10,19 +10,21 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::VERSION;
-use crate::http::{CREDENTIALS, REGISTRIES, SECRETS, SESSION, websocket};
+use crate::http::{
+    REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
+};
 
 /// The longest head: one with the longest path that HTTP lets through fits.
-pub(super) const MAX_HEAD: usize = 256 * 1024;
+pub(super) const MAX_HEAD_FRAME_BYTES: usize = 256 * 1024;
 
 /// Bodies are cut into pieces of this length at most.
-pub(super) const PIECE: usize = 64 * 1024;
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Headers of an answer: the API's answers have less than ten.
 const MAX_HEADERS: usize = 64;
 
 /// Kind and length.
-const HEADER: usize = 5;
+const FRAME_HEADER_BYTES: usize = 5;
 
 const HEAD: u8 = b'H';
 const DATA: u8 = b'D';
@@ -42,7 +44,7 @@ pub(super) enum Frame {
 /// A request, as far as the API looks at it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Ask {
+pub(super) struct ForwardedRequest {
     version: u32,
     verb: Verb,
     /// Path and query, still encoded.
@@ -84,29 +86,33 @@ enum Verb {
 
 /// The head of an answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reply {
+pub(super) struct ForwardedResponse {
     status: u16,
     headers: Vec<(String, String)>,
     /// The length of the body, where it is known.
     pub(super) length: Option<u64>,
 }
 
-fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("malformed message: {what}"))
+fn malformed(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed message: {reason}"))
 }
 
 /// Bodies come in pieces, heads as a whole.
-fn longest(kind: u8) -> usize {
-    if kind == HEAD { MAX_HEAD } else { PIECE }
+fn max_payload(kind: u8) -> usize {
+    if kind == HEAD {
+        MAX_HEAD_FRAME_BYTES
+    } else {
+        CHUNK_BYTES
+    }
 }
 
 /// The next frame; an end of the stream in front of it is an error too.
 pub(super) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Frame> {
-    let mut header = [0; HEADER];
+    let mut header = [0; FRAME_HEADER_BYTES];
     reader.read_exact(&mut header).await?;
     let [kind, length @ ..] = header;
     let length = usize::try_from(u32::from_le_bytes(length)).map_err(|_| malformed("length"))?;
-    if length > longest(kind) {
+    if length > max_payload(kind) {
         return Err(malformed("longer than it may be"));
     }
     match (kind, length) {
@@ -127,12 +133,12 @@ pub(super) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Fra
 
 /// Frames in one buffer.
 #[derive(Debug, Default)]
-pub(super) struct Frames(Vec<u8>);
+pub(super) struct FrameBuffer(Vec<u8>);
 
-impl Frames {
+impl FrameBuffer {
     fn push(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).map_err(|_| malformed("length"))?;
-        if bytes.len() > longest(kind) {
+        if bytes.len() > max_payload(kind) {
             return Err(malformed("longer than it may be"));
         }
         self.0.push(kind);
@@ -147,7 +153,9 @@ impl Frames {
 
     /// A piece of a body, in as many frames as it needs.
     pub(super) fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
-        bytes.chunks(PIECE).try_for_each(|piece| self.push(DATA, piece))
+        bytes
+            .chunks(CHUNK_BYTES)
+            .try_for_each(|chunk| self.push(DATA, chunk))
     }
 
     pub(super) fn end(&mut self) -> io::Result<()> {
@@ -156,7 +164,7 @@ impl Frames {
 
     /// Enough has gathered to be worth a system call.
     pub(super) fn is_full(&self) -> bool {
-        self.0.len() >= PIECE
+        self.0.len() >= CHUNK_BYTES
     }
 
     /// Sends what has gathered.
@@ -167,7 +175,7 @@ impl Frames {
     }
 }
 
-impl Ask {
+impl ForwardedRequest {
     /// None for a method that the API does not have.
     pub(super) fn new<B>(request: &Request<B>, length: Option<u64>) -> Option<Self> {
         let verb = match request.method().as_str() {
@@ -193,24 +201,24 @@ impl Ask {
             upgrade: request.headers().contains_key(UPGRADE),
             websocket: websocket::key(request.headers()).and_then(|key| Some(key.to_str().ok()?.to_owned())),
             length,
-            credentials: text(CREDENTIALS),
-            registries: text(REGISTRIES),
+            credentials: text(REGISTRY_AUTH_HEADER),
+            registries: text(REGISTRY_CONFIG_HEADER),
             accept: text(ACCEPT.as_str()),
-            secrets: text(SECRETS),
-            session: text(SESSION),
+            secrets: text(SECRETS_HEADER),
+            session: text(SESSION_ID_HEADER),
         })
     }
 
     /// Reads what the other half says and believes none of it.
     pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
-        let ask: Self = serde_json::from_slice(bytes)?;
-        if ask.version != VERSION {
+        let forwarded: Self = serde_json::from_slice(bytes)?;
+        if forwarded.version != VERSION {
             return Err(malformed("unknown version"));
         }
-        if !ask.target.starts_with('/') {
+        if !forwarded.target.starts_with('/') {
             return Err(malformed("a path that is not absolute"));
         }
-        Ok(ask)
+        Ok(forwarded)
     }
 
     /// The request for the handlers.
@@ -234,12 +242,12 @@ impl Ask {
         }
         if let Some(credentials) = self.credentials {
             let value = HeaderValue::try_from(credentials).map_err(|_| malformed("credentials"))?;
-            headers.insert(CREDENTIALS, value);
+            headers.insert(REGISTRY_AUTH_HEADER, value);
         }
         let others = [
-            (REGISTRIES, self.registries),
-            (SECRETS, self.secrets),
-            (SESSION, self.session),
+            (REGISTRY_CONFIG_HEADER, self.registries),
+            (SECRETS_HEADER, self.secrets),
+            (SESSION_ID_HEADER, self.session),
             (ACCEPT.as_str(), self.accept),
         ];
         for (name, value) in others {
@@ -255,13 +263,13 @@ impl Ask {
         }
         if let Some(key) = self.websocket {
             let key = HeaderValue::try_from(key).map_err(|_| malformed("key of a web socket"))?;
-            websocket::ask(headers, key);
+            websocket::set_handshake_headers(headers, key);
         }
         Ok(request)
     }
 }
 
-impl Reply {
+impl ForwardedResponse {
     pub(super) fn new<B>(response: &Response<B>, length: Option<u64>) -> Self {
         let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
         let headers = response.headers().iter();

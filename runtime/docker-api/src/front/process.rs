@@ -13,18 +13,18 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::control::{self, Control, KEYS, MAX_DESCRIPTORS, MAX_SETTINGS, READY, SOCKET, STOP};
-use super::{Forward, VERSION, certificates};
+use super::control::{self, ControlSocket, KEYS, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, READY, SOCKET, STOP};
+use super::{Forwarder, VERSION, certificates};
 use crate::config::{FrontUser, TlsFiles};
 use crate::error::DaemonError;
 use crate::socket::{self, DRAIN_TIMEOUT, MAX_CONNECTIONS, TcpPorts};
 use crate::tls::Tls;
 
 /// Descriptors of one connection: itself, the one that is watched, and both ends of its request's stream.
-const FILES_OF_CONNECTION: usize = 4;
+const FDS_PER_CONNECTION: usize = 4;
 
 /// The most descriptors: two kinds of listeners with as many connections each, the listeners, and what the runtime has.
-const MAX_FILES: usize = 2 * MAX_CONNECTIONS * FILES_OF_CONNECTION + MAX_DESCRIPTORS + 64;
+const MAX_OPEN_FILES: usize = 2 * MAX_CONNECTIONS * FDS_PER_CONNECTION + MAX_DESCRIPTORS + 64;
 
 /// What the engine says first; the listeners come with it, the unix socket in front.
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,11 +74,11 @@ pub fn run() -> ! {
 
 fn prepare() -> Result<Listeners, DaemonError> {
     let failed = DaemonError::Front;
-    berth_exec::close_others().map_err(failed)?;
+    berth_exec::close_inherited_fds().map_err(failed)?;
     let control = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
     // One end of the control socket is enough; nothing is read from standard input.
     rustix::stdio::dup2_stdin(io::stdout()).map_err(|error| failed(error.into()))?;
-    let received = control::receive(control.as_fd(), MAX_SETTINGS);
+    let received = control::receive(control.as_fd(), MAX_SETTINGS_BYTES);
     let (message, descriptors) = received.map_err(|error| failed(error.into()))?;
     let settings: Settings = serde_json::from_slice(&message).map_err(|error| failed(error.into()))?;
     if settings.version != VERSION || settings.user == 0 || settings.group == 0 {
@@ -87,8 +87,8 @@ fn prepare() -> Result<Listeners, DaemonError> {
         )));
     }
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let files = u64::try_from(MAX_FILES).unwrap_or(u64::MAX);
-    berth_exec::give_up_root(settings.user, settings.group, files).map_err(failed)?;
+    let files = u64::try_from(MAX_OPEN_FILES).unwrap_or(u64::MAX);
+    berth_exec::drop_privileges(settings.user, settings.group, files).map_err(failed)?;
     let mut listeners = descriptors.into_iter();
     let unix = listeners
         .next()
@@ -109,19 +109,19 @@ fn serve(listeners: Listeners) -> Result<(), DaemonError> {
         .build()
         .map_err(DaemonError::Front)?;
     // All threads are there, and nothing that a client sent has been read.
-    berth_exec::filter_calls().map_err(DaemonError::Front)?;
+    berth_exec::install_seccomp_filter().map_err(DaemonError::Front)?;
     runtime.block_on(serve_listeners(listeners))
 }
 
 async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let failed = DaemonError::Front;
     // A supervisor sends these to all processes; the engine says when this one is to end.
-    let _kept = [
+    let _ignored_signals = [
         signal(SignalKind::terminate()).map_err(failed)?,
         signal(SignalKind::interrupt()).map_err(failed)?,
         signal(SignalKind::hangup()).map_err(failed)?,
     ];
-    let control = Arc::new(Control::new(listeners.control).map_err(failed)?);
+    let control = Arc::new(ControlSocket::new(listeners.control).map_err(failed)?);
     let unix = UnixListener::from_std(listeners.unix).map_err(failed)?;
     let tls = match listeners.tls {
         Some(files) => Some((first_certificates(&control, &files).await?, files)),
@@ -134,30 +134,30 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
         .map_err(failed)?;
     let (stop, stopped) = watch::channel(false);
     control.send(READY, &[]).await.map_err(failed)?;
-    let (talk, mut silence) = mpsc::channel(1);
-    let service = Arc::new(Forward::new(Arc::clone(&control), talk));
-    let (renew, renewed) = mpsc::channel(1);
-    tokio::spawn(obey(control, stop, renew, tls));
-    socket::serve((unix, renewed), tcp, service, stopped).await;
+    let (drain_guard, mut drained) = mpsc::channel(1);
+    let service = Arc::new(Forwarder::new(Arc::clone(&control), drain_guard));
+    let (listener_tx, new_listeners) = mpsc::channel(1);
+    tokio::spawn(handle_control_messages(control, stop, listener_tx, tls));
+    socket::serve((unix, new_listeners), tcp, service, stopped).await;
     // What the engine has said last is on its way to attached clients.
-    drop(timeout(DRAIN_TIMEOUT, silence.recv()).await);
+    drop(timeout(DRAIN_TIMEOUT, drained.recv()).await);
     Ok(())
 }
 
 /// The certificates that the front begins with.
-async fn first_certificates(control: &Control, files: &TlsFiles) -> Result<Tls, DaemonError> {
+async fn first_certificates(control: &ControlSocket, files: &TlsFiles) -> Result<Tls, DaemonError> {
     let (message, descriptors) = control.receive().await.map_err(DaemonError::Front)?;
     if message != KEYS {
         return Err(DaemonError::Front(io::Error::other("no certificates came")));
     }
-    Ok(Tls::given(certificates::receive(descriptors, files).await?))
+    Ok(Tls::from_config(certificates::receive(descriptors, files).await?))
 }
 
 /// Ends as the engine says, and at once when the engine is gone: nobody could answer any more.
-async fn obey(
-    control: Arc<Control>,
+async fn handle_control_messages(
+    control: Arc<ControlSocket>,
     stop: watch::Sender<bool>,
-    renew_socket: mpsc::Sender<UnixListener>,
+    listener_tx: mpsc::Sender<UnixListener>,
     tls: Option<(Tls, TlsFiles)>,
 ) {
     loop {
@@ -167,14 +167,14 @@ async fn obey(
             }
             Ok((message, descriptors)) if message == KEYS => {
                 if let Some((tls, files)) = &tls {
-                    renew(tls, descriptors, files).await;
+                    reload_certificates(tls, descriptors, files).await;
                 }
             }
             Ok((message, descriptors)) if message == SOCKET => {
                 let sockets = descriptors.into_iter().map(StdUnixListener::from);
                 for listener in sockets.filter_map(|socket| UnixListener::from_std(socket).ok()) {
                     // Nobody serves any more when the front is about to end.
-                    drop(renew_socket.send(listener).await);
+                    drop(listener_tx.send(listener).await);
                 }
             }
             Ok((message, _)) if !message.is_empty() => tracing::debug!("an unknown word of the engine"),
@@ -185,7 +185,7 @@ async fn obey(
     }
 }
 
-async fn renew(tls: &Tls, descriptors: Vec<OwnedFd>, files: &TlsFiles) {
+async fn reload_certificates(tls: &Tls, descriptors: Vec<OwnedFd>, files: &TlsFiles) {
     match certificates::receive(descriptors, files).await {
         Ok(config) => tls.replace(config),
         Err(error) => tracing::error!(

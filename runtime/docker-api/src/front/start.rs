@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::control::{self, Control, MAX_DESCRIPTORS, SOCKET, STOP};
+use super::control::{self, ControlSocket, MAX_DESCRIPTORS, SOCKET, STOP};
 use super::process::Settings;
 use super::{FRONT_MODE, certificates, stderr};
 use crate::config::{FrontUser, TlsFiles};
@@ -22,22 +22,22 @@ use crate::http::Api;
 use crate::socket::{DRAIN_TIMEOUT, TcpPorts};
 
 /// What lists of processes show.
-const NAME: &str = "berth-front";
+const PROCESS_NAME: &str = "berth-front";
 
 /// How long the front may take to give up its rights: it does so within milliseconds.
-const START_TIME: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How much longer than its open requests the front may take to end; then it is killed.
-pub(crate) const END_TIME: Duration = Duration::from_secs(1);
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Of the engine's variables the front gets these: for its log, and for its libraries. Others may hold secrets.
-const VARIABLES: [&str; 3] = ["BERTH_LOG", "RUST_BACKTRACE", "LD_LIBRARY_PATH"];
+const INHERITED_ENV_VARS: [&str; 3] = ["BERTH_LOG", "RUST_BACKTRACE", "LD_LIBRARY_PATH"];
 
 /// A front that runs.
 #[derive(Debug)]
 pub(crate) struct FrontProcess {
     child: Child,
-    control: Arc<Control>,
+    control: Arc<ControlSocket>,
     /// What the front is to know of; it cannot read them.
     tls: Option<TlsFiles>,
 }
@@ -68,11 +68,11 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
     let (near, far) = control::pair()?;
     let descriptors: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
     control::send(near.as_fd(), &serde_json::to_vec(settings)?, &descriptors)?;
-    let kept = VARIABLES
+    let kept = INHERITED_ENV_VARS
         .iter()
         .filter_map(|name| Some((name, std::env::var_os(name)?)));
     let child = Command::new(executable)
-        .arg0(NAME)
+        .arg0(PROCESS_NAME)
         .arg(FRONT_MODE)
         .current_dir("/")
         // What ends the engine in a terminal is not for the front: open requests are to end first.
@@ -85,17 +85,17 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
         .spawn()?;
     Ok(FrontProcess {
         child,
-        control: Arc::new(Control::new(near)?),
+        control: Arc::new(ControlSocket::new(near)?),
         tls: settings.tls().cloned(),
     })
 }
 
 impl FrontProcess {
     /// Answers the front's requests until told to stop; `lost` says that it ended by itself.
-    pub(crate) async fn attend(
+    pub(crate) async fn supervise(
         mut self,
         api: Arc<Api>,
-        renewed: mpsc::Receiver<UnixListener>,
+        new_listeners: mpsc::Receiver<UnixListener>,
         mut stop: watch::Receiver<bool>,
         ready: oneshot::Sender<()>,
         lost: watch::Sender<bool>,
@@ -109,21 +109,21 @@ impl FrontProcess {
             }
             std::future::pending::<()>().await;
         };
-        let handing = hand_over(&self.control, renewed);
+        let passing_listeners = send_new_listeners(&self.control, new_listeners);
         let mut served = pin!(super::serve(Arc::clone(&self.control), api, ready));
         tokio::select! {
             () = sending => {}
-            () = handing => {}
+            () = passing_listeners => {}
             () = served.as_mut() => {
                 tracing::error!("the process that clients talk to has ended: so does the engine");
                 lost.send_replace(true);
             }
             () = stopped => {
                 // A front that takes nothing is killed below.
-                if let Ok(Err(error)) = timeout(END_TIME, self.control.send(STOP, &[])).await {
+                if let Ok(Err(error)) = timeout(EXIT_TIMEOUT, self.control.send(STOP, &[])).await {
                     tracing::debug!(%error, "the front has gone first");
                 }
-                if timeout(DRAIN_TIMEOUT + END_TIME, served).await.is_err() {
+                if timeout(DRAIN_TIMEOUT + EXIT_TIMEOUT, served).await.is_err() {
                     tracing::warn!("the front did not end in time");
                 }
             }
@@ -137,14 +137,14 @@ impl FrontProcess {
             tracing::warn!(%status, "the front has ended");
         }
         if let Some(stderr) = stderr {
-            drop(timeout(END_TIME, stderr).await);
+            drop(timeout(EXIT_TIMEOUT, stderr).await);
         }
     }
 }
 
 /// Gives new listeners of the unix socket to the front, as long as there is one.
-async fn hand_over(control: &Control, mut renewed: mpsc::Receiver<UnixListener>) {
-    while let Some(listener) = renewed.recv().await {
+async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Receiver<UnixListener>) {
+    while let Some(listener) = new_listeners.recv().await {
         let sent = match listener.into_std() {
             Ok(listener) => control.send(SOCKET, &[listener.as_fd()]).await,
             Err(error) => Err(error),
@@ -159,7 +159,7 @@ async fn hand_over(control: &Control, mut renewed: mpsc::Receiver<UnixListener>)
 /// Waits until the front takes connections.
 pub(crate) async fn wait_ready(ready: oneshot::Receiver<()>) -> Result<(), DaemonError> {
     let failed = |text| DaemonError::Front(io::Error::other(text));
-    match timeout(START_TIME, ready).await {
+    match timeout(START_TIMEOUT, ready).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(failed("it ended; its own message is in the log")),
         Err(_) => Err(failed("it does not become ready")),

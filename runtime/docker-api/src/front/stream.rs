@@ -12,7 +12,7 @@ use rustix::net::{RecvFlags, SendFlags, Shutdown, recv, send, shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::UnixStream;
 
-use crate::http::SendRoom;
+use crate::http::ClientSocket;
 
 /// Both directions; a clone is the same stream, and it is closed with its last clone.
 #[derive(Debug, Clone)]
@@ -27,8 +27,8 @@ impl Stream {
         Ok(Self(Arc::new(stream)))
     }
 
-    pub(super) fn room(&self) -> SendRoom {
-        SendRoom::of(Arc::clone(&self.0))
+    pub(super) fn client_socket(&self) -> ClientSocket {
+        ClientSocket::new(Arc::clone(&self.0))
     }
 }
 
@@ -50,7 +50,7 @@ impl AsyncRead for Stream {
                     buffer.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
@@ -66,7 +66,7 @@ impl AsyncWrite for Stream {
                 .0
                 .try_io(Interest::WRITABLE, || Ok(send(&self.0, bytes, flags)?));
             match sent {
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 sent => return Poll::Ready(sent),
             }
         }
@@ -81,7 +81,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-fn is_passing(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted

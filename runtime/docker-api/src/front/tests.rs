@@ -6,15 +6,17 @@ use std::os::unix::net::{UnixListener, UnixStream};
 
 use http::Request;
 
-use super::control::{self, Control};
-use super::frame::{self, Ask, Frame, Frames, MAX_HEAD, PIECE, Reply};
+use super::control::{self, ControlSocket};
+use super::frame::{
+    self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer, MAX_HEAD_FRAME_BYTES,
+};
 
 /// A frame by hand.
 fn raw(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[kind], &length.to_le_bytes()[..], bytes].concat()
 }
 
-async fn said(mut bytes: &[u8]) -> String {
+async fn describe_frame(mut bytes: &[u8]) -> String {
     match frame::read(&mut bytes).await {
         Ok(Frame::Head(bytes)) => format!("head of {}", bytes.len()),
         Ok(Frame::Data(bytes)) => format!("data of {}", bytes.len()),
@@ -24,20 +26,26 @@ async fn said(mut bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn frames_are_bounded_and_of_known_kinds() {
-    let longest = |length: usize| u32::try_from(length).expect("a length");
+async fn oversized_and_unknown_frames_are_rejected() {
+    let to_u32 = |length: usize| u32::try_from(length).expect("a length");
     for (bytes, wanted) in [
         (raw(b'E', 0, b""), "end"),
         (raw(b'H', 2, b"{}"), "head of 2"),
         (raw(b'D', 3, b"abc"), "data of 3"),
-        (raw(b'H', longest(MAX_HEAD), &vec![0; MAX_HEAD]), "head of 262144"),
-        (raw(b'D', longest(PIECE), &vec![0; PIECE]), "data of 65536"),
         (
-            raw(b'H', longest(MAX_HEAD + 1), b"abc"),
+            raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES), &vec![0; MAX_HEAD_FRAME_BYTES]),
+            "head of 262144",
+        ),
+        (
+            raw(b'D', to_u32(CHUNK_BYTES), &vec![0; CHUNK_BYTES]),
+            "data of 65536",
+        ),
+        (
+            raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES + 1), b"abc"),
             "malformed message: longer than it may be",
         ),
         (
-            raw(b'D', longest(PIECE + 1), b"abc"),
+            raw(b'D', to_u32(CHUNK_BYTES + 1), b"abc"),
             "malformed message: longer than it may be",
         ),
         (
@@ -51,13 +59,20 @@ async fn frames_are_bounded_and_of_known_kinds() {
         (b"HE".to_vec(), "early eof"),
         (vec![], "early eof"),
     ] {
-        assert_eq!(said(&bytes).await, wanted, "{:?}", &bytes[..bytes.len().min(9)]);
+        assert_eq!(
+            describe_frame(&bytes).await,
+            wanted,
+            "{:?}",
+            &bytes[..bytes.len().min(9)]
+        );
     }
 }
 
 #[test]
-fn heads_are_believed_only_as_far_as_they_are_typed() {
-    let check = |text: &str| match Ask::parse(text.as_bytes()).and_then(|ask| ask.into_request(())) {
+fn request_headers_are_strictly_validated() {
+    let check = |text: &str| match ForwardedRequest::parse(text.as_bytes())
+        .and_then(|forwarded| forwarded.into_request(()))
+    {
         Ok(request) => format!("{} {}", request.method(), request.uri()),
         Err(error) => error.to_string(),
     };
@@ -77,54 +92,54 @@ fn heads_are_believed_only_as_far_as_they_are_typed() {
         (good, "", "EOF"),
         (good, "[[[[", "invalid"),
     ] {
-        let said = check(&good.replacen(from, to, 1));
-        assert!(said.contains(wanted), "{to}: {said}");
+        let result = check(&good.replacen(from, to, 1));
+        assert!(result.contains(wanted), "{to}: {result}");
     }
 }
 
 #[test]
-fn a_request_arrives_as_it_was() {
+fn request_round_trips() {
     let request = Request::post("/v1.41/containers/x/attach?stdin=1")
         .header("content-type", "application/json")
         .header("upgrade", "tcp")
         .header("x-other", "is not handed on")
         .body(())
         .expect("a request");
-    let mut frames = Frames::default();
-    let ask = Ask::new(&request, Some(5)).expect("a method of the API");
-    frames.head(&ask).expect("short enough");
-    let again = Ask::parse(&serde_json::to_vec(&ask).expect("text")).expect("read");
+    let mut frames = FrameBuffer::default();
+    let forwarded = ForwardedRequest::new(&request, Some(5)).expect("a method of the API");
+    frames.head(&forwarded).expect("short enough");
+    let again = ForwardedRequest::parse(&serde_json::to_vec(&forwarded).expect("text")).expect("read");
     let again = again.into_request(()).expect("a request");
     assert_eq!((again.method(), again.uri()), (request.method(), request.uri()));
     let names: Vec<&str> = again.headers().keys().map(http::HeaderName::as_str).collect();
     assert_eq!(names, ["content-type", "content-length", "upgrade"]);
     let foreign = Request::builder().method("PATCH").body(()).expect("a request");
-    assert_eq!(Ask::new(&foreign, None), None);
+    assert_eq!(ForwardedRequest::new(&foreign, None), None);
 }
 
 #[test]
-fn answers_are_bounded_too() {
+fn invalid_response_headers_are_rejected() {
     let headers = vec![("a", "b"); 65];
     let text = serde_json::json!({"status": 200, "headers": headers, "length": null}).to_string();
-    assert!(Reply::parse(text.as_bytes()).is_err());
+    assert!(ForwardedResponse::parse(text.as_bytes()).is_err());
     let text = serde_json::json!({"status": 7, "headers": [], "length": null}).to_string();
-    let reply = Reply::parse(text.as_bytes()).expect("numbers");
+    let reply = ForwardedResponse::parse(text.as_bytes()).expect("numbers");
     assert!(reply.into_response(()).is_err());
 }
 
 #[tokio::test]
-async fn long_bodies_are_cut_into_pieces() {
-    let bytes = vec![7; 2 * PIECE + 1];
-    let mut frames = Frames::default();
+async fn large_bodies_are_split_into_frames() {
+    let bytes = vec![7; 2 * CHUNK_BYTES + 1];
+    let mut frames = FrameBuffer::default();
     frames.data(&bytes).expect("cut");
     frames.end().expect("short");
     let mut sent = Vec::new();
     frames.send(&mut sent).await.expect("into memory");
     let (mut reader, mut lengths) = (&sent[..], Vec::new());
-    while let Frame::Data(piece) = frame::read(&mut reader).await.expect("a frame") {
-        lengths.push(piece.len());
+    while let Frame::Data(chunk) = frame::read(&mut reader).await.expect("a frame") {
+        lengths.push(chunk.len());
     }
-    assert_eq!(lengths, [PIECE, PIECE, 1]);
+    assert_eq!(lengths, [CHUNK_BYTES, CHUNK_BYTES, 1]);
     assert!(reader.is_empty());
 }
 
@@ -161,7 +176,7 @@ fn only_a_connected_stream_is_a_request() {
 async fn a_message_that_is_too_long_is_an_error() {
     let (near, far) = control::pair().expect("a pair");
     control::send(near.as_fd(), &[0; 65], &[]).expect("sent");
-    let control = Control::new(far).expect("a control socket");
+    let control = ControlSocket::new(far).expect("a control socket");
     assert!(control.receive().await.is_err());
     drop(near);
     let (bytes, descriptors) = control.receive().await.expect("the end");
@@ -170,26 +185,26 @@ async fn a_message_that_is_too_long_is_an_error() {
 
 /// Heads that were damaged anywhere are read or refused, and nothing else happens.
 #[tokio::test]
-async fn damaged_messages_do_no_harm() {
+async fn corrupted_frames_do_not_panic() {
     let request = Request::post("/v1.41/containers/create?name=x")
         .body(())
         .expect("a request");
-    let ask = Ask::new(&request, None).expect("a method of the API");
-    let mut frames = Frames::default();
-    frames.head(&ask).expect("short enough");
+    let forwarded = ForwardedRequest::new(&request, None).expect("a method of the API");
+    let mut frames = FrameBuffer::default();
+    frames.head(&forwarded).expect("short enough");
     let mut whole = Vec::new();
     frames.send(&mut whole).await.expect("into memory");
     let (mut good, mut bad) = (0, 0);
-    for place in 0..whole.len() {
+    for offset in 0..whole.len() {
         for flip in [1, 0x20, 0x80, 0xff] {
             let mut bytes = whole.clone();
-            bytes[place] ^= flip;
+            bytes[offset] ^= flip;
             let head = frame::read(&mut &bytes[..]).await;
-            let ask = head.and_then(|frame| match frame {
-                Frame::Head(head) => Ask::parse(&head)?.into_request(()),
+            let forwarded = head.and_then(|frame| match frame {
+                Frame::Head(head) => ForwardedRequest::parse(&head)?.into_request(()),
                 Frame::Data(_) | Frame::End => Err(std::io::ErrorKind::InvalidData.into()),
             });
-            *if ask.is_ok() { &mut good } else { &mut bad } += 1;
+            *if forwarded.is_ok() { &mut good } else { &mut bad } += 1;
         }
     }
     assert!(good > 0 && bad > good, "{good} of {}", good + bad);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_engine::{DifferenceKind, Files, Patience};
+use berth_engine::{DiffKind, Files, StallPolicy};
 use berth_wire::docker::FileChange;
 use futures_util::stream;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -14,53 +14,55 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::params::Params;
-use super::transfer::{Hangup, PieceSender};
+use super::transfer::{ChunkWriter, Hangup};
 use super::{Api, ApiResult, body, empty, json};
 use crate::error::Failure;
 
 /// Pieces of an archive between the packer and the socket; then the packer waits for the client.
-const PIECES: usize = 16;
+const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// Gathered before it is handed on.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The bit of Go's file modes that means a directory.
-const DIRECTORY: u32 = 1 << 31;
+const GO_MODE_DIR: u32 = 1 << 31;
 
 /// What clients look for to know what is at a path.
-const STAT: &str = "X-Docker-Container-Path-Stat";
+const PATH_STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
 
 pub(crate) async fn stat(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (files, path) = named(api, id, params).await?;
+    let (files, path) = files_and_path(api, id, params).await?;
     let mut response = empty(StatusCode::OK);
     response
         .headers_mut()
-        .insert(STAT, stat_header(&files, path).await?);
+        .insert(PATH_STAT_HEADER, stat_header(&files, path).await?);
     Ok(response)
 }
 
 pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangup) -> ApiResult {
-    let place = api.transfers.take().await?;
-    let (files, path) = named(api, id, params).await?;
+    let permit = api.transfers.acquire().await?;
+    let (files, path) = files_and_path(api, id, params).await?;
     let header = stat_header(&files, path).await?;
     let path = path.to_owned();
-    let patience = files.patience(&api.transfers);
-    let mut response = archive((place, patience), hangup, move |writer| files.pack(&path, writer));
-    response.headers_mut().insert(STAT, header);
+    let idle_timeout = files.stall_policy(&api.transfers);
+    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| {
+        files.pack(&path, writer)
+    });
+    response.headers_mut().insert(PATH_STAT_HEADER, header);
     Ok(response)
 }
 
 pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Request<Body>) -> ApiResult {
-    let place = api.transfers.take().await?;
-    let (files, path) = named(api, id, params).await?;
+    let permit = api.transfers.acquire().await?;
+    let (files, path) = files_and_path(api, id, params).await?;
     files.check_writable(path)?;
     let keep_files = params.flag("noOverwriteDirNonDir");
-    let own = params.flag("copyUIDGID");
+    let copy_uid_gid = params.flag("copyUIDGID");
     let path = path.to_owned();
-    let reader = body::reader(request, files.patience(&api.transfers));
+    let reader = body::reader(request, files.stall_policy(&api.transfers));
     let done = tokio::task::spawn_blocking(move || {
-        let done = files.extract(&path, reader, keep_files, own);
-        drop(place);
+        let done = files.extract(&path, reader, keep_files, copy_uid_gid);
+        drop(permit);
         done
     });
     done.await.map_err(|_| Failure::Stopping)??;
@@ -68,12 +70,12 @@ pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Requ
 }
 
 pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: Hangup) -> ApiResult {
-    let place = api.transfers.take().await?;
+    let permit = api.transfers.acquire().await?;
     // Once the answer has begun no failure can be told.
     let files = api.engine.containers().files(id).await?;
-    let patience = files.patience(&api.transfers);
+    let idle_timeout = files.stall_policy(&api.transfers);
     let export = files.export().await?;
-    let mut response = archive((place, patience), hangup, move |writer| export.write(writer));
+    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| export.write(writer));
     let kind = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(response)
@@ -86,9 +88,9 @@ pub(crate) async fn changes(api: &Arc<Api>, id: &str) -> ApiResult {
         .map(|change| FileChange {
             path: change.path,
             kind: match change.kind {
-                DifferenceKind::Changed => 0,
-                DifferenceKind::Added => 1,
-                DifferenceKind::Deleted => 2,
+                DiffKind::Changed => 0,
+                DiffKind::Added => 1,
+                DiffKind::Deleted => 2,
             },
         })
         .collect();
@@ -98,7 +100,7 @@ pub(crate) async fn changes(api: &Arc<Api>, id: &str) -> ApiResult {
     )
 }
 
-async fn named<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {
+async fn files_and_path<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {
     let path = params.text("path");
     if path.is_empty() || path.contains('\0') {
         return Err(Failure::BadParameter {
@@ -111,9 +113,9 @@ async fn named<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'
 
 async fn stat_header(files: &Files, path: &str) -> Result<HeaderValue, Failure> {
     let stat = files.stat(path).await?;
-    if path.ends_with('/') && stat.mode & DIRECTORY == 0 && stat.link_target.is_empty() {
+    if path.ends_with('/') && stat.mode & GO_MODE_DIR == 0 && stat.link_target.is_empty() {
         let id = &files.container().id;
-        return Err(Failure::NoSuchThing(format!(
+        return Err(Failure::NoSuchObject(format!(
             "Could not find the file {path} in container {id}"
         )));
     }
@@ -126,16 +128,16 @@ async fn stat_header(files: &Files, path: &str) -> Result<HeaderValue, Failure> 
 
 /// A body that is written by a thread which may block. An archive that cannot be finished ends without its end, so that
 /// the client notices.
-pub(super) fn archive(
-    (place, patience): (OwnedSemaphorePermit, Patience),
+pub(super) fn archive_response(
+    (permit, idle_timeout): (OwnedSemaphorePermit, StallPolicy),
     hangup: Hangup,
     work: impl FnOnce(&mut dyn Write) -> Result<(), berth_engine::Failure> + Send + 'static,
 ) -> Response<Body> {
-    let (sender, pieces) = mpsc::channel(PIECES);
+    let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     tokio::task::spawn_blocking(move || {
         let failed = sender.clone();
-        let sender = PieceSender::new(sender, patience);
-        let mut writer = io::BufWriter::with_capacity(PIECE, sender);
+        let sender = ChunkWriter::new(sender, idle_timeout);
+        let mut writer = io::BufWriter::with_capacity(CHUNK_BYTES, sender);
         let written = work(&mut writer).and_then(|()| Ok(writer.flush()?));
         if let Err(error) = written {
             tracing::debug!(%error, "an archive was not finished");
@@ -145,11 +147,11 @@ pub(super) fn archive(
                 hangup.hang_up();
             }
         }
-        drop(place);
+        drop(permit);
     });
-    let body = stream::unfold(pieces, |mut pieces| async move {
-        let piece = pieces.recv().await?;
-        Some((piece, pieces))
+    let body = stream::unfold(chunks, |mut chunks| async move {
+        let chunk = chunks.recv().await?;
+        Some((chunk, chunks))
     });
     let mut response = Response::new(Body::from_stream(body));
     let kind = HeaderValue::from_static("application/x-tar");

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Condition, Found, LogOptions};
-use berth_exec::Attach;
+use berth_engine::{Condition, ContainerSnapshot, LogOptions};
+use berth_exec::AttachStreams;
 use berth_wire::docker::DetachKeys;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -28,48 +28,48 @@ pub(crate) async fn attach(
     if !upgrade && params.flag("stdin") && found.container.config.open_stdin {
         return Err(Failure::NoUpgrade);
     }
-    let place = take_place(api)?;
+    let permit = acquire_attach_permit(api)?;
     let framing = if found.container.config.tty {
         Framing::Plain
     } else {
         Framing::Framed
     };
     let session = open(api, &found, params, framing).await?;
-    api.engine.containers().tell_attached(&found.container);
-    let on_upgrade = upgrade.then(|| Upgrade::of(&mut request));
-    Ok(respond(session, on_upgrade, place))
+    api.engine.containers().emit_attached(&found.container);
+    let on_upgrade = upgrade.then(|| Upgrade::from_request(&mut request));
+    Ok(respond(session, on_upgrade, permit))
 }
 
 /// A place for one client.
-pub(super) fn take_place(api: &Arc<Api>) -> Result<OwnedSemaphorePermit, Failure> {
-    let place = Arc::clone(&api.attach_places).try_acquire_owned();
-    place.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED))
+pub(super) fn acquire_attach_permit(api: &Arc<Api>) -> Result<OwnedSemaphorePermit, Failure> {
+    let permit = Arc::clone(&api.attach_permits).try_acquire_owned();
+    permit.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED))
 }
 
 /// The answer that becomes a session; without an upgrade it is a body of output only.
 pub(super) fn respond(
     session: Session,
     on_upgrade: Option<Upgrade>,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> Response<Body> {
     let Some(on_upgrade) = on_upgrade else {
-        return raw(Response::new(session.into_body(place)));
+        return with_raw_stream_type(Response::new(session.into_body(permit)));
     };
     tokio::spawn(async move {
-        let room = on_upgrade.room();
+        let socket = on_upgrade.send_buffer();
         match on_upgrade.connection().await {
             // A client that goes away in the middle is no failure of anybody's.
-            Ok(connection) => drop(session.run(connection, &room).await),
+            Ok(connection) => drop(session.run(connection, &socket).await),
             Err(error) => tracing::debug!(%error, "a client left before its connection was upgraded"),
         }
-        drop(place);
+        drop(permit);
     });
-    switching()
+    upgrade_response()
 }
 
 /// The answer behind which the connection is a raw stream.
-pub(super) fn switching() -> Response<Body> {
-    let mut response = raw(Response::new(Body::empty()));
+pub(super) fn upgrade_response() -> Response<Body> {
+    let mut response = with_raw_stream_type(Response::new(Body::empty()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response
         .headers_mut()
@@ -83,7 +83,7 @@ pub(super) fn switching() -> Response<Body> {
     response
 }
 
-fn raw(mut response: Response<Body>) -> Response<Body> {
+fn with_raw_stream_type(mut response: Response<Body>) -> Response<Body> {
     let kind = HeaderValue::from_static("application/vnd.docker.raw-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
@@ -91,7 +91,7 @@ fn raw(mut response: Response<Body>) -> Response<Body> {
 
 pub(super) async fn open(
     api: &Arc<Api>,
-    found: &Found,
+    found: &ContainerSnapshot,
     params: &Params,
     framing: Framing,
 ) -> Result<Session, Failure> {
@@ -105,7 +105,7 @@ pub(super) async fn open(
     let containers = api.engine.containers();
     let (mut live, mut input, mut ended) = (None, None, None);
     if params.flag("stream") {
-        let attach = Attach {
+        let attach = AttachStreams {
             stdin,
             stdout,
             stderr,
@@ -114,12 +114,12 @@ pub(super) async fn open(
         // Begun first: its end may be quick.
         let run = containers.wait(&container.id, Condition::RunOver).await?;
         let (output, process) = containers.attach(&container.id, attach).await?.into_split();
-        ended = Some(run.over().map(drop).boxed().shared());
+        ended = Some(run.finished().map(drop).boxed().shared());
         live = Some(output);
         input = Some(Input {
             process,
-            is_wanted: stdin,
-            ends_process: container.config.stdin_once && !container.config.tty,
+            forwards_stdin: stdin,
+            closes_stdin: container.config.stdin_once && !container.config.tty,
             detach,
         });
     }

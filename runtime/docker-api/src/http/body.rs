@@ -3,7 +3,7 @@
 use std::io;
 
 use axum::body::Body;
-use berth_engine::{Patience, Pieces};
+use berth_engine::{ChunkReader, StallPolicy};
 use bytes::{Bytes, BytesMut};
 use http::{Request, header};
 use http_body_util::BodyExt as _;
@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 use crate::error::Failure;
 
 /// The largest JSON document: a create request may carry a whole seccomp profile, or all ports there are. Longer ones are refused.
-const MAX_JSON: usize = 16 * 1024 * 1024;
+const MAX_JSON_BYTES: usize = 16 * 1024 * 1024;
 
 /// A client that stops in the middle of one holds its memory for this long.
 const STALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Pieces of an upload between the socket and the extractor; then the client waits.
-const PIECES: usize = 16;
+const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// The whole body, up to the limit of a JSON document.
 pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
@@ -31,13 +31,13 @@ pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
         .map_err(stalled)?
     {
         let frame = frame.map_err(|error| Failure::Body(error.to_string()))?;
-        let Some(piece) = frame.data_ref() else {
+        let Some(chunk) = frame.data_ref() else {
             continue;
         };
-        if bytes.len() + piece.len() > MAX_JSON {
-            return Err(Failure::BodyTooLong(MAX_JSON));
+        if bytes.len() + chunk.len() > MAX_JSON_BYTES {
+            return Err(Failure::BodyTooLong(MAX_JSON_BYTES));
         }
-        bytes.extend_from_slice(piece);
+        bytes.extend_from_slice(chunk);
     }
     Ok(bytes.freeze())
 }
@@ -54,28 +54,28 @@ pub(crate) async fn json<T: DeserializeOwned>(request: Request<Body>) -> Result<
 }
 
 /// The body for a blocking reader, which waits for its client.
-pub(crate) fn reader(request: Request<Body>, patience: Patience) -> Pieces {
-    let (sender, pieces) = mpsc::channel(PIECES);
+pub(crate) fn reader(request: Request<Body>, idle_timeout: StallPolicy) -> ChunkReader {
+    let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let mut body = request.into_body();
     tokio::spawn(async move {
         loop {
             let frame = tokio::select! {
-                frame = patience.wait(body.frame()) => frame,
+                frame = idle_timeout.wait(body.frame()) => frame,
                 () = sender.closed() => return,
             };
             let gone = |error| io::Error::new(io::ErrorKind::UnexpectedEof, error);
-            let piece = match frame.and_then(|frame| frame.transpose().map_err(gone)) {
+            let chunk = match frame.and_then(|frame| frame.transpose().map_err(gone)) {
                 Ok(Some(frame)) => frame.into_data(),
                 Ok(None) => return,
                 Err(error) => return drop(sender.send(Err(error)).await),
             };
             // Trailers say nothing here; a reader that stopped early wants no more.
-            if let Ok(piece) = piece
-                && sender.send(Ok(piece)).await.is_err()
+            if let Ok(chunk) = chunk
+                && sender.send(Ok(chunk)).await.is_err()
             {
                 return;
             }
         }
     });
-    Pieces::new(pieces)
+    ChunkReader::new(chunks)
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use axum::body::Body;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use berth_buildkit::News;
-pub(crate) use berth_buildkit::SESSION;
+use berth_buildkit::BuildUpdate;
+pub(crate) use berth_buildkit::SESSION_ID_HEADER;
 use berth_engine::BuildRequest;
 use berth_wire::docker::ProgressMessage;
 use http::{Request, header};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::attach::{switching, take_place};
+use super::attach::{acquire_attach_permit, upgrade_response};
 use super::params::Params;
-use super::progress::{EVENTS, failed, said, told};
+use super::progress::{EVENT_QUEUE_CAPACITY, error_message, stream_message, stream_progress};
 use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
@@ -38,27 +38,32 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: BuildRequest
         return Err(Failure::Unsupported("--output without buildx"));
     }
     let is_quiet = params.flag("q");
-    let (sender, news) = mpsc::channel(EVENTS);
+    let (sender, updates) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let (buildkit, session) = (api.buildkit.clone(), params.text("session").to_owned());
     let work = async move {
         buildkit.build(&session, request, sender).await;
         Ok(())
     };
-    told(work, news, move |news| vec![line(news, is_quiet)]).await
+    stream_progress(work, updates, move |updates| {
+        vec![progress_message(updates, is_quiet)]
+    })
+    .await
 }
 
 /// What the client draws comes as it would from BuildKit.
-fn line(news: News, is_quiet: bool) -> ProgressMessage {
-    let about = |id: &str, aux| ProgressMessage {
+fn progress_message(update: BuildUpdate, is_quiet: bool) -> ProgressMessage {
+    let aux_message = |id: &str, aux| ProgressMessage {
         id: Some(id.to_owned()),
         aux: Some(aux),
         ..ProgressMessage::default()
     };
-    match news {
-        News::Progress(status) => about("moby.buildkit.trace", json!(BASE64_STANDARD.encode(status))),
-        News::Built(id) if is_quiet => said(id),
-        News::Built(id) => about("moby.image.id", json!({ "ID": id })),
-        News::Failed(message) => failed(message, None),
+    match update {
+        BuildUpdate::Progress(status) => {
+            aux_message("moby.buildkit.trace", json!(BASE64_STANDARD.encode(status)))
+        }
+        BuildUpdate::Built(id) if is_quiet => stream_message(id),
+        BuildUpdate::Built(id) => aux_message("moby.image.id", json!({ "ID": id })),
+        BuildUpdate::Failed(message) => error_message(message, None),
     }
 }
 
@@ -66,23 +71,23 @@ fn line(news: News, is_quiet: bool) -> ProgressMessage {
 pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let image_source = super::hosts::image_source(api, params);
     let buildkit = api.buildkit.clone();
-    turned(api, request, async move |connection| {
+    spawn_upgraded(api, request, async move |connection| {
         buildkit.serve(connection, image_source).await
     })
 }
 
 /// Turns the connection into one for gRPC, on which the client answers.
 pub(super) fn session(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
-    let id = request.headers().get(SESSION);
+    let id = request.headers().get(SESSION_ID_HEADER);
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let buildkit = api.buildkit.clone();
-    turned(api, request, async move |connection| {
-        buildkit.keep_session(id, connection).await
+    spawn_upgraded(api, request, async move |connection| {
+        buildkit.run_session(id, connection).await
     })
 }
 
 /// Such a connection takes a place as long as it lasts.
-fn turned<W>(
+fn spawn_upgraded<W>(
     api: &Arc<Api>,
     mut request: Request<Body>,
     work: impl FnOnce(Box<dyn Duplex>) -> W + Send + 'static,
@@ -93,8 +98,8 @@ where
     if !request.headers().contains_key(header::UPGRADE) {
         return Err(Failure::Unsupported("a call of BuildKit without an upgrade"));
     }
-    let place = take_place(api)?;
-    let upgrade = Upgrade::of(&mut request);
+    let permit = acquire_attach_permit(api)?;
+    let upgrade = Upgrade::from_request(&mut request);
     let mut stop = api.stop.subscribe();
     tokio::spawn(async move {
         match upgrade.connection().await {
@@ -104,7 +109,7 @@ where
             },
             Err(error) => tracing::debug!(%error, "a client left before its build began"),
         }
-        drop(place);
+        drop(permit);
     });
-    Ok(switching())
+    Ok(upgrade_response())
 }

@@ -29,7 +29,7 @@ pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Bod
             .collect(),
         comment: comment(params).to_owned(),
         author: params.text("author").to_owned(),
-        pauses: params.given("pause").is_none() || params.flag("pause"),
+        pauses: params.get("pause").is_none() || params.flag("pause"),
     };
     let container = params.text("container");
     let id = api.engine.containers().commit(container, commit).await?;

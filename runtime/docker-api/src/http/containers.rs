@@ -54,7 +54,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .parse::<usize>()
         .ok()
         .filter(|limit| *limit > 0);
-    let everything = params.flag("all") || limit.is_some() || names_states(&filters);
+    let everything = params.flag("all") || limit.is_some() || has_status_filter(&filters);
     let images = api.engine.images().names().await?;
     let span = ListRange::new(&all, &filters, params)?;
     let volumes = api.engine.volumes();
@@ -66,41 +66,44 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .filter(|(index, _)| span.contains(*index))
         .map(|(_, container)| container)
         .filter(|container| everything || container.run.status.counts_as_running())
-        .filter(|container| selects(&filters, container, &images) && sees(&filters, container, volumes))
+        .filter(|container| {
+            matches_filters(&filters, container, &images)
+                && matches_volume_filter(&filters, container, volumes)
+        })
         .take(limit.unwrap_or(usize::MAX))
         .map(|container| {
-            let mut row = documents::summary(container, images.shown(container), now);
-            row.mounts = documents::points(container, volumes);
+            let mut row = documents::summary(container, images.display_name(container), now);
+            row.mounts = documents::mount_points(container, volumes);
             row.names
                 .extend(links.get(container.id.as_str()).into_iter().flatten().cloned());
             row
         })
         .collect();
     if params.flag("size") {
-        size_rows(api, &mut rows).await?;
+        add_sizes(api, &mut rows).await?;
     }
     json(StatusCode::OK, &rows)
 }
 
 /// What each container has changed, and all that it sees.
-pub(super) async fn size_rows(api: &Arc<Api>, rows: &mut [ContainerSummary]) -> Result<(), Failure> {
+pub(super) async fn add_sizes(api: &Arc<Api>, rows: &mut [ContainerSummary]) -> Result<(), Failure> {
     let ids = rows.iter().map(|row| row.id.clone()).collect();
-    let sizes = api.engine.containers().changed_sizes(ids).await?;
+    let sizes = api.engine.containers().writable_layer_sizes(ids).await?;
     let images = api.engine.images().sizes().await?;
-    for (row, own) in rows.iter_mut().zip(sizes) {
+    for (row, rw_size) in rows.iter_mut().zip(sizes) {
         let image = images.get(&row.image_id).copied().unwrap_or_default();
-        row.size_rw = Some(number(own)).filter(|size| *size > 0);
-        row.size_root_fs = Some(number(image.saturating_add(own)));
+        row.size_rw = Some(saturating_i64(rw_size)).filter(|size| *size > 0);
+        row.size_root_fs = Some(saturating_i64(image.saturating_add(rw_size)));
     }
     Ok(())
 }
 
-pub(super) fn number(size: u64) -> i64 {
+pub(super) fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
 /// A status asked for looks at stopped containers too.
-fn names_states(filters: &Filters) -> bool {
+fn has_status_filter(filters: &Filters) -> bool {
     filters.values("status").is_some()
 }
 
@@ -128,7 +131,7 @@ fn check_values(filters: &Filters) -> Result<(), FilterError> {
     }
     for key in ["publish", "expose"] {
         for value in filters.values(key).into_iter().flatten() {
-            port_span(value).map_err(|reason| FilterError::Port {
+            parse_port_range(value).map_err(|reason| FilterError::Port {
                 key,
                 value: value.clone(),
                 reason,
@@ -139,7 +142,7 @@ fn check_values(filters: &Filters) -> Result<(), FilterError> {
 }
 
 /// A port or a range of them with its protocol, as filters name them: `80`, `80/udp`, `8000-8010/tcp`.
-fn port_span(text: &str) -> Result<(std::ops::RangeInclusive<u16>, &str), String> {
+fn parse_port_range(text: &str) -> Result<(std::ops::RangeInclusive<u16>, &str), String> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     if ports.is_empty() {
         return Err("Empty string specified for ports.".to_owned());
@@ -175,7 +178,7 @@ impl ListRange {
                 .values(key)
                 .and_then(|values| values.iter().next())
                 .cloned();
-            let Some(reference) = filtered.or_else(|| params.given(key).map(ToOwned::to_owned)) else {
+            let Some(reference) = filtered.or_else(|| params.get(key).map(ToOwned::to_owned)) else {
                 return Ok(None);
             };
             let found = all.iter().position(|container| {
@@ -184,7 +187,7 @@ impl ListRange {
             });
             found
                 .map(Some)
-                .ok_or_else(|| Failure::NoSuchThing(format!("no such container {reference}")))
+                .ok_or_else(|| Failure::NoSuchObject(format!("no such container {reference}")))
         };
         Ok(Self {
             after: position("before")?,
@@ -197,7 +200,7 @@ impl ListRange {
     }
 }
 
-fn selects(filters: &Filters, container: &Container, images: &ImageNames) -> bool {
+fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames) -> bool {
     let config = &container.config;
     let network = match container.host_config.network_mode.as_str() {
         "" | "default" => "bridge",
@@ -205,12 +208,12 @@ fn selects(filters: &Filters, container: &Container, images: &ImageNames) -> boo
     };
     // Published are ports of the host, exposed those of the container.
     let has_port = |wanted: &String, published: bool| {
-        port_span(wanted).is_ok_and(|(span, protocol)| {
+        parse_port_range(wanted).is_ok_and(|(span, protocol)| {
             container.ports().iter().any(|found| {
-                let mut places = container.published(found.0, &found.1).into_iter();
+                let mut bindings = container.published(found.0, &found.1).into_iter();
                 found.1 == protocol
                     && if published {
-                        places.any(|place| span.contains(&place.host_port))
+                        bindings.any(|binding| span.contains(&binding.host_port))
                     } else {
                         span.contains(&found.0)
                     }
@@ -220,17 +223,19 @@ fn selects(filters: &Filters, container: &Container, images: &ImageNames) -> boo
     filters.labels(&config.labels)
         && filters.any("name", |pattern| name_matches(pattern, &container.name))
         && filters.any("id", |prefix| container.id.starts_with(prefix.as_str()))
-        && filters.any("status", |status| status == container.state_word())
+        && filters.any("status", |status| status == container.state_name())
         && filters.any("exited", |code| {
             container.run.status == Status::Exited && *code == container.run.exit_code.to_string()
         })
-        && filters.any("ancestor", |reference| images.means(reference, container))
+        && filters.any("ancestor", |reference| images.matches(reference, container))
         && filters.any("network", |name| {
             let mut attachments = container.attachments.iter();
             let connected = container.spec.network == berth_plan::Network::Bridge;
             name == network
                 || connected
-                    && attachments.any(|one| one.name == *name || one.network.starts_with(name.as_str()))
+                    && attachments.any(|attachment| {
+                        attachment.name == *name || attachment.network.starts_with(name.as_str())
+                    })
         })
         && filters.any("expose", |port| has_port(port, false))
         && filters.any("publish", |port| has_port(port, true))
@@ -242,9 +247,9 @@ fn selects(filters: &Filters, container: &Container, images: &ImageNames) -> boo
 }
 
 /// Whether it has a volume, by its name, a path of the host, or anything at a place.
-fn sees(filters: &Filters, container: &Container, volumes: Volumes<'_>) -> bool {
+fn matches_volume_filter(filters: &Filters, container: &Container, volumes: Volumes<'_>) -> bool {
     filters.values("volume").is_none()
-        || documents::points(container, volumes).iter().any(|point| {
+        || documents::mount_points(container, volumes).iter().any(|point| {
             filters.any("volume", |wanted| {
                 let source = if point.name.is_empty() {
                     &point.source
@@ -263,14 +268,16 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
     let mut document = documents::inspect(container, containers.paths(container));
     document.app_armor_profile = containers.profile(container);
     if params.flag("size") {
-        let own = containers.changed_sizes(vec![container.id.clone()]).await?;
-        let own = own.first().copied().unwrap_or_default();
+        let rw_size = containers
+            .writable_layer_sizes(vec![container.id.clone()])
+            .await?;
+        let rw_size = rw_size.first().copied().unwrap_or_default();
         let images = api.engine.images().sizes().await?;
         let image = images.get(&container.image_id).copied().unwrap_or_default();
-        document.size_rw = Some(number(own));
-        document.size_root_fs = Some(number(image.saturating_add(own)));
+        document.size_rw = Some(saturating_i64(rw_size));
+        document.size_root_fs = Some(saturating_i64(image.saturating_add(rw_size)));
     }
-    document.mounts = documents::points(container, api.engine.volumes());
+    document.mounts = documents::mount_points(container, api.engine.volumes());
     document.exec_ids = Some(found.execs).filter(|execs| !execs.is_empty());
     json(StatusCode::OK, &document)
 }

@@ -7,7 +7,7 @@ use berth_engine::{Volume, clock};
 use berth_wire::docker::{DiskUsage, DiskVolume, DiskVolumeUsage};
 use http::StatusCode;
 
-use super::containers::{number, size_rows};
+use super::containers::{add_sizes, saturating_i64};
 use super::{Api, ApiResult, json, volumes};
 use crate::documents;
 use crate::error::Failure;
@@ -29,23 +29,23 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
         row.containers = users.get(image.id.as_str()).copied().unwrap_or_default();
         // Only whole images share here: a layer is one image's or several's.
         let shared = image.layers.iter().all(|layer| layers[layer.as_str()] > 1);
-        row.shared_size = if shared { number(image.size) } else { 0 };
+        row.shared_size = if shared { saturating_i64(image.size) } else { 0 };
         row
     });
     let images: Vec<_> = images.collect();
     let now = clock::now();
     let rows = containers
         .iter()
-        .map(|container| documents::summary(container, names.shown(container), now));
+        .map(|container| documents::summary(container, names.display_name(container), now));
     let mut rows: Vec<_> = rows.collect();
-    size_rows(api, &mut rows).await?;
+    add_sizes(api, &mut rows).await?;
     let build_cache = api.engine.images().build_cache().await?;
     json(
         StatusCode::OK,
         &DiskUsage {
-            layers_size: number(api.engine.images().layers_size().await?),
+            layers_size: saturating_i64(api.engine.images().layers_size().await?),
             containers: rows,
-            volumes: with_sizes(api).await?,
+            volumes: volume_usage(api).await?,
             images,
             builder_size: build_cache.iter().map(|kept| kept.size).sum(),
             build_cache,
@@ -54,11 +54,11 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
 }
 
 /// All volumes, with who uses them.
-async fn with_sizes(api: &Arc<Api>) -> Result<Vec<DiskVolume>, Failure> {
+async fn volume_usage(api: &Arc<Api>) -> Result<Vec<DiskVolume>, Failure> {
     let used = api.engine.volumes().used().await?;
     let known = api.engine.volumes().sizes().await?;
     let row = |(volume, size): (Volume, u64)| {
-        let document = volumes::document(api, &volume);
+        let document = volumes::volume_resource(api, &volume);
         DiskVolume {
             created_at: document.created_at,
             driver: document.driver,
@@ -69,8 +69,8 @@ async fn with_sizes(api: &Arc<Api>) -> Result<Vec<DiskVolume>, Failure> {
             usage_data: DiskVolumeUsage {
                 ref_count: used
                     .get(&volume.name)
-                    .map_or(0, |users| number(users.len() as u64)),
-                size: number(size),
+                    .map_or(0, |users| saturating_i64(users.len() as u64)),
+                size: saturating_i64(size),
             },
             name: document.name,
         }

@@ -45,7 +45,7 @@ fn plain(status: StatusCode, text: String) -> Response<Body> {
 fn status(failure: &Failure) -> StatusCode {
     match failure {
         Failure::Engine(failure) => engine_status(failure),
-        Failure::NoSuchImage(_) | Failure::NoSuchThing(_) | Failure::NoSuchPage => StatusCode::NOT_FOUND,
+        Failure::NoSuchImage(_) | Failure::NoSuchObject(_) | Failure::NoSuchPage => StatusCode::NOT_FOUND,
         Failure::DigestAsName
         | Failure::BadSignal(_)
         | Failure::NoSuchSignal { .. }
@@ -53,7 +53,7 @@ fn status(failure: &Failure) -> StatusCode {
         | Failure::Credentials(_)
         | Failure::WebSocket
         | Failure::NoStream
-        | Failure::SeveralUntil
+        | Failure::MultipleUntilFilters
         | Failure::SinceAfterUntil { .. }
         | Failure::BadParameter { .. }
         | Failure::Filter(_)
@@ -69,7 +69,7 @@ fn status(failure: &Failure) -> StatusCode {
         | Failure::NoUpgrade
         | Failure::BadDetachKeys(_) => StatusCode::BAD_REQUEST,
         Failure::BodyTooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
-        Failure::Unsupported(_) | Failure::LogNotKept => StatusCode::NOT_IMPLEMENTED,
+        Failure::Unsupported(_) | Failure::LogsUnsupported => StatusCode::NOT_IMPLEMENTED,
         Failure::Stopping | Failure::NotInSwarm(_) | Failure::TooManyAttached(_) => {
             StatusCode::SERVICE_UNAVAILABLE
         }
@@ -80,17 +80,17 @@ fn engine_status(failure: &EngineFailure) -> StatusCode {
     match failure {
         EngineFailure::Rename(reason) => engine_status(reason),
         EngineFailure::NoSuchContainer(_)
-        | EngineFailure::KillNobody(_)
+        | EngineFailure::KillNoSuchContainer(_)
         | EngineFailure::NoSuchExec(_)
         | EngineFailure::NoSuchVolume(_)
         | EngineFailure::NoSuchThing(_) => StatusCode::NOT_FOUND,
         EngineFailure::AmbiguousContainer { .. }
         | EngineFailure::BadName(_)
-        | EngineFailure::NoSuchOther(_)
+        | EngineFailure::NoSuchReferencedContainer(_)
         | EngineFailure::NoBindSource(_)
         | EngineFailure::NotADirectory
         | EngineFailure::SameName
-        | EngineFailure::Wrong(_)
+        | EngineFailure::InvalidRequest(_)
         | EngineFailure::View(_)
         | EngineFailure::Json(_)
         | EngineFailure::Build(_)
@@ -101,7 +101,7 @@ fn engine_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::VolumeInUse { .. }
         | EngineFailure::NotRunning { .. }
         | EngineFailure::ContainerNotRunning { .. }
-        | EngineFailure::ExecBegun { .. }
+        | EngineFailure::ExecAlreadyStarted { .. }
         | EngineFailure::ExecNotRunning(_)
         | EngineFailure::Exec(ExecError::NotRunning { .. } | ExecError::NoTerminal { .. })
         | EngineFailure::StillRunning { .. }
@@ -114,7 +114,7 @@ fn engine_status(failure: &EngineFailure) -> StatusCode {
         EngineFailure::Registry { kind, .. } => match kind {
             RegistryErrorKind::NotFound => StatusCode::NOT_FOUND,
             RegistryErrorKind::Denied => StatusCode::UNAUTHORIZED,
-            RegistryErrorKind::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            RegistryErrorKind::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             RegistryErrorKind::Temporary | RegistryErrorKind::Other => StatusCode::INTERNAL_SERVER_ERROR,
         },
         EngineFailure::Network(error) => super::networks::status(error),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, header};
 use tokio::sync::mpsc;
 
-use super::logs::{moment, streamed};
+use super::logs::{channel_body, timestamp_param};
 use super::params::Params;
 use super::{Api, ApiResult};
 use crate::error::Failure;
@@ -33,14 +33,14 @@ const FILTERS: [&str; 10] = [
 ];
 
 /// Lines on their way to a listener; then its events wait where they are.
-const LINES: usize = 64;
+const LINE_QUEUE_CAPACITY: usize = 64;
 
-type Lines = mpsc::Sender<io::Result<Bytes>>;
+type LineSender = mpsc::Sender<io::Result<Bytes>>;
 
 pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &FILTERS)?;
-    let since = limit(params, "since")?;
-    let until = limit(params, "until")?;
+    let since = time_bound(params, "since")?;
+    let until = time_bound(params, "until")?;
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(Failure::SinceAfterUntil {
             since: params.text("since").to_owned(),
@@ -48,20 +48,20 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
         });
     }
     let wanted = move |event: &EventMessage| {
-        until.is_none_or(|until| event.time_nano <= until) && selects(&filters, event)
+        until.is_none_or(|until| event.time_nano <= until) && matches_filters(&filters, event)
     };
-    let (mut kept, news) = api.engine.events().subscribe(Box::new(wanted));
+    let (mut history, live_events) = api.engine.events().subscribe(Box::new(wanted));
     // Whoever names no time wants to hear of what happens from now on.
     let first = since.or(until.map(|_| 0)).unwrap_or(i64::MAX);
-    kept.retain(|event| event.time_nano >= first);
-    let (sender, lines) = mpsc::channel(LINES);
+    history.retain(|event| event.time_nano >= first);
+    let (sender, lines) = mpsc::channel(LINE_QUEUE_CAPACITY);
     tokio::spawn(async move {
         tokio::select! {
-            () = tell(kept, news, passed(until), &sender) => {}
+            () = stream_events(history, live_events, sleep_until_timestamp(until), &sender) => {}
             () = sender.closed() => {}
         }
     });
-    let mut response = Response::new(streamed(lines));
+    let mut response = Response::new(channel_body(lines));
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -69,35 +69,35 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
 }
 
 /// A time that limits the events. Unlike that of logs, 0 is one.
-fn limit(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
+fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.text(name) {
         "0" => Ok(Some(0)),
-        _ => moment(params, name),
+        _ => timestamp_param(params, name),
     }
 }
 
 /// Tells of all events until the time is over, and breaks off behind them when some are missing.
-async fn tell(
-    kept: Vec<Arc<EventMessage>>,
-    mut news: mpsc::Receiver<Arc<EventMessage>>,
-    passed: impl Future<Output = ()>,
-    lines: &Lines,
+async fn stream_events(
+    history: Vec<Arc<EventMessage>>,
+    mut live_events: mpsc::Receiver<Arc<EventMessage>>,
+    deadline: impl Future<Output = ()>,
+    lines: &LineSender,
 ) {
-    for event in kept {
+    for event in history {
         if !send(lines, &event).await {
             return;
         }
     }
-    let mut passed = pin!(passed);
+    let mut deadline = pin!(deadline);
     let mut is_over = false;
     loop {
         let event = tokio::select! {
             biased;
-            event = news.recv() => event,
-            () = &mut passed, if !is_over => {
+            event = live_events.recv() => event,
+            () = &mut deadline, if !is_over => {
                 // Those that wait are from before.
                 is_over = true;
-                news.close();
+                live_events.close();
                 continue;
             }
         };
@@ -112,7 +112,7 @@ async fn tell(
     }
 }
 
-async fn send(lines: &Lines, event: &EventMessage) -> bool {
+async fn send(lines: &LineSender, event: &EventMessage) -> bool {
     let line = serde_json::to_vec(event).map(|mut line| {
         line.push(b'\n');
         line.into()
@@ -121,7 +121,7 @@ async fn send(lines: &Lines, event: &EventMessage) -> bool {
 }
 
 /// Returns when the moment is over; never without one.
-async fn passed(until: Option<i64>) {
+async fn sleep_until_timestamp(until: Option<i64>) {
     match until {
         Some(until) => {
             let left = u64::try_from(until.saturating_sub(clock::now())).unwrap_or(0);
@@ -131,7 +131,7 @@ async fn passed(until: Option<i64>) {
     }
 }
 
-fn selects(filters: &Filters, event: &EventMessage) -> bool {
+fn matches_filters(filters: &Filters, event: &EventMessage) -> bool {
     let attributes = &event.actor.attributes;
     let attribute_is = |key: &str, value: &String| attributes.get(key) == Some(value);
     let object = |kind: &str, value: &String| {
@@ -165,11 +165,11 @@ mod tests {
             "scope":"local","time":1,"timeNano":1}"#,
         )
         .expect("an event");
-        selects(&Filters::parse(filters, &FILTERS).expect("filters"), &event)
+        matches_filters(&Filters::parse(filters, &FILTERS).expect("filters"), &event)
     }
 
     #[test]
-    fn filters() {
+    fn event_filters() {
         for filters in [
             "",
             r#"{"type":["container"],"event":["die","start"]}"#,
@@ -189,13 +189,13 @@ mod tests {
     }
 
     /// The ids of the events that a client gets which reads late, and whether its stream breaks off.
-    async fn read_late(count: usize, is_slow: bool, passed: impl Future<Output = ()>) -> (usize, bool) {
-        let (sender, news) = mpsc::channel(count);
+    async fn read_late(count: usize, is_slow: bool, deadline: impl Future<Output = ()>) -> (usize, bool) {
+        let (sender, live_events) = mpsc::channel(count);
         for _ in 0..count {
             sender.try_send(Arc::new(EventMessage::default())).unwrap();
         }
         let _sender = Some(sender).filter(|_| !is_slow);
-        let (lines, mut read) = mpsc::channel(LINES);
+        let (lines, mut read) = mpsc::channel(LINE_QUEUE_CAPACITY);
         let reading = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let mut got = 0;
@@ -207,14 +207,20 @@ mod tests {
             }
             (got, false)
         };
-        let telling = async move { tell(Vec::new(), news, passed, &lines).await };
-        tokio::join!(telling, reading).1
+        let streaming = async move { stream_events(Vec::new(), live_events, deadline, &lines).await };
+        tokio::join!(streaming, reading).1
     }
 
     #[tokio::test]
-    async fn a_late_reader_gets_all_or_an_error() {
-        assert_eq!(read_late(10 * LINES, false, async {}).await, (10 * LINES, false));
+    async fn late_reader_gets_all_events_or_an_error() {
+        assert_eq!(
+            read_late(10 * LINE_QUEUE_CAPACITY, false, async {}).await,
+            (10 * LINE_QUEUE_CAPACITY, false)
+        );
         let never = std::future::pending();
-        assert_eq!(read_late(10 * LINES, true, never).await, (10 * LINES, true));
+        assert_eq!(
+            read_late(10 * LINE_QUEUE_CAPACITY, true, never).await,
+            (10 * LINE_QUEUE_CAPACITY, true)
+        );
     }
 }

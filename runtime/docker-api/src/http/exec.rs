@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Attached, BegunExec};
+use berth_engine::{Attached, ClaimedExec};
 use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, IdResponse};
 use futures_util::FutureExt as _;
 use http::{Request, StatusCode, header};
 
-use super::attach::{respond, switching, take_place};
+use super::attach::{acquire_attach_permit, respond, upgrade_response};
 use super::params::Params;
 use super::resize::size;
 use super::session::{Framing, Input, Output, Session};
@@ -26,45 +26,45 @@ pub(crate) async fn create(api: &Arc<Api>, id: &str, request: Request<Body>) -> 
 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) -> ApiResult {
     let upgrade = request.headers().contains_key(header::UPGRADE);
-    let on_upgrade = upgrade.then(|| Upgrade::of(&mut request));
+    let on_upgrade = upgrade.then(|| Upgrade::from_request(&mut request));
     let start: ExecStart = body::json(request).await?;
-    let place = if start.detach {
+    let permit = if start.detach {
         None
     } else {
-        Some(take_place(api)?)
+        Some(acquire_attach_permit(api)?)
     };
     let (detach, raw) = (start.detach, start.tty);
-    let begun = api.engine.execs().begin(id, start).await?;
+    let pending = api.engine.execs().claim(id, start).await?;
     // Nobody stays with one that is detached.
     let live = if detach {
         None
     } else {
-        Some(begun.attach(raw).await?)
+        Some(pending.attach(raw).await?)
     };
     let framing = if raw { Framing::Plain } else { Framing::Framed };
-    let output = Output::new(api, &begun.found().exec.container_id, framing);
+    let output = Output::new(api, &pending.handle().exec.container_id, framing);
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
         tokio::spawn(async move {
-            let room = on_upgrade.room();
+            let socket = on_upgrade.send_buffer();
             // The answer goes out first: output that comes with it is lost on clients that read too much (docker-py).
             let connection = on_upgrade.connection().await;
-            let session = launch(begun, live, output).await;
+            let session = launch(pending, live, output).await;
             match (session, connection) {
                 // A client that goes away in the middle is no failure of anybody's.
-                (Ok(Some(session)), Ok(connection)) => drop(session.run(connection, &room).await),
+                (Ok(Some(session)), Ok(connection)) => drop(session.run(connection, &socket).await),
                 (Ok(_), Err(error)) => tracing::debug!(%error, "a client left before its exec began"),
                 (Err(error), _) => tracing::debug!(%error, "an exec did not begin"),
                 (Ok(None), Ok(_)) => {}
             }
-            drop(place);
+            drop(permit);
         });
-        return Ok(switching());
+        return Ok(upgrade_response());
     }
     // On its own: what has begun comes to its end, also without its client.
-    let running = tokio::spawn(launch(begun, live, output));
+    let running = tokio::spawn(launch(pending, live, output));
     let session = running.await.map_err(|_| Failure::Stopping)??;
-    match (session, place) {
-        (Some(session), Some(place)) => Ok(respond(session, None, place)),
+    match (session, permit) {
+        (Some(session), Some(permit)) => Ok(respond(session, None, permit)),
         _ => Ok(empty(StatusCode::OK)),
     }
 }
@@ -72,13 +72,13 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
 /// Starts it. A client that waits for its output gets the reason of a failure as output, as Docker does; nobody waits for one
 /// that is detached.
 async fn launch(
-    begun: BegunExec,
+    pending: ClaimedExec,
     live: Option<Attached>,
     mut output: Output,
 ) -> Result<Option<Session>, Failure> {
-    let found = begun.found().clone();
+    let found = pending.handle().clone();
     let config = &found.exec.config;
-    let launched = begun.launch().await;
+    let launched = pending.launch().await;
     let Some(live) = live else {
         launched?;
         return Ok(None);
@@ -88,15 +88,15 @@ async fn launch(
     let ended = async move { drop(state.wait_for(|state| !state.running).await) };
     output.ended = Some(ended.boxed().shared());
     if let Err(failure) = launched {
-        output.say(&format!("{failure}\r\n"));
+        output.inject_stdout(&format!("{failure}\r\n"));
         return Ok(Some(Session { output, input: None }));
     }
     let (live, process) = live.into_split();
     output.live = Some(live);
     let input = Some(Input {
         process,
-        is_wanted: config.attach_stdin,
-        ends_process: !config.tty,
+        forwards_stdin: config.attach_stdin,
+        closes_stdin: !config.tty,
         detach: keys.transpose()?,
     });
     Ok(Some(Session { output, input }))

@@ -10,7 +10,7 @@ use super::{Api, ApiResult, Params, json, unsupported};
 use crate::error::Failure;
 
 /// What an engine without a store in its process says.
-const NEEDS_BOTH: &str = "a host of a cluster has store and engine in one process, on the same data. With the package: \
+const NO_STORE_MESSAGE: &str = "a host of a cluster has store and engine in one process, on the same data. With the package: \
     systemctl disable --now berth-store berth-engine && systemctl enable --now berth";
 
 /// The first segments of the paths that the cluster answers.
@@ -19,23 +19,23 @@ pub(super) const PREFIXES: [&str; 7] = [
 ];
 
 /// The longest request.
-const LONGEST: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
-pub(super) async fn answer(api: &Arc<Api>, path: &[&str], request: Request<Body>) -> ApiResult {
+pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>) -> ApiResult {
     let method = request.method().clone();
     let Some(hosts) = &api.hosts else {
         return match path {
             ["swarm", "init" | "join"] => json(
                 StatusCode::SERVICE_UNAVAILABLE,
-                &serde_json::json!({ "message": NEEDS_BOTH }),
+                &serde_json::json!({ "message": NO_STORE_MESSAGE }),
             ),
             _ => Err(unsupported(method.as_str(), path)),
         };
     };
     let query = request.uri().query().unwrap_or_default().to_owned();
-    let body = to_bytes(request.into_body(), LONGEST).await;
+    let body = to_bytes(request.into_body(), MAX_BODY_BYTES).await;
     let body = body.map_err(|error| Failure::Body(error.to_string()))?;
-    match hosts.answer(method.as_str(), path, &query, &body).await {
+    match hosts.handle(method.as_str(), path, &query, &body).await {
         Some((status, document)) => json(status, &document),
         None => Err(unsupported(method.as_str(), path)),
     }

@@ -6,9 +6,9 @@ use axum::body::Body;
 use http::Request;
 
 use super::params::Params;
-use super::{Api, ApiResult, exchange, hangup, images, prune, registry, search, unsupported};
+use super::{Api, ApiResult, hangup, images, prune, registry, save_load, search, unsupported};
 
-pub(super) async fn answer(
+pub(super) async fn route(
     api: &Arc<Api>,
     method: &str,
     rest: &[&str],
@@ -17,12 +17,12 @@ pub(super) async fn answer(
 ) -> ApiResult {
     match (method, rest) {
         ("GET", ["json"]) => images::list(api, params).await,
-        ("GET", ["search"]) => search::answer(api, params, request.headers()).await,
+        ("GET", ["search"]) => search::search(api, params, request.headers()).await,
         ("POST", ["prune"]) => prune::images(api, params).await,
         ("POST", ["create"]) => images::create(api, params, request).await,
-        ("POST", ["load"]) => exchange::load(api, params, request).await,
-        ("GET", ["get"]) => exchange::save(api, params.all("names"), hangup(&request)).await,
-        ("GET", [name @ .., "get"]) => exchange::save(api, vec![name.join("/")], hangup(&request)).await,
+        ("POST", ["load"]) => save_load::load(api, params, request).await,
+        ("GET", ["get"]) => save_load::save(api, params.all("names"), hangup(&request)).await,
+        ("GET", [name @ .., "get"]) => save_load::save(api, vec![name.join("/")], hangup(&request)).await,
         ("GET", [name @ .., "json"]) => images::inspect(api, &name.join("/")).await,
         ("GET", [name @ .., "history"]) if !name.is_empty() => images::history(api, &name.join("/")).await,
         ("POST", [name @ .., "tag"]) if !name.is_empty() => images::tag(api, &name.join("/"), params).await,

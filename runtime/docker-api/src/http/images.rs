@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Image, Import, Removal, Removed, clock, platform, with_tag};
+use berth_engine::{Image, Import, RemoveImageOptions, RemovedImageItem, clock, parse_platform, with_tag};
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary,
     ProgressMessage, RootFs,
@@ -13,7 +13,7 @@ use http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;
 
 use super::params::Params;
-use super::progress::{EVENTS, status, told};
+use super::progress::{EVENT_QUEUE_CAPACITY, status, stream_progress};
 use super::{Api, ApiResult, empty, json, registry, transfer};
 use crate::documents;
 use crate::error::Failure;
@@ -24,25 +24,25 @@ const LIST_FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "si
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
     filters.check_flag("dangling")?;
-    let pattern = params.given("filter").filter(|pattern| !pattern.is_empty());
+    let pattern = params.get("filter").filter(|pattern| !pattern.is_empty());
     let mut images = api.engine.images().list().await?;
     images.sort_by_key(|image| std::cmp::Reverse(created(image)));
     let limit = |key: &str| match filters.values(key).and_then(|values| values.iter().next()) {
-        Some(reference) => match images.iter().find(|image| is_meant(image, reference)) {
+        Some(reference) => match images.iter().find(|image| matches_reference(image, reference)) {
             Some(image) => Ok(Some(created(image))),
             None => Err(Failure::NoSuchImage(with_tag(reference))),
         },
         None => Ok(None),
     };
     let (since, before) = (limit("since")?, limit("before")?);
-    let until = earliest(&filters)?;
+    let until = until_filter(&filters)?;
     let parents = api.engine.images().parents().await?;
     let with_children: BTreeSet<&String> = parents.values().collect();
     // What others were made of and nobody calls by a name.
-    let between = |image: &Image| is_dangling(image) && with_children.contains(&image.id);
+    let is_intermediate = |image: &Image| is_dangling(image) && with_children.contains(&image.id);
     let rows: Vec<ImageSummary> = images
         .iter()
-        .filter(|image| params.flag("all") || !between(image))
+        .filter(|image| params.flag("all") || !is_intermediate(image))
         .filter(|image| since.is_none_or(|since| created(image) > since))
         .filter(|image| before.is_none_or(|before| created(image) < before))
         .filter(|image| until.is_none_or(|until| created(image) < until))
@@ -62,8 +62,8 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
             let names: Vec<String> = image.names.iter().filter(wanted).cloned().collect();
             let digests: Vec<String> = image.digests.iter().filter(wanted).cloned().collect();
             let is_named = !names.is_empty() || !digests.is_empty();
-            let is_asked_for = pattern.is_some() || filters.values("reference").is_some();
-            (is_named || !is_asked_for).then(|| ImageSummary {
+            let has_name_filter = pattern.is_some() || filters.values("reference").is_some();
+            (is_named || !has_name_filter).then(|| ImageSummary {
                 parent_id: parents.get(&image.id).cloned().unwrap_or_default(),
                 ..summary(image, names, digests)
             })
@@ -73,11 +73,11 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
 }
 
 /// The moment before which images must have been made that are wanted.
-fn earliest(filters: &Filters) -> Result<Option<i64>, Failure> {
+fn until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
     let texts = filters.values("until").into_iter().flatten();
-    let moments =
+    let timestamps =
         texts.map(|text| clock::parse_since(text, clock::now()).ok_or_else(|| Failure::Time(text.clone())));
-    Ok(moments.collect::<Result<Vec<_>, _>>()?.into_iter().min())
+    Ok(timestamps.collect::<Result<Vec<_>, _>>()?.into_iter().min())
 }
 
 /// Nobody calls it by a name.
@@ -94,7 +94,7 @@ fn name_matches(pattern: &str, name: &str) -> bool {
     [name, repository].iter().any(|form| glob_matches(pattern, form))
 }
 
-fn is_meant(image: &Image, reference: &str) -> bool {
+fn matches_reference(image: &Image, reference: &str) -> bool {
     let hex = image.id.strip_prefix("sha256:").unwrap_or(&image.id);
     let wanted = reference.strip_prefix("sha256:").unwrap_or(reference);
     image
@@ -136,7 +136,7 @@ pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -
 pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
     let image = api.engine.images().find(reference).await?;
     let parents = api.engine.images().parents().await?;
-    let named_at = api.engine.images().named_at(reference).await?;
+    let named_at = api.engine.images().last_tag_time(reference).await?;
     let document = ImageInspect {
         id: image.id.clone(),
         repo_tags: image.names.clone(),
@@ -208,10 +208,10 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
 }
 
 /// What is to become of the archive from a source.
-fn wanted(params: &Params, source: &str) -> Result<Import, Failure> {
+fn import_options(params: &Params, source: &str) -> Result<Import, Failure> {
     let text = params.text("platform");
     // Others do not run here, whatever their processor is.
-    let platform = platform(text).filter(|platform| platform.os == "linux");
+    let platform = parse_platform(text).filter(|platform| platform.os == "linux");
     Ok(Import {
         name: reference(params.text("repo"), params.text("tag")),
         changes: params.all("changes"),
@@ -233,23 +233,23 @@ async fn import_url(api: &Arc<Api>, params: &Params, source: &str) -> ApiResult 
     } else {
         format!("http://{source}")
     };
-    let wanted = wanted(params, &url)?;
-    let (sender, events) = mpsc::channel(EVENTS);
+    let options = import_options(params, &url)?;
+    let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
     let work = async move {
         // Whoever has gone hears of nothing.
         let _ = sender.send(format!("Downloading from {url}")).await;
-        let image = engine.images().import_url(&url, wanted).await?;
+        let image = engine.images().import_url(&url, options).await?;
         let _ = sender.send(image.id).await;
         Ok(())
     };
-    told(work, events, |text| vec![status(text)]).await
+    stream_progress(work, events, |text| vec![status(text)]).await
 }
 
 async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    let wanted = wanted(params, "-")?;
-    let archive = transfer::placed(api, request).await?;
-    let image = api.engine.images().import(archive, wanted).await?;
+    let options = import_options(params, "-")?;
+    let archive = transfer::archive_upload(api, request).await?;
+    let image = api.engine.images().import(archive, options).await?;
     let mut line = serde_json::to_vec(&ProgressMessage {
         status: Some(image.id),
         ..ProgressMessage::default()
@@ -284,22 +284,22 @@ pub(crate) async fn tag(api: &Arc<Api>, source: &str, params: &Params) -> ApiRes
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, reference: &str, params: &Params) -> ApiResult {
-    let how = Removal {
+    let options = RemoveImageOptions {
         force: params.flag("force"),
         keep_parents: params.flag("noprune"),
     };
-    let removed = api.engine.images().remove(reference, how).await?;
-    let items: Vec<ImageDeleteItem> = removed.into_iter().map(item).collect();
+    let removed = api.engine.images().remove(reference, options).await?;
+    let items: Vec<ImageDeleteItem> = removed.into_iter().map(delete_item).collect();
     json(StatusCode::OK, &items)
 }
 
-pub(super) fn item(removed: Removed) -> ImageDeleteItem {
+pub(super) fn delete_item(removed: RemovedImageItem) -> ImageDeleteItem {
     match removed {
-        Removed::Untagged(name) => ImageDeleteItem {
+        RemovedImageItem::Untagged(name) => ImageDeleteItem {
             untagged: Some(name),
             deleted: None,
         },
-        Removed::Deleted(id) => ImageDeleteItem {
+        RemovedImageItem::Deleted(id) => ImageDeleteItem {
             untagged: None,
             deleted: Some(id),
         },

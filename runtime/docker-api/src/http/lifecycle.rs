@@ -16,11 +16,11 @@ use crate::error::Failure;
 const START_WITHOUT_BODY: u32 = 24;
 
 /// The longest body, in bytes, that says nothing; dockerd's. Many clients send `{}`.
-const NOTHING_SAID: usize = 7;
+const MAX_EMPTY_BODY_BYTES: usize = 7;
 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
     let body = body::bytes(request).await?;
-    if body.len() > NOTHING_SAID {
+    if body.len() > MAX_EMPTY_BODY_BYTES {
         if minor >= START_WITHOUT_BODY {
             return Err(Failure::StartWithBody);
         }
@@ -28,7 +28,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request
             configure(api, id, host).await?;
         }
     }
-    Ok(changed(api.engine.containers().start(id).await?))
+    Ok(change_response(api.engine.containers().start(id).await?))
 }
 
 /// The host's part of the configuration that came with the start takes the place of the stored one, as far as it says
@@ -36,29 +36,31 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request
 async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result<(), Failure> {
     let containers = api.engine.containers();
     let container = containers.find(id).await?.container;
-    let said = quirks::said(host);
-    let moves = said.contains_key("Links") || said.contains_key("NetworkMode");
+    let overrides = quirks::non_empty_fields(host);
+    let changes_network = overrides.contains_key("Links") || overrides.contains_key("NetworkMode");
     let mut stored = serde_json::to_value(&container.host_config)?;
     if let Value::Object(stored) = &mut stored {
         // Documents write them in a form that no request has.
         stored.remove("Links");
-        stored.extend(said);
+        stored.extend(overrides);
     }
     let request = CreateRequest {
         config: container.config.clone(),
         host_config: serde_json::from_value(stored)?,
         ..CreateRequest::default()
     };
-    Ok(containers.configure(&container.id, request, moves).await?)
+    Ok(containers
+        .configure(&container.id, request, changes_network)
+        .await?)
 }
 
 pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (signal, grace) = (signal(params)?, grace(params)?);
+    let (signal, grace) = (signal(params)?, stop_timeout(params)?);
     change(api, id, Change::Stop { signal, grace }).await
 }
 
 pub(crate) async fn restart(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (signal, grace) = (signal(params)?, grace(params)?);
+    let (signal, grace) = (signal(params)?, stop_timeout(params)?);
     change(api, id, Change::Restart { signal, grace }).await
 }
 
@@ -103,11 +105,11 @@ pub(crate) async fn unpause(api: &Arc<Api>, id: &str) -> ApiResult {
 }
 
 async fn change(api: &Arc<Api>, id: &str, change: Change) -> ApiResult {
-    Ok(changed(api.engine.containers().change(id, change).await?))
+    Ok(change_response(api.engine.containers().change(id, change).await?))
 }
 
 /// Clients are told whether it was so already.
-fn changed(is_new: bool) -> Response<Body> {
+fn change_response(is_new: bool) -> Response<Body> {
     empty(if is_new {
         StatusCode::NO_CONTENT
     } else {
@@ -115,7 +117,7 @@ fn changed(is_new: bool) -> Response<Body> {
     })
 }
 
-fn grace(params: &Params) -> Result<Option<Grace>, Failure> {
+fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
     let text = params.text("t");
     if text.is_empty() {
         return Ok(None);

@@ -28,36 +28,36 @@ fn is_browser(headers: &HeaderMap) -> bool {
 }
 
 pub(crate) async fn logs(api: &Arc<Api>, id: &str, params: &Params, headers: &HeaderMap) -> ApiResult {
-    let for_person = is_browser(headers);
+    let for_browser = is_browser(headers);
     let containers = api.engine.containers();
     let found = containers.find(id).await?;
     let options = LogOptions {
         stdout: params.flag("stdout"),
         stderr: params.flag("stderr"),
-        since: moment(params, "since")?,
-        until: moment(params, "until")?,
+        since: timestamp_param(params, "since")?,
+        until: timestamp_param(params, "until")?,
         tail: tail(params.text("tail")),
         timestamps: params.flag("timestamps"),
         details: params.flag("details").then(|| log_details(&found.container)),
         follow: params.flag("follow"),
-        raw: found.container.config.tty || for_person,
+        raw: found.container.config.tty || for_browser,
     };
     if !options.stdout && !options.stderr {
         return Err(Failure::NoStream);
     }
     if !found.container.spec.log.kept {
-        return Err(Failure::LogNotKept);
+        return Err(Failure::LogsUnsupported);
     }
-    let mut answer = Response::new(streamed(containers.logs(&found, options)));
-    if for_person {
+    let mut response = Response::new(channel_body(containers.logs(&found, options)));
+    if for_browser {
         let headers = PLAIN_TEXT.map(|(name, value)| (name, HeaderValue::from_static(value)));
-        answer.headers_mut().extend(headers);
+        response.headers_mut().extend(headers);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// A body of the pieces that come out of a channel.
-pub(crate) fn streamed<T, E>(output: mpsc::Receiver<Result<T, E>>) -> Body
+pub(crate) fn channel_body<T, E>(output: mpsc::Receiver<Result<T, E>>) -> Body
 where
     T: Into<bytes::Bytes> + Send + 'static,
     E: Into<axum::BoxError> + Send + 'static,
@@ -73,7 +73,7 @@ fn tail(text: &str) -> Option<u64> {
 }
 
 /// A point in time; 0 and nothing mean "no limit".
-pub(crate) fn moment(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
+pub(crate) fn timestamp_param(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.text(name) {
         "" | "0" => Ok(None),
         text => clock::parse_moment(text)

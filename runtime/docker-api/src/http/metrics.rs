@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_dns::dropped_questions;
-use berth_engine::{Container, RelayPlaces, Status};
+use berth_dns::write_dropped_query_metrics;
+use berth_engine::{Container, RelaySlots, Status};
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
 use http::{HeaderValue, Response, header};
 
@@ -16,7 +16,7 @@ const MAX_CONTAINERS: usize = 1000;
 pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     let containers = api.engine.containers().list().await?;
     let mut page = Page::default();
-    states(&mut page, &containers);
+    write_state_counts(&mut page, &containers);
     let images = api.engine.images().count().await?;
     page.gauge("berth_engine_images", "Images in the store.", images);
     let listeners = api.engine.events().listeners();
@@ -25,8 +25,8 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         "Clients that listen to events.",
         listeners,
     );
-    relays(&mut page, api.engine.relay_places());
-    dropped_questions(&mut page);
+    write_relay_metrics(&mut page, api.engine.relay_slots());
+    write_dropped_query_metrics(&mut page);
     page.certificate_ends(api.certificate.iter().map(|end| (end.port(), end.seconds())));
     let name = "berth_container_restarts";
     page.head(
@@ -35,7 +35,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         "How often the policy of a container has started it again since somebody last started it.",
     );
     for container in containers.iter().take(MAX_CONTAINERS) {
-        page.sample(name, &of(container), container.run.restart_count);
+        page.sample(name, &container_labels(container), container.run.restart_count);
     }
     let running = containers
         .iter()
@@ -51,17 +51,17 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         "CPU time that a running container has used, in nanoseconds.",
     );
     for (container, usage) in &samples {
-        page.sample(name, &of(container), usage.cpu.total);
+        page.sample(name, &container_labels(container), usage.cpu.total);
     }
     let name = "berth_container_memory_bytes";
     page.head("gauge", name, "Memory of a running container, caches included.");
     for (container, usage) in &samples {
-        page.sample(name, &of(container), usage.memory.usage);
+        page.sample(name, &container_labels(container), usage.memory.usage);
     }
     let name = "berth_container_pids";
     page.head("gauge", name, "Processes and threads of a running container.");
     for (container, usage) in &samples {
-        page.sample(name, &of(container), usage.pids);
+        page.sample(name, &container_labels(container), usage.pids);
     }
     let mut response = Response::new(Body::from(page.into_text()));
     let kind = HeaderValue::from_static(CONTENT_TYPE);
@@ -69,7 +69,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     Ok(response)
 }
 
-fn states(page: &mut Page, containers: &[Arc<Container>]) {
+fn write_state_counts(page: &mut Page, containers: &[Arc<Container>]) {
     let name = "berth_engine_containers";
     page.head("gauge", name, "Containers by state.");
     for state in [
@@ -83,22 +83,22 @@ fn states(page: &mut Page, containers: &[Arc<Container>]) {
     ] {
         let count = containers
             .iter()
-            .filter(|container| container.state_word() == state)
+            .filter(|container| container.state_name() == state)
             .count();
         page.sample(name, &[("state", state)], count);
     }
 }
 
-fn relays(page: &mut Page, places: &RelayPlaces) {
-    let kinds = [("tcp", &places.tcp), ("udp", &places.udp)];
+fn write_relay_metrics(page: &mut Page, slots: &RelaySlots) {
+    let kinds = [("tcp", &slots.tcp), ("udp", &slots.udp)];
     let name = "berth_engine_relayed_clients";
     page.head(
         "gauge",
         name,
         "Clients that the engine itself passes on: on published ports of IPv6, and through links to services of other hosts.",
     );
-    for (protocol, places) in kinds {
-        page.sample(name, &[("protocol", protocol)], places.taken());
+    for (protocol, slots) in kinds {
+        page.sample(name, &[("protocol", protocol)], slots.in_use());
     }
     let name = "berth_engine_full_places_total";
     page.head(
@@ -106,16 +106,16 @@ fn relays(page: &mut Page, places: &RelayPlaces) {
         name,
         "How often such a connection had to wait, or a client of UDP found no free place, since there were too many.",
     );
-    for (protocol, places) in kinds {
-        page.sample(name, &[("protocol", protocol)], places.full_for_all());
+    for (protocol, slots) in kinds {
+        page.sample(name, &[("protocol", protocol)], slots.total_exhausted_count());
     }
     page.counter(
         "berth_engine_dropped_datagrams_total",
         "Datagrams to such ports that were dropped: the kernel had no room for them, or a client of UDP found no free place.",
-        places.udp.dropped_for_all(),
+        slots.udp.total_dropped(),
     );
 }
 
-fn of(container: &Container) -> [(&'static str, &str); 2] {
+fn container_labels(container: &Container) -> [(&'static str, &str); 2] {
     [("name", &container.name), ("id", &container.id)]
 }

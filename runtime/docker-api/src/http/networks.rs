@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO, clock, pseudo};
+use berth_engine::{
+    Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network,
+};
 use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect,
     NetworkIpam, NetworkResource, PruneNetworksResponse,
@@ -20,7 +22,7 @@ const LIST_FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "s
 const PRUNE_FILTERS: [&str; 3] = ["label", "label!", "until"];
 
 /// Everything below `/networks`.
-pub(crate) async fn answer(
+pub(crate) async fn route(
     api: &Arc<Api>,
     method: &str,
     rest: &[&str],
@@ -41,7 +43,7 @@ pub(crate) async fn answer(
 }
 
 async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    let id = super::create::given_id(params)?;
+    let id = super::create::assigned_id(params)?;
     let request: NetworkCreate = body::json(request).await?;
     let created = NetworkCreated {
         id: api.engine.networks().create_as(id, request).await?,
@@ -54,13 +56,13 @@ async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
     check_values(&filters)?;
     let mut all = api.engine.networks().list().await?;
-    let pseudo = PSEUDO.map(|(name, id)| (document_of_pseudo(name, id), false));
+    let pseudo = PSEUDO_NETWORKS.map(|(name, id)| (pseudo_network_resource(name, id), false));
     let real = all.iter_mut().map(|view| {
         let used = !std::mem::take(&mut view.rows).is_empty();
-        (document(view), used)
+        (network_resource(view), used)
     });
     let mut rows: Vec<(NetworkResource, bool)> = real.chain(pseudo).collect();
-    rows.retain(|(row, used)| selects(&filters, row, *used));
+    rows.retain(|(row, used)| matches_filters(&filters, row, *used));
     rows.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
     let rows: Vec<NetworkResource> = rows.into_iter().map(|(row, _)| row).collect();
     json(StatusCode::OK, &rows)
@@ -76,25 +78,25 @@ fn check_values(filters: &Filters) -> Result<(), Failure> {
         .map_err(|_| FilterError::Dangling.into())
 }
 
-fn selects(filters: &Filters, row: &NetworkResource, used: bool) -> bool {
+fn matches_filters(filters: &Filters, row: &NetworkResource, used: bool) -> bool {
     let builtin = ["bridge", "host", "none"].contains(&row.name.as_str());
     filters.any("name", |pattern| name_matches(pattern, &row.name))
         && filters.any("id", |part| row.id.starts_with(part.as_str()))
         && filters.any("driver", |driver| *driver == row.driver)
         && filters.any("scope", |scope| *scope == row.scope)
         && filters.any("type", |kind| (kind == "builtin") == builtin)
-        && filters.any("dangling", |word| {
-            matches!(word.as_str(), "true" | "1") == (!used && !builtin)
+        && filters.any("dangling", |value| {
+            matches!(value.as_str(), "true" | "1") == (!used && !builtin)
         })
         && filters.labels(&row.labels)
 }
 
 async fn inspect(api: &Arc<Api>, name: &str) -> ApiResult {
-    if let Some((name, id)) = pseudo(name) {
-        return json(StatusCode::OK, &document_of_pseudo(name, id));
+    if let Some((name, id)) = find_pseudo_network(name) {
+        return json(StatusCode::OK, &pseudo_network_resource(name, id));
     }
     let view = api.engine.networks().find(name).await?;
-    json(StatusCode::OK, &document(&view))
+    json(StatusCode::OK, &network_resource(&view))
 }
 
 async fn remove(api: &Arc<Api>, name: &str) -> ApiResult {
@@ -122,12 +124,12 @@ async fn disconnect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiRe
 async fn prune(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &PRUNE_FILTERS)?;
     let until = super::prune::until(&filters)?;
-    let goes = |network: &Network| {
+    let should_prune = |network: &Network| {
         filters.labels(&network.labels)
             && filters.without_labels(&network.labels)
             && until.is_none_or(|until| network.created < until)
     };
-    let deleted = api.engine.networks().prune(goes).await?;
+    let deleted = api.engine.networks().prune(should_prune).await?;
     json(
         StatusCode::OK,
         &PruneNetworksResponse {
@@ -145,7 +147,7 @@ pub(crate) async fn unlink(api: &Arc<Api>, parent: &str, alias: &str, params: &P
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-fn document(view: &NetworkView) -> NetworkResource {
+fn network_resource(view: &NetworkView) -> NetworkResource {
     let network = &view.network;
     let subnet = IpamConfig {
         subnet: format!("{}/{}", network.subnet.0, network.subnet.1),
@@ -182,7 +184,7 @@ fn document(view: &NetworkView) -> NetworkResource {
         enable_ipv6: network.ipv6.is_some(),
         ipam: NetworkIpam {
             driver: "default".to_owned(),
-            options: (!network.is_own()).then(BTreeMap::new),
+            options: (!network.is_default_bridge()).then(BTreeMap::new),
             config: std::iter::once(subnet).chain(subnet6).collect(),
         },
         internal: network.internal,
@@ -212,7 +214,7 @@ fn row(row: &NetworkRow) -> (String, NetworkContainer) {
     (row.container.clone(), document)
 }
 
-fn document_of_pseudo(name: &str, id: &str) -> NetworkResource {
+fn pseudo_network_resource(name: &str, id: &str) -> NetworkResource {
     NetworkResource {
         name: name.to_owned(),
         id: id.to_owned(),
@@ -240,7 +242,7 @@ pub(super) fn status(failure: &NetworkFailure) -> StatusCode {
         | NetworkFailure::InUse { .. }
         | NetworkFailure::Predefined(_)
         | NetworkFailure::PredefinedName(_)
-        | NetworkFailure::AlreadyThere { .. }
+        | NetworkFailure::AlreadyConnected { .. }
         | NetworkFailure::HostNetwork
         | NetworkFailure::Shared
         | NetworkFailure::AddressTaken => StatusCode::FORBIDDEN,
@@ -249,7 +251,7 @@ pub(super) fn status(failure: &NetworkFailure) -> StatusCode {
         | NetworkFailure::Subnet(_)
         | NetworkFailure::Refused(_)
         | NetworkFailure::NotInSubnet(_)
-        | NetworkFailure::NoLinked { .. } => StatusCode::BAD_REQUEST,
+        | NetworkFailure::NoSuchLinkTarget { .. } => StatusCode::BAD_REQUEST,
         NetworkFailure::NoSubnetLeft
         | NetworkFailure::TooMany
         | NetworkFailure::NotConnected { .. }

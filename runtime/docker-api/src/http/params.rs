@@ -24,11 +24,11 @@ impl Params {
 
     /// The first value of a key, or an empty string.
     pub(crate) fn text(&self, key: &str) -> &str {
-        self.given(key).unwrap_or("")
+        self.get(key).unwrap_or("")
     }
 
     /// The first value of a key if there is one.
-    pub(crate) fn given(&self, key: &str) -> Option<&str> {
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.pairs
             .iter()
             .find(|(found, _)| found == key)
@@ -62,13 +62,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters() {
+    fn parses_query_parameters() {
         let params = Params::parse("a=1&b=False&c=True&d&e=x%2Fy+z&n=1&n=2&none=none");
         assert!(params.flag("a") && params.flag("c"));
         assert!(!params.flag("b") && !params.flag("d") && !params.flag("none") && !params.flag("absent"));
         assert_eq!(params.text("e"), "x/y z");
         assert_eq!(params.all("n"), ["1", "2"]);
-        assert_eq!(params.given("d"), Some(""));
-        assert_eq!(params.given("absent"), None);
+        assert_eq!(params.get("d"), Some(""));
+        assert_eq!(params.get("absent"), None);
     }
 }

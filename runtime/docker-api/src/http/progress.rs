@@ -15,39 +15,39 @@ use super::ApiResult;
 use crate::error::Failure;
 
 /// Messages that wait for a slow client.
-pub(super) const EVENTS: usize = 64;
+pub(super) const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// Digits of a digest that people see.
-const SHORT: usize = 12;
+const SHORT_DIGEST_LEN: usize = 12;
 
-type Work = JoinHandle<Result<(), berth_engine::Failure>>;
+type OperationTask = JoinHandle<Result<(), berth_engine::Failure>>;
 
 /// Ends the work when the client goes away.
-struct Running(Work);
+struct AbortOnDrop(OperationTask);
 
-impl Drop for Running {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// A digest as people see it.
-pub(super) fn short(digest: &str) -> String {
+pub(super) fn short_digest(digest: &str) -> String {
     let digits = digest.strip_prefix("sha256:").unwrap_or(digest);
-    digits.chars().take(SHORT).collect()
+    digits.chars().take(SHORT_DIGEST_LEN).collect()
 }
 
 /// Does some work and answers with what it tells.
-pub(super) async fn told<E: Send + 'static>(
+pub(super) async fn stream_progress<E: Send + 'static>(
     work: impl Future<Output = Result<(), berth_engine::Failure>> + Send + 'static,
     mut events: mpsc::Receiver<E>,
     lines: impl Fn(E) -> Vec<ProgressMessage> + Send + 'static,
 ) -> ApiResult {
-    let mut running = Running(tokio::spawn(work));
+    let mut running = AbortOnDrop(tokio::spawn(work));
     let Some(first) = events.recv().await else {
         let done = (&mut running.0).await.map_err(|_| Failure::Stopping)?;
         done?;
-        return Ok(answer(Body::empty()));
+        return Ok(json_response(Body::empty()));
     };
     let first = encode(&lines(first));
     let rest = stream::unfold(Some((running, events, lines)), |state| async move {
@@ -61,16 +61,16 @@ pub(super) async fn told<E: Send + 'static>(
             Err(_) => (Failure::Stopping.to_string(), None),
         };
         tracing::info!(failure, "image operation failed");
-        Some((encode(&[failed(failure, code)]), None))
+        Some((encode(&[error_message(failure, code)]), None))
     });
     let body = stream::StreamExt::chain(stream::iter([first]), rest);
-    Ok(answer(Body::from_stream(stream::StreamExt::map(
+    Ok(json_response(Body::from_stream(stream::StreamExt::map(
         body,
         Ok::<_, std::io::Error>,
     ))))
 }
 
-fn answer(body: Body) -> Response<Body> {
+fn json_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     let kind = HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -86,7 +86,7 @@ fn exit_code(failure: &berth_engine::Failure) -> Option<i64> {
     }
 }
 
-pub(super) fn failed(message: String, code: Option<i64>) -> ProgressMessage {
+pub(super) fn error_message(message: String, code: Option<i64>) -> ProgressMessage {
     let message = explained(message);
     ProgressMessage {
         error: Some(message.clone()),
@@ -107,7 +107,7 @@ fn encode(messages: &[ProgressMessage]) -> Bytes {
 }
 
 /// Text that clients show as it is.
-pub(super) fn said(text: impl Into<String>) -> ProgressMessage {
+pub(super) fn stream_message(text: impl Into<String>) -> ProgressMessage {
     ProgressMessage {
         stream: Some(text.into()),
         ..ProgressMessage::default()

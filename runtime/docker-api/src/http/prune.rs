@@ -6,7 +6,7 @@ use berth_engine::{Container, Image, clock};
 use berth_wire::docker::{ImageDeleteItem, PruneBuildResponse, PruneContainersResponse, PruneImagesResponse};
 use http::StatusCode;
 
-use super::images::item;
+use super::images::delete_item;
 use super::params::Params;
 use super::{Api, ApiResult, json};
 use crate::error::Failure;
@@ -35,22 +35,22 @@ pub(super) fn until(filters: &Filters) -> Result<Option<i64>, Failure> {
     let (Some(text), None) = (values.next(), values.next()) else {
         return match filters.values("until") {
             None => Ok(None),
-            Some(_) => Err(Failure::SeveralUntil),
+            Some(_) => Err(Failure::MultipleUntilFilters),
         };
     };
-    let moment = clock::parse_since(text, clock::now());
-    moment.map(Some).ok_or_else(|| Failure::Time(text.clone()))
+    let timestamp = clock::parse_since(text, clock::now());
+    timestamp.map(Some).ok_or_else(|| Failure::Time(text.clone()))
 }
 
 pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &CONTAINER_FILTERS)?;
     let until = until(&filters)?;
-    let goes = |container: &Container| {
+    let should_prune = |container: &Container| {
         filters.labels(&container.config.labels)
             && filters.without_labels(&container.config.labels)
             && until.is_none_or(|until| container.created < until)
     };
-    let (deleted, reclaimed) = api.engine.containers().prune(goes).await?;
+    let (deleted, reclaimed) = api.engine.containers().prune(should_prune).await?;
     json(
         StatusCode::OK,
         &PruneContainersResponse {
@@ -67,14 +67,16 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
     let all = filters
         .values("dangling")
         .is_some_and(|values| values.iter().any(|value| value == "false" || value == "0"));
-    let goes = |image: &Image| {
+    let should_prune = |image: &Image| {
         (all || image.names.is_empty())
             && filters.labels(&image.config.labels)
             && filters.without_labels(&image.config.labels)
-            && until.is_none_or(|until| clock::parse_rfc3339(&image.created).is_some_and(|made| made < until))
+            && until.is_none_or(|until| {
+                clock::parse_rfc3339(&image.created).is_some_and(|created| created < until)
+            })
     };
-    let (removed, reclaimed) = api.engine.images().prune(goes).await?;
-    let items: Vec<ImageDeleteItem> = removed.into_iter().map(item).collect();
+    let (removed, reclaimed) = api.engine.images().prune(should_prune).await?;
+    let items: Vec<ImageDeleteItem> = removed.into_iter().map(delete_item).collect();
     json(
         StatusCode::OK,
         &PruneImagesResponse {
@@ -87,7 +89,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
 /// What builds keep so that they need not do it again.
 pub(crate) async fn build(api: &Arc<Api>, params: &Params) -> ApiResult {
     Filters::parse(params.text("filters"), &BUILD_FILTERS)?;
-    let (keys, reclaimed) = api.engine.images().prune_steps().await?;
+    let (keys, reclaimed) = api.engine.images().prune_build_cache().await?;
     json(
         StatusCode::OK,
         &PruneBuildResponse {

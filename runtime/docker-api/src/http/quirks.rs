@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// Settings that stood at the top level of a create request once, and where they are now.
-const MOVED: [(&str, &str); 6] = [
+const LEGACY_FIELDS: [(&str, &str); 6] = [
     ("Memory", "Memory"),
     ("MemorySwap", "MemorySwap"),
     ("CpuShares", "CpuShares"),
@@ -13,13 +13,13 @@ const MOVED: [(&str, &str); 6] = [
 ];
 
 /// Brings what stands at the top level into the host's part, unless that says something itself.
-pub(super) fn moved(mut request: Value) -> Value {
+pub(super) fn migrate_legacy_fields(mut request: Value) -> Value {
     let Value::Object(top) = &mut request else {
         return request;
     };
-    let found: Vec<(&str, Value)> = MOVED
+    let found: Vec<(&str, Value)> = LEGACY_FIELDS
         .into_iter()
-        .filter_map(|(old, new)| Some((new, top.get(old).filter(|value| says(value))?.clone())))
+        .filter_map(|(old, new)| Some((new, top.get(old).filter(|value| is_set(value))?.clone())))
         .collect();
     if found.is_empty() {
         return request;
@@ -30,7 +30,7 @@ pub(super) fn moved(mut request: Value) -> Value {
     }
     if let Value::Object(host) = host {
         for (name, value) in found {
-            if !host.get(name).is_some_and(says) {
+            if !host.get(name).is_some_and(is_set) {
                 host.insert(name.to_owned(), value);
             }
         }
@@ -39,12 +39,12 @@ pub(super) fn moved(mut request: Value) -> Value {
 }
 
 /// The members of a document that say something.
-pub(super) fn said(document: Map<String, Value>) -> Map<String, Value> {
-    document.into_iter().filter(|(_, value)| says(value)).collect()
+pub(super) fn non_empty_fields(document: Map<String, Value>) -> Map<String, Value> {
+    document.into_iter().filter(|(_, value)| is_set(value)).collect()
 }
 
 /// Null, zero and everything empty mean that nothing is said.
-fn says(value: &Value) -> bool {
+fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,
         Value::Bool(true) => true,
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_old_come_to_their_place() {
+    fn legacy_limits_move_into_host_config() {
         for (request, wanted) in [
             (
                 r#"{"Image":"a","Memory":5,"Cpuset":"0,1"}"#,
@@ -76,15 +76,18 @@ mod tests {
             (r#"{"Memory":5,"HostConfig":"x"}"#, r#""x""#),
         ] {
             let request = serde_json::from_str(request).expect("a document");
-            let host = moved(request).get("HostConfig").cloned().unwrap_or(Value::Null);
+            let host = migrate_legacy_fields(request)
+                .get("HostConfig")
+                .cloned()
+                .unwrap_or(Value::Null);
             assert_eq!(host.to_string(), wanted);
         }
     }
 
     #[test]
-    fn what_says_nothing_is_left_out() {
+    fn empty_fields_are_dropped() {
         let text = r#"{"Binds":null,"Dns":[],"Privileged":false,"Memory":0,"Links":["a:b"],"Tmpfs":{}}"#;
-        let left = said(serde_json::from_str(text).expect("a document"));
+        let left = non_empty_fields(serde_json::from_str(text).expect("a document"));
         assert_eq!(Value::Object(left).to_string(), r#"{"Links":["a:b"]}"#);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Credentials, LayerStage, PullEvent, PullRequest, PushEvent, PushRequest, Upload};
+use berth_engine::{Credentials, LayerStage, PullEvent, PullRequest, PushEvent, PushRequest, UploadOutcome};
 use berth_wire::docker::{LoginResponse, ProgressDetail, ProgressMessage};
 use http::{HeaderMap, Request, StatusCode};
 use serde_json::json;
@@ -11,15 +11,15 @@ use tokio::sync::mpsc;
 
 use super::images::reference;
 use super::params::Params;
-use super::progress::{EVENTS, short, status, told};
+use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status, stream_progress};
 use super::{Api, ApiResult, body, json as document};
 
 /// Who asks a registry, as clients send it.
-pub(crate) const CREDENTIALS: &str = "x-registry-auth";
+pub(crate) const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 
 /// Those of a request, if it has some.
 pub(super) fn credentials(headers: &HeaderMap) -> Option<Credentials> {
-    Credentials::from_header(headers.get(CREDENTIALS)?.to_str().ok()?)
+    Credentials::from_header(headers.get(REGISTRY_AUTH_HEADER)?.to_str().ok()?)
 }
 
 pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
@@ -35,9 +35,9 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
         platform: params.text("platform").to_owned(),
         credentials: credentials(headers),
     };
-    let (sender, events) = mpsc::channel(EVENTS);
+    let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
-    told(
+    stream_progress(
         async move { engine.images().pull(request, sender).await },
         events,
         pull_lines,
@@ -46,15 +46,15 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
 }
 
 /// A line about a layer.
-fn about(digest: &str, text: &str, progress: ProgressDetail) -> ProgressMessage {
+fn layer_message(digest: &str, text: &str, progress: ProgressDetail) -> ProgressMessage {
     ProgressMessage {
-        id: Some(short(digest)),
+        id: Some(short_digest(digest)),
         progress_detail: Some(progress),
         ..status(text)
     }
 }
 
-fn done_of(current: u64, total: u64) -> ProgressDetail {
+fn progress_detail(current: u64, total: u64) -> ProgressDetail {
     ProgressDetail {
         current: Some(current),
         total: Some(total),
@@ -64,17 +64,19 @@ fn done_of(current: u64, total: u64) -> ProgressDetail {
 pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
     let plain = ProgressDetail::default;
     vec![match event {
-        PullEvent::Begun { repository, version } => ProgressMessage {
+        PullEvent::Started { repository, version } => ProgressMessage {
             id: Some(version),
             ..status(format!("Pulling from {repository}"))
         },
-        PullEvent::Known(layer) => about(&layer, "Already exists", plain()),
+        PullEvent::LayerExists(layer) => layer_message(&layer, "Already exists", plain()),
         PullEvent::Layer(layer, stage) => match stage {
-            LayerStage::Waiting => about(&layer, "Pulling fs layer", plain()),
-            LayerStage::Downloading(current, total) => about(&layer, "Downloading", done_of(current, total)),
-            LayerStage::Extracting(size) => about(&layer, "Extracting", done_of(size, size)),
-            LayerStage::Done => about(&layer, "Pull complete", plain()),
-            LayerStage::Failed(message) => about(&layer, &message, plain()),
+            LayerStage::Waiting => layer_message(&layer, "Pulling fs layer", plain()),
+            LayerStage::Downloading(current, total) => {
+                layer_message(&layer, "Downloading", progress_detail(current, total))
+            }
+            LayerStage::Extracting(size) => layer_message(&layer, "Extracting", progress_detail(size, size)),
+            LayerStage::Done => layer_message(&layer, "Pull complete", plain()),
+            LayerStage::Failed(message) => layer_message(&layer, &message, plain()),
         },
         PullEvent::Digest(digest) => status(format!("Digest: {digest}")),
         PullEvent::Done { name, is_new: true } => {
@@ -86,20 +88,20 @@ pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
 
 pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: Request<Body>) -> ApiResult {
     let tag = params.text("tag");
-    let credentials = if request.headers().contains_key(CREDENTIALS) {
+    let credentials = if request.headers().contains_key(REGISTRY_AUTH_HEADER) {
         credentials(request.headers())
     } else {
         // There old clients have them.
-        Credentials::from_document(&body::bytes(request).await?)
+        Credentials::from_json(&body::bytes(request).await?)
     };
     let request = PushRequest {
         reference: reference(name, tag).unwrap_or_default(),
         all_tags: tag.is_empty(),
         credentials,
     };
-    let (sender, events) = mpsc::channel(EVENTS);
+    let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
-    told(
+    stream_progress(
         async move { engine.images().push(request, sender).await },
         events,
         push_lines,
@@ -110,16 +112,18 @@ pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: R
 fn push_lines(event: PushEvent) -> Vec<ProgressMessage> {
     let plain = ProgressDetail::default;
     match event {
-        PushEvent::Begun(name) => vec![status(format!("The push refers to repository [{name}]"))],
-        PushEvent::Preparing(layer) => vec![about(&layer, "Preparing", plain())],
-        PushEvent::Pushing(layer, current, total) => vec![about(&layer, "Pushing", done_of(current, total))],
+        PushEvent::Started(name) => vec![status(format!("The push refers to repository [{name}]"))],
+        PushEvent::Preparing(layer) => vec![layer_message(&layer, "Preparing", plain())],
+        PushEvent::Pushing(layer, current, total) => {
+            vec![layer_message(&layer, "Pushing", progress_detail(current, total))]
+        }
         PushEvent::Pushed(layer, how) => {
             let text = match how {
-                Upload::Known => "Layer already exists",
-                Upload::Mounted => "Mounted from another repository",
-                Upload::Sent => "Pushed",
+                UploadOutcome::AlreadyExists => "Layer already exists",
+                UploadOutcome::Mounted => "Mounted from another repository",
+                UploadOutcome::Sent => "Pushed",
             };
-            vec![about(&layer, text, plain())]
+            vec![layer_message(&layer, text, plain())]
         }
         PushEvent::Done { tag, manifest } => vec![
             status(format!(
@@ -137,7 +141,7 @@ fn push_lines(event: PushEvent) -> Vec<ProgressMessage> {
 
 pub(super) async fn login(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
     let credentials: Credentials = body::json(request).await?;
-    let token = api.engine.images().login(credentials.whole()?).await?;
+    let token = api.engine.images().login(credentials.normalized()?).await?;
     document(
         StatusCode::OK,
         &LoginResponse {

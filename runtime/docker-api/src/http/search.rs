@@ -13,17 +13,17 @@ use crate::filters::{FilterError, Filters};
 const FILTERS: [&str; 3] = ["is-automated", "is-official", "stars"];
 
 /// Found unless a client wants another number.
-const USUAL: u8 = 25;
+const DEFAULT_LIMIT: u8 = 25;
 
 /// Registries give no more at once.
-const MOST: u8 = 100;
+const MAX_LIMIT: u8 = 100;
 
-pub(super) async fn answer(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
+pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &FILTERS)?;
     for flag in ["is-automated", "is-official"] {
         filters.check_flag(flag)?;
     }
-    let least = stars(&filters)?;
+    let min_stars = stars(&filters)?;
     let limit = limit(params.text("limit"))?;
     let term = params.text("term");
     if term.contains("://") {
@@ -36,9 +36,9 @@ pub(super) async fn answer(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
         let images = api.engine.images();
         found = images.search(term, limit, credentials(headers)).await?;
     }
-    found.retain(|one| wants("is-official", one.is_official) && one.star_count >= least);
-    for one in &mut found {
-        one.is_automated = false;
+    found.retain(|result| wants("is-official", result.is_official) && result.star_count >= min_stars);
+    for result in &mut found {
+        result.is_automated = false;
     }
     json(StatusCode::OK, &found)
 }
@@ -47,21 +47,21 @@ pub(super) async fn answer(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
 fn stars(filters: &Filters) -> Result<i64, FilterError> {
     let values = filters.values("stars").into_iter().flatten();
     let mut numbers = values.map(|text| text.parse::<i64>().map_err(|_| FilterError::Stars(text.clone())));
-    numbers.try_fold(0, |most: i64, number| Ok(most.max(number?)))
+    numbers.try_fold(0, |highest: i64, number| Ok(highest.max(number?)))
 }
 
 fn limit(text: &str) -> Result<u8, Failure> {
-    let wrong = |_| Failure::BadParameter {
+    let invalid = |_| Failure::BadParameter {
         name: "limit",
         value: text.to_owned(),
     };
     match text {
-        "" | "0" => Ok(USUAL),
+        "" | "0" => Ok(DEFAULT_LIMIT),
         text => {
-            let number: i64 = text.parse().map_err(wrong)?;
+            let number: i64 = text.parse().map_err(invalid)?;
             let limit = u8::try_from(number)
                 .ok()
-                .filter(|limit| (1..=MOST).contains(limit));
+                .filter(|limit| (1..=MAX_LIMIT).contains(limit));
             limit.ok_or(Failure::SearchLimit(number))
         }
     }

@@ -17,21 +17,21 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::Api;
-use super::logs::streamed;
-use super::send_room::SendRoom;
+use super::client_socket::ClientSocket;
+use super::logs::channel_body;
 
 /// How long the news of an end may take when all output was read; then the client gets an error, for the exit code that it would
 /// ask for is not known.
-const RECORDED: Duration = Duration::from_secs(30);
+const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client that holds its process up for so long is named in the log.
-const NOTED: Duration = Duration::from_secs(60);
+const SLOW_CLIENT_LOG_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// What is moved of the input at a time.
 const COPY_SIZE: usize = 32 * 1024;
 
 /// Resolves when the end of a process is on record.
-pub(super) type Ended = Shared<BoxFuture<'static, ()>>;
+pub(super) type ExitFuture = Shared<BoxFuture<'static, ()>>;
 
 /// Whether the streams can be told apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(super) struct Output {
     pub(super) replay: Option<mpsc::Receiver<io::Result<Bytes>>>,
     pub(super) live: Option<AttachedOutput>,
     /// The client is let go only then: it asks for the exit code next.
-    pub(super) ended: Option<Ended>,
+    pub(super) ended: Option<ExitFuture>,
     framing: Framing,
     /// Read, and not whole yet.
     buffer: BytesMut,
@@ -64,7 +64,7 @@ pub(super) struct Output {
     /// Whose it is, for the log.
     container: String,
     /// The log knows that the process waits for this client.
-    is_noted: bool,
+    logged_slow_client: bool,
 }
 
 /// What the client types.
@@ -72,36 +72,36 @@ pub(super) struct Output {
 pub(super) struct Input {
     pub(super) process: OwnedWriteHalf,
     /// It is not thrown away.
-    pub(super) is_wanted: bool,
+    pub(super) forwards_stdin: bool,
     /// The client's end of input is the process's.
-    pub(super) ends_process: bool,
+    pub(super) closes_stdin: bool,
     /// A terminal is left with these.
     pub(super) detach: Option<DetachKeys>,
 }
 
 impl Session {
     /// Both directions until the output ends. The client's end of input ends only the input.
-    pub(super) async fn run<C>(mut self, connection: C, room: &SendRoom) -> io::Result<()>
+    pub(super) async fn run<C>(mut self, connection: C, socket: &ClientSocket) -> io::Result<()>
     where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (client_reader, mut client_writer) = tokio::io::split(connection);
-        let (leave, left) = oneshot::channel();
+        let (detach_tx, detach_rx) = oneshot::channel();
         let mut input = self
             .input
-            .map(|input| tokio::spawn(input.copy(client_reader, leave)));
+            .map(|input| tokio::spawn(input.copy(client_reader, detach_tx)));
         let mut stop = self.output.stop.clone();
-        let widen = async {
+        let grow_on_shutdown = async {
             if stop.wait_for(|stop| *stop).await.is_ok() {
-                room.widen();
+                socket.grow_send_buffer();
             }
             pending::<()>().await;
         };
         let copied = tokio::select! {
             copied = self.output.copy(&mut client_writer) => copied,
-            Ok(()) = left => Ok(()),
-            () = room.disconnected() => Err(io::ErrorKind::BrokenPipe.into()),
-            () = widen => Ok(()),
+            Ok(()) = detach_rx => Ok(()),
+            () = socket.disconnected() => Err(io::ErrorKind::BrokenPipe.into()),
+            () = grow_on_shutdown => Ok(()),
         };
         if let (Err(_), Some(input)) = (&copied, &mut input) {
             // The client is gone, and what it has typed is still on its way. The process speaks to nobody meanwhile.
@@ -118,33 +118,33 @@ impl Session {
     }
 
     /// Output only, for clients that asked for no upgrade. When some of it is missing the answer breaks off.
-    pub(super) fn into_body(mut self, place: OwnedSemaphorePermit) -> Body {
-        let (sender, pieces) = mpsc::channel(1);
+    pub(super) fn into_body(mut self, permit: OwnedSemaphorePermit) -> Body {
+        let (sender, chunks) = mpsc::channel(1);
         tokio::spawn(async move {
             loop {
                 let next = tokio::select! {
                     next = self.output.next() => next,
                     () = sender.closed() => break,
                 };
-                let Some(piece) = next.transpose() else { break };
-                let is_last = piece.is_err();
-                if self.output.deliver(sender.send(piece)).await.is_err() || is_last {
+                let Some(chunk) = next.transpose() else { break };
+                let is_last = chunk.is_err();
+                if self.output.deliver(sender.send(chunk)).await.is_err() || is_last {
                     break;
                 }
             }
-            drop((self.input, place));
+            drop((self.input, permit));
         });
-        streamed(pieces)
+        channel_body(chunks)
     }
 }
 
 impl Output {
     /// Nothing yet.
     pub(super) fn new(api: &Api, container: &str, framing: Framing) -> Self {
-        Self::until(api.stop.subscribe(), container, framing)
+        Self::with_stop_signal(api.stop.subscribe(), container, framing)
     }
 
-    fn until(stop: watch::Receiver<bool>, container: &str, framing: Framing) -> Self {
+    fn with_stop_signal(stop: watch::Receiver<bool>, container: &str, framing: Framing) -> Self {
         Self {
             replay: None,
             live: None,
@@ -153,16 +153,16 @@ impl Output {
             buffer: BytesMut::new(),
             stop,
             container: container.to_owned(),
-            is_noted: false,
+            logged_slow_client: false,
         }
     }
 
     /// Says something in the place of the process.
-    pub(super) fn say(&mut self, text: &str) {
-        let (sender, words) = mpsc::channel(1);
+    pub(super) fn inject_stdout(&mut self, text: &str) {
+        let (sender, receiver) = mpsc::channel(1);
         // There is room for one.
-        let _ = sender.try_send(Ok(worded(self.framing, Stream::Stdout, text)));
-        self.replay = Some(words);
+        let _ = sender.try_send(Ok(encode_text(self.framing, Stream::Stdout, text)));
+        self.replay = Some(receiver);
     }
 
     /// The next piece; none when the process has ended and has nothing more to say. Nothing is lost when this is dropped before it
@@ -188,7 +188,7 @@ impl Output {
             }
             let read = tokio::select! {
                 biased;
-                () = left_behind(&mut self.stop, self.ended.as_ref()) => {
+                () = shutdown_before_exit(&mut self.stop, self.ended.as_ref()) => {
                     return Err(io::Error::other("the engine stops, and the process goes on without this client"));
                 }
                 read = live.read(&mut self.buffer) => read?,
@@ -203,7 +203,7 @@ impl Output {
         let Some(ended) = self.ended.clone() else {
             return Ok(None);
         };
-        let ended = timeout(RECORDED, ended).await;
+        let ended = timeout(EXIT_RECORD_TIMEOUT, ended).await;
         ended
             .map_err(|_| io::Error::other("the output broke off, or the end of the process is not known"))?;
         Ok(None)
@@ -212,13 +212,13 @@ impl Output {
     /// Writes all of it, and behind it why there is not more, if something is missing.
     async fn copy<W: AsyncWrite + Unpin>(&mut self, client: &mut W) -> io::Result<()> {
         loop {
-            let (piece, is_last) = match self.next().await {
-                Ok(Some(piece)) => (piece, false),
+            let (chunk, is_last) = match self.next().await {
+                Ok(Some(chunk)) => (chunk, false),
                 Ok(None) => return Ok(()),
-                Err(error) => (last_words(self.framing, &error), true),
+                Err(error) => (encode_error(self.framing, &error), true),
             };
             let delivery = async {
-                client.write_all(&piece).await?;
+                client.write_all(&chunk).await?;
                 client.flush().await
             };
             self.deliver(delivery).await?;
@@ -233,14 +233,14 @@ impl Output {
         let Some(live) = &mut self.live else {
             return delivery.await;
         };
-        let (is_noted, container) = (&mut self.is_noted, &self.container);
-        let noting = async {
+        let (logged_slow_client, container) = (&mut self.logged_slow_client, &self.container);
+        let logged_delivery = async {
             let mut delivery = pin!(delivery);
-            if !*is_noted {
-                if let Ok(delivered) = timeout(NOTED, &mut delivery).await {
+            if !*logged_slow_client {
+                if let Ok(delivered) = timeout(SLOW_CLIENT_LOG_THRESHOLD, &mut delivery).await {
                     return delivered;
                 }
-                *is_noted = true;
+                *logged_slow_client = true;
                 tracing::info!(
                     container,
                     "a process waits for an attached client that does not read its output"
@@ -248,12 +248,12 @@ impl Output {
             }
             delivery.await
         };
-        live.during(noting).await
+        live.buffer_while(logged_delivery).await
     }
 }
 
 /// Returns when the engine stops and the process does not.
-async fn left_behind(stop: &mut watch::Receiver<bool>, ended: Option<&Ended>) {
+async fn shutdown_before_exit(stop: &mut watch::Receiver<bool>, ended: Option<&ExitFuture>) {
     let stops = stop.wait_for(|stop| *stop).await.is_ok();
     let is_over = ended.is_some_and(|ended| ended.clone().now_or_never().is_some());
     if !stops || is_over {
@@ -263,15 +263,15 @@ async fn left_behind(stop: &mut watch::Receiver<bool>, ended: Option<&Ended>) {
 
 /// What tells a client that something is missing: a message of the daemon, which clients take for an error. On a terminal there is
 /// only one stream.
-fn last_words(framing: Framing, error: &io::Error) -> Bytes {
+fn encode_error(framing: Framing, error: &io::Error) -> Bytes {
     let text = match framing {
         Framing::Framed => error.to_string(),
         Framing::Plain => format!("\r\n{error}\r\n"),
     };
-    worded(framing, Stream::System, &text)
+    encode_text(framing, Stream::System, &text)
 }
 
-fn worded(framing: Framing, stream: Stream, text: &str) -> Bytes {
+fn encode_text(framing: Framing, stream: Stream, text: &str) -> Bytes {
     match framing {
         Framing::Framed => {
             let mut frame = Vec::new();
@@ -288,14 +288,14 @@ impl Input {
     async fn copy<R: AsyncRead + Unpin>(
         mut self,
         mut client: R,
-        leave: oneshot::Sender<()>,
+        detach_tx: oneshot::Sender<()>,
     ) -> OwnedWriteHalf {
         match self.copy_all(&mut client).await {
             Ok(InputEnd::Detached) => {
                 // Without anybody who hears it the output has ended, too.
-                let _ = leave.send(());
+                let _ = detach_tx.send(());
             }
-            Ok(InputEnd::Eof) | Err(_) if self.is_wanted && self.ends_process => {
+            Ok(InputEnd::Eof) | Err(_) if self.forwards_stdin && self.closes_stdin => {
                 drop(self.process.shutdown().await);
             }
             Ok(InputEnd::Eof) | Err(_) => {}
@@ -311,7 +311,7 @@ impl Input {
             if count == 0 {
                 return Ok(InputEnd::Eof);
             }
-            if !self.is_wanted {
+            if !self.forwards_stdin {
                 continue;
             }
             let Some(keys) = &mut self.detach else {
@@ -359,12 +359,12 @@ mod tests {
         keeper.set_nonblocking(true).unwrap();
         let attached = Attached::new(AttachedSocket {
             socket: ours.into(),
-            is_patient: true,
+            has_backpressure: true,
         });
         let (live, input) = attached.unwrap().into_split();
         let (ended, end) = oneshot::channel();
         let stop = watch::Sender::new(false);
-        let mut output = Output::until(stop.subscribe(), "a", Framing::Framed);
+        let mut output = Output::with_stop_signal(stop.subscribe(), "a", Framing::Framed);
         output.live = Some(live);
         output.ended = Some(end.map(drop).boxed().shared());
         Process {
@@ -383,48 +383,51 @@ mod tests {
     }
 
     /// What a client sees of it.
-    async fn seen(mut output: Output) -> Vec<u8> {
+    async fn collect_output(mut output: Output) -> Vec<u8> {
         let mut client = Vec::new();
         output.copy(&mut client).await.unwrap();
         client
     }
 
     #[tokio::test]
-    async fn a_stop_of_the_engine_is_an_error_unless_the_process_has_ended() {
-        let said = frame(Stream::Stdout, "said");
-        let mut goes_on = process();
-        goes_on.keeper.write_all(&said).await.unwrap();
-        assert_eq!(goes_on.output.next().await.unwrap().unwrap(), said);
-        goes_on.keeper.write_all(&said[..9]).await.unwrap();
-        goes_on.stop.send_replace(true);
-        let words = "the engine stops, and the process goes on without this client";
-        assert_eq!(seen(goes_on.output).await, frame(Stream::System, words));
+    async fn engine_shutdown_is_an_error_unless_the_process_has_exited() {
+        let payload = frame(Stream::Stdout, "said");
+        let mut running = process();
+        running.keeper.write_all(&payload).await.unwrap();
+        assert_eq!(running.output.next().await.unwrap().unwrap(), payload);
+        running.keeper.write_all(&payload[..9]).await.unwrap();
+        running.stop.send_replace(true);
+        let message = "the engine stops, and the process goes on without this client";
+        assert_eq!(
+            collect_output(running.output).await,
+            frame(Stream::System, message)
+        );
 
-        let mut over = process();
-        over.ended.send(()).unwrap();
-        over.stop.send_replace(true);
-        over.keeper.write_all(&said).await.unwrap();
-        drop(over.keeper);
-        assert_eq!(seen(over.output).await, said);
+        let mut exited = process();
+        exited.ended.send(()).unwrap();
+        exited.stop.send_replace(true);
+        exited.keeper.write_all(&payload).await.unwrap();
+        drop(exited.keeper);
+        assert_eq!(collect_output(exited.output).await, payload);
     }
 
     #[tokio::test]
-    async fn output_that_breaks_off_is_an_error_behind_what_is_whole() {
+    async fn truncated_output_sends_complete_frames_then_an_error() {
         let mut process = process();
-        let said = frame(Stream::Stderr, "said");
+        let payload = frame(Stream::Stderr, "said");
         process
             .keeper
-            .write_all(&[&said, &said[..9]].concat())
+            .write_all(&[&payload, &payload[..9]].concat())
             .await
             .unwrap();
         drop(process.keeper);
         process.ended.send(()).unwrap();
-        let wanted = [said, frame(Stream::System, "the output broke off")].concat();
-        assert_eq!(seen(process.output).await, wanted);
+        let wanted = [payload, frame(Stream::System, "the output broke off")].concat();
+        assert_eq!(collect_output(process.output).await, wanted);
     }
 
     #[tokio::test]
-    async fn what_a_client_has_typed_arrives_although_it_is_gone() {
+    async fn input_is_delivered_after_the_client_disconnects() {
         let mut process = process();
         let typed = vec![b'a'; 100_000];
         let (near, mut far) = tokio::io::duplex(typed.len());
@@ -434,29 +437,29 @@ mod tests {
             output: process.output,
             input: Some(Input {
                 process: process.input,
-                is_wanted: true,
-                ends_process: true,
+                forwards_stdin: true,
+                closes_stdin: true,
                 detach: None,
             }),
         };
-        let run = tokio::spawn(async move { session.run(near, &SendRoom::default()).await });
-        let mut heard = Vec::new();
-        let mut piece = BytesMut::with_capacity(1000);
-        while process.keeper.read_buf(&mut piece).await.unwrap() > 0 {
+        let run = tokio::spawn(async move { session.run(near, &ClientSocket::default()).await });
+        let mut received = Vec::new();
+        let mut chunk = BytesMut::with_capacity(1000);
+        while process.keeper.read_buf(&mut chunk).await.unwrap() > 0 {
             // Nobody takes what it answers.
-            let answer = frame(Stream::Stdout, "heard");
-            process.keeper.write_all(&answer).await.unwrap();
-            heard.extend_from_slice(&piece.split());
-            piece.reserve(1000);
+            let reply = frame(Stream::Stdout, "heard");
+            process.keeper.write_all(&reply).await.unwrap();
+            received.extend_from_slice(&chunk.split());
+            chunk.reserve(1000);
         }
-        assert!(heard == typed);
+        assert!(received == typed);
         assert!(run.await.unwrap().is_err());
     }
 
     #[tokio::test]
-    async fn a_slow_client_gets_all_and_its_process_waits() {
+    async fn slow_client_blocks_the_process_without_losing_output() {
         let process = process();
-        let piece = frame(Stream::Stdout, &"a".repeat(60_000));
+        let chunk = frame(Stream::Stdout, &"a".repeat(60_000));
         let mut keeper = process.keeper;
         drop(process.input);
         let (near, mut far) = tokio::io::duplex(1000);
@@ -464,10 +467,10 @@ mod tests {
             output: process.output,
             input: None,
         };
-        let client = tokio::spawn(async move { session.run(near, &SendRoom::default()).await });
-        let said = async {
+        let client = tokio::spawn(async move { session.run(near, &ClientSocket::default()).await });
+        let written = async {
             let mut count = 0;
-            while timeout(Duration::from_millis(100), keeper.write_all(&piece))
+            while timeout(Duration::from_millis(100), keeper.write_all(&chunk))
                 .await
                 .is_ok()
             {
@@ -475,13 +478,13 @@ mod tests {
             }
             count
         };
-        assert!(said.await < 50, "the process did not wait");
-        let mut first = vec![0; piece.len()];
+        assert!(written.await < 50, "the process did not wait");
+        let mut first = vec![0; chunk.len()];
         far.read_exact(&mut first).await.unwrap();
-        assert_eq!(first, piece);
+        assert_eq!(first, chunk);
         drop(far);
         assert!(client.await.unwrap().is_err());
-        let left = keeper.write_all(&piece).await;
+        let left = keeper.write_all(&chunk).await;
         assert!(left.is_err(), "the process waits for a client that is gone");
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, header};
 use tokio::sync::mpsc;
 
-use super::logs::streamed;
+use super::logs::channel_body;
 use super::params::Params;
 use super::{Api, ApiResult};
 use crate::documents::stats as documents;
@@ -20,28 +20,30 @@ use crate::error::Failure;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Documents waiting for a slow reader; then the next look waits too.
-const WAITING: usize = 2;
+const SAMPLE_QUEUE_CAPACITY: usize = 2;
 
 pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let found = api.engine.containers().find(id).await?;
     let id = found.container.id.clone();
     // Without the parameter it is a stream.
-    let stream = params.given("stream").is_none() || params.flag("stream");
+    let stream = params.get("stream").is_none() || params.flag("stream");
     if !stream {
         let mut before = None;
         if !params.flag("one-shot") && found.container.run.status.counts_as_running() {
-            look(api, &id, &mut before).await?;
+            sample_stats(api, &id, &mut before).await?;
             tokio::time::sleep(INTERVAL).await;
         }
-        return Ok(json(Body::from(line(&look(api, &id, &mut before).await?)?)));
+        return Ok(json(Body::from(line(
+            &sample_stats(api, &id, &mut before).await?,
+        )?)));
     }
-    let (sender, receiver) = mpsc::channel(WAITING);
+    let (sender, receiver) = mpsc::channel(SAMPLE_QUEUE_CAPACITY);
     let api = Arc::clone(api);
     tokio::spawn(async move {
         let mut before = None;
         loop {
-            let looked = look(&api, &id, &mut before).await;
-            let Ok(document) = looked.and_then(|document| line(&document)) else {
+            let sampled = sample_stats(&api, &id, &mut before).await;
+            let Ok(document) = sampled.and_then(|document| line(&document)) else {
                 // Removed, or the engine ends: so does the stream.
                 return;
             };
@@ -58,20 +60,24 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
             }
         }
     });
-    Ok(json(streamed(receiver)))
+    Ok(json(channel_body(receiver)))
 }
 
 /// One document; the sample behind it is the one before the next.
-async fn look(api: &Arc<Api>, id: &str, before: &mut Option<Sample>) -> Result<ContainerStats, Failure> {
+async fn sample_stats(
+    api: &Arc<Api>,
+    id: &str,
+    before: &mut Option<Sample>,
+) -> Result<ContainerStats, Failure> {
     let containers = api.engine.containers();
     let container = containers.find(id).await?.container;
     if container.run.pid == 0 {
         *before = None;
-        return Ok(documents::nothing(&container));
+        return Ok(documents::empty(&container));
     }
     let sample = containers.sample(&container).await?;
-    let facts = api.engine.facts();
-    let document = documents::document(
+    let facts = api.engine.host_info();
+    let document = documents::from_samples(
         &container,
         before.as_ref(),
         &sample,

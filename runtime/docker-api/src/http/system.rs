@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use berth_engine::clock;
-use berth_plan::Facts;
+use berth_plan::HostFeatures;
 use berth_wire::docker::{
     Plugins, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
@@ -79,7 +79,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
     let paused = containers.iter().filter(|container| container.run.paused).count();
     let paused = i64::try_from(paused).unwrap_or(i64::MAX);
     let images = api.engine.images().count().await?;
-    let facts = api.engine.facts();
+    let facts = api.engine.host_info();
     let uname = rustix::system::uname();
     let document = SystemInfo {
         id: api.engine.id().to_owned(),
@@ -123,21 +123,21 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
             node_id: api
                 .hosts
                 .as_ref()
-                .and_then(|hosts| hosts.own_id())
+                .and_then(|hosts| hosts.host_id())
                 .unwrap_or_default(),
             // docker-compose 1 warns where a node is active: services would need a stack.
             local_node_state: "inactive".to_owned(),
-            control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.own_id().is_some()),
+            control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.host_id().is_some()),
         },
         live_restore_enabled: true,
         security_options: security_options(facts),
-        ..everything_works()
+        ..required_features()
     };
     json(StatusCode::OK, &document)
 }
 
 /// What keeps containers in their place.
-fn security_options(facts: &Facts) -> Vec<String> {
+fn security_options(facts: &HostFeatures) -> Vec<String> {
     let modules = [
         (facts.apparmor.is_some(), "name=apparmor"),
         (true, "name=seccomp,profile=default"),
@@ -149,7 +149,7 @@ fn security_options(facts: &Facts) -> Vec<String> {
 }
 
 /// The abilities whose absence makes the CLI warn. The engine does not start on a host without them.
-fn everything_works() -> SystemInfo {
+fn required_features() -> SystemInfo {
     SystemInfo {
         memory_limit: true,
         swap_limit: true,

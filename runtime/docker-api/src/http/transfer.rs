@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Patience, Pieces};
+use berth_engine::{ChunkReader, StallPolicy};
 use bytes::Bytes;
 use http::Request;
 use tokio::runtime::Handle as Runtime;
@@ -19,21 +19,21 @@ pub(super) const MAX_TRANSFERS: usize = 64;
 
 /// An archive that comes in, with its place: both are there until whoever reads it is done.
 #[derive(Debug)]
-pub(super) struct Placed {
-    archive: Pieces,
-    _place: OwnedSemaphorePermit,
+pub(super) struct ArchiveUpload {
+    archive: ChunkReader,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The body of a request as such an archive.
-pub(super) async fn placed(api: &Api, request: Request<Body>) -> Result<Placed, Failure> {
-    let place = api.transfers.take().await?;
-    Ok(Placed {
-        archive: body::reader(request, api.transfers.patience()),
-        _place: place,
+pub(super) async fn archive_upload(api: &Api, request: Request<Body>) -> Result<ArchiveUpload, Failure> {
+    let permit = api.transfers.acquire().await?;
+    Ok(ArchiveUpload {
+        archive: body::reader(request, api.transfers.stall_policy()),
+        _permit: permit,
     })
 }
 
-impl Read for Placed {
+impl Read for ArchiveUpload {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.archive.read(buffer)
     }
@@ -49,38 +49,38 @@ impl Hangup {
     }
 
     /// Waits for somebody who wants its end.
-    pub(crate) async fn wanted(&self) {
+    pub(crate) async fn requested(&self) {
         self.0.notified().await;
     }
 }
 
 /// Writes into a channel from a thread that may block, and waits for whoever takes something out of it.
 #[derive(Debug)]
-pub(super) struct PieceSender {
+pub(super) struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
     runtime: Runtime,
-    patience: Patience,
+    idle_timeout: StallPolicy,
 }
 
-impl PieceSender {
+impl ChunkWriter {
     /// To be made in the runtime whose clock counts.
-    pub(super) fn new(sender: mpsc::Sender<io::Result<Bytes>>, patience: Patience) -> Self {
+    pub(super) fn new(sender: mpsc::Sender<io::Result<Bytes>>, idle_timeout: StallPolicy) -> Self {
         Self {
             sender,
             runtime: Runtime::current(),
-            patience,
+            idle_timeout,
         }
     }
 }
 
-impl Write for PieceSender {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let gone = || io::Error::from(io::ErrorKind::BrokenPipe);
         match self.sender.try_send(Ok(Bytes::copy_from_slice(bytes))) {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => return Err(gone()),
-            Err(TrySendError::Full(piece)) => {
-                let sending = self.patience.wait(self.sender.send(piece));
+            Err(TrySendError::Full(chunk)) => {
+                let sending = self.idle_timeout.wait(self.sender.send(chunk));
                 self.runtime.block_on(sending)?.map_err(|_| gone())?;
             }
         }

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
-use super::send_room::SendRoom;
+use super::client_socket::ClientSocket;
 
 /// Both directions of a connection.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
@@ -26,8 +26,8 @@ type PendingStream = oneshot::Receiver<Box<dyn Duplex>>;
 pub(crate) struct UpgradedStream(Arc<Mutex<Option<PendingStream>>>);
 
 impl UpgradedStream {
-    pub(crate) fn new(turned: PendingStream) -> Self {
-        Self(Arc::new(Mutex::new(Some(turned))))
+    pub(crate) fn new(upgraded: PendingStream) -> Self {
+        Self(Arc::new(Mutex::new(Some(upgraded))))
     }
 
     fn take(&self) -> Option<PendingStream> {
@@ -39,34 +39,34 @@ impl UpgradedStream {
 #[derive(Debug)]
 pub(super) struct Upgrade {
     pending: Pending,
-    room: SendRoom,
+    send_buffer: ClientSocket,
 }
 
 #[derive(Debug)]
 enum Pending {
     /// Of this process.
-    Own(OnUpgrade),
+    Local(OnUpgrade),
     /// Of another.
-    Other(PendingStream),
+    Forwarded(PendingStream),
 }
 
 impl Upgrade {
     /// That of a request. Without one, waiting for it fails.
-    pub(super) fn of(request: &mut Request<Body>) -> Self {
-        let turned = request
+    pub(super) fn from_request(request: &mut Request<Body>) -> Self {
+        let upgraded = request
             .extensions()
             .get::<UpgradedStream>()
             .and_then(UpgradedStream::take);
-        let room = request.extensions().get().cloned().unwrap_or_default();
+        let send_buffer = request.extensions().get().cloned().unwrap_or_default();
         Self {
-            pending: turned.map_or_else(|| Pending::Own(hyper::upgrade::on(request)), Pending::Other),
-            room,
+            pending: upgraded.map_or_else(|| Pending::Local(hyper::upgrade::on(request)), Pending::Forwarded),
+            send_buffer,
         }
     }
 
     /// Its room for what the client has not read.
-    pub(super) fn room(&self) -> SendRoom {
-        self.room.clone()
+    pub(super) fn send_buffer(&self) -> ClientSocket {
+        self.send_buffer.clone()
     }
 
     /// Waits for the stream.
@@ -75,8 +75,8 @@ impl Upgrade {
     /// When the client leaves before.
     pub(super) async fn connection(self) -> io::Result<Box<dyn Duplex>> {
         Ok(match self.pending {
-            Pending::Own(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
-            Pending::Other(stream) => stream.await.map_err(io::Error::other)?,
+            Pending::Local(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
+            Pending::Forwarded(stream) => stream.await.map_err(io::Error::other)?,
         })
     }
 }

@@ -16,7 +16,7 @@ const LIST_FILTERS: [&str; 4] = ["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: [&str; 3] = ["all", "label", "label!"];
 
 /// From this version of the API on, a prune takes only volumes that nobody has named.
-const PRUNES_ANONYMOUS: u32 = 42;
+const ANONYMOUS_PRUNE_SINCE_MINOR: u32 = 42;
 
 const DRIVER: &str = "local";
 
@@ -24,7 +24,7 @@ pub(crate) async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult 
     let request: VolumeCreate = body::json(request).await?;
     if !["", DRIVER, "default"].contains(&request.driver.as_str()) {
         let VolumeCreate { name, driver, .. } = request;
-        return Err(Failure::NoSuchThing(format!(
+        return Err(Failure::NoSuchObject(format!(
             "create {name}: error looking up volume plugin {driver}: plugin {driver:?} not found"
         )));
     }
@@ -32,7 +32,7 @@ pub(crate) async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult 
     let volume = volumes
         .create(&request.name, request.labels, request.driver_opts)
         .await?;
-    json(StatusCode::CREATED, &document(api, &volume))
+    json(StatusCode::CREATED, &volume_resource(api, &volume))
 }
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
@@ -40,16 +40,19 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     filters.check_flag("dangling")?;
     let used = api.engine.volumes().used().await?;
     let volumes = api.engine.volumes().list();
-    let wanted = |volume: &&Volume| {
+    let matches_filters = |volume: &&Volume| {
         let dangling = !used.contains_key(&volume.name);
         filters.any("name", |part| volume.name.contains(part.as_str()))
             && filters.any("driver", |driver| driver == DRIVER)
-            && filters.any("dangling", |word| {
-                matches!(word.as_str(), "true" | "1") == dangling
+            && filters.any("dangling", |value| {
+                matches!(value.as_str(), "true" | "1") == dangling
             })
             && filters.labels(&volume.labels)
     };
-    let volumes = volumes.iter().filter(wanted).map(|volume| document(api, volume));
+    let volumes = volumes
+        .iter()
+        .filter(matches_filters)
+        .map(|volume| volume_resource(api, volume));
     let list = VolumeList {
         volumes: volumes.collect(),
         warnings: None,
@@ -60,7 +63,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
 /// With `berth-cluster` the response says whether the volume is empty: the cluster prefers the twin that has data.
 pub(crate) async fn inspect(api: &Arc<Api>, name: &str, params: &Params) -> ApiResult {
     let volume = api.engine.volumes().find(name)?;
-    let document = document(api, &volume);
+    let document = volume_resource(api, &volume);
     if !params.flag("berth-cluster") {
         return json(StatusCode::OK, &document);
     }
@@ -83,19 +86,23 @@ pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiRe
 
 pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &PRUNE_FILTERS)?;
-    let truth = |word: &String| matches!(word.as_str(), "true" | "1");
-    let all = minor < PRUNES_ANONYMOUS || filters.values("all").is_some_and(|words| words.iter().any(truth));
-    let without = |volume: &Volume| {
-        let unwanted = filters.values("label!");
+    let is_true = |word: &String| matches!(word.as_str(), "true" | "1");
+    let all = minor < ANONYMOUS_PRUNE_SINCE_MINOR
+        || filters
+            .values("all")
+            .is_some_and(|values| values.iter().any(is_true));
+    let lacks_excluded_labels = |volume: &Volume| {
+        let excluded = filters.values("label!");
         let has = |label: &String| match label.split_once('=') {
             Some((key, value)) => volume.labels.get(key).is_some_and(|found| found == value),
             None => volume.labels.contains_key(label),
         };
-        unwanted.is_none_or(|labels| !labels.iter().any(has))
+        excluded.is_none_or(|labels| !labels.iter().any(has))
     };
-    let goes =
-        |volume: &Volume| (all || volume.anonymous) && filters.labels(&volume.labels) && without(volume);
-    let (names, reclaimed) = api.engine.volumes().prune(goes).await?;
+    let should_prune = |volume: &Volume| {
+        (all || volume.anonymous) && filters.labels(&volume.labels) && lacks_excluded_labels(volume)
+    };
+    let (names, reclaimed) = api.engine.volumes().prune(should_prune).await?;
     let response = PruneVolumesResponse {
         space_reclaimed: reclaimed,
         volumes_deleted: Some(names).filter(|names| !names.is_empty()),
@@ -103,7 +110,7 @@ pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiRes
     json(StatusCode::OK, &response)
 }
 
-pub(super) fn document(api: &Arc<Api>, volume: &Volume) -> VolumeResource {
+pub(super) fn volume_resource(api: &Arc<Api>, volume: &Volume) -> VolumeResource {
     VolumeResource {
         created_at: clock::render(volume.created),
         driver: DRIVER.to_owned(),

@@ -21,7 +21,7 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
     // Begun before the head is sent: a start that follows it must not get ahead of the waiting.
     let waiting = api.engine.containers().wait(id, condition).await?;
     let body = stream::once(async move {
-        let answer = match waiting.over().await {
+        let result = match waiting.finished().await {
             Some(status_code) => WaitResponse {
                 error: None,
                 status_code,
@@ -33,7 +33,7 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
                 status_code: -1,
             },
         };
-        let mut line = serde_json::to_vec(&answer).map_err(std::io::Error::other)?;
+        let mut line = serde_json::to_vec(&result).map_err(std::io::Error::other)?;
         line.push(b'\n');
         Ok::<_, std::io::Error>(Bytes::from(line))
     });

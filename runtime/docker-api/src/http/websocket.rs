@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::attach::{open, switching, take_place};
+use super::attach::{acquire_attach_permit, open, upgrade_response};
 use super::params::Params;
 use super::session::Framing;
 use super::upgrade::{Duplex, Upgrade};
@@ -22,32 +22,32 @@ use super::{Api, ApiResult};
 use crate::error::Failure;
 
 /// What is moved at a time.
-const PIECE: usize = 32 * 1024;
+const CHUNK_BYTES: usize = 32 * 1024;
 
 /// The only version that browsers speak.
 const VERSION: &str = "13";
 
 /// Whether a request is no page's of another host. Browsers show the certificate of their user whoever makes them ask.
-pub(crate) fn is_own_page(headers: &HeaderMap) -> bool {
+pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(HeaderValue::as_bytes);
     text(header::ORIGIN).is_none_or(|origin| {
         let origin = Uri::try_from(origin).ok();
-        let place = origin.as_ref().and_then(Uri::authority);
-        place.is_some_and(|place| Some(place.as_str().as_bytes()) == text(header::HOST))
+        let authority = origin.as_ref().and_then(Uri::authority);
+        authority.is_some_and(|authority| Some(authority.as_str().as_bytes()) == text(header::HOST))
     })
 }
 
 /// The key of a request for a web socket. A page of somebody else's gets none.
 pub(crate) fn key(headers: &HeaderMap) -> Option<&HeaderValue> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION);
-    let known = version.is_some_and(|version| version == VERSION);
+    let supported = version.is_some_and(|version| version == VERSION);
     headers
         .get(header::SEC_WEBSOCKET_KEY)
-        .filter(|_| known && is_own_page(headers))
+        .filter(|_| supported && is_same_origin(headers))
 }
 
 /// The same request, where its other headers are not handed on.
-pub(crate) fn ask(headers: &mut HeaderMap, key: HeaderValue) {
+pub(crate) fn set_handshake_headers(headers: &mut HeaderMap, key: HeaderValue) {
     headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
     headers.insert(header::SEC_WEBSOCKET_KEY, key);
 }
@@ -62,27 +62,30 @@ pub(crate) async fn attach(
     let accept = accept.and_then(|accept| HeaderValue::try_from(accept).ok());
     let accept = accept.ok_or(Failure::WebSocket)?;
     let found = api.engine.containers().find(id).await?;
-    let place = take_place(api)?;
+    let permit = acquire_attach_permit(api)?;
     let session = open(api, &found, params, Framing::Plain).await?;
-    api.engine.containers().tell_attached(&found.container);
-    let on_upgrade = Upgrade::of(&mut request);
+    api.engine.containers().emit_attached(&found.container);
+    let on_upgrade = Upgrade::from_request(&mut request);
     tokio::spawn(async move {
-        let room = on_upgrade.room();
+        let send_buffer = on_upgrade.send_buffer();
         match on_upgrade.connection().await {
             Ok(connection) => {
-                let (near, far) = tokio::io::duplex(PIECE);
-                let (mut run, mut talk) = (pin!(session.run(near, &room)), pin!(talk(connection, far)));
+                let (session_end, relay_end) = tokio::io::duplex(CHUNK_BYTES);
+                let (mut run, mut relay) = (
+                    pin!(session.run(session_end, &send_buffer)),
+                    pin!(relay(connection, relay_end)),
+                );
                 tokio::select! {
                     // What it has written last is still on its way.
-                    _ = &mut run => drop(talk.await),
-                    _ = &mut talk => {}
+                    _ = &mut run => drop(relay.await),
+                    _ = &mut relay => {}
                 }
             }
             Err(error) => tracing::debug!(%error, "a client left before its connection was upgraded"),
         }
-        drop(place);
+        drop(permit);
     });
-    let mut response = switching();
+    let mut response = upgrade_response();
     let headers = response.headers_mut();
     headers.remove(header::CONTENT_TYPE);
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
@@ -91,39 +94,39 @@ pub(crate) async fn attach(
 }
 
 /// Messages on one side, bytes on the other, until either ends.
-async fn talk(connection: Box<dyn Duplex>, bytes: DuplexStream) -> io::Result<()> {
+async fn relay(connection: Box<dyn Duplex>, bytes: DuplexStream) -> io::Result<()> {
     let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
     let (mut sink, mut messages) = socket.split();
     let (mut output, mut input) = tokio::io::split(bytes);
-    let typed = async {
+    let inbound = async {
         while let Some(message) = messages.next().await {
-            let typed = match message.map_err(io::Error::other)? {
+            let inbound = match message.map_err(io::Error::other)? {
                 Message::Binary(bytes) => input.write_all(&bytes).await,
                 Message::Text(text) => input.write_all(text.as_bytes()).await,
                 Message::Close(_) => break,
                 Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Ok(()),
             };
-            if typed.is_err() {
+            if inbound.is_err() {
                 // The process has ended, and its last words are still on their way.
                 std::future::pending::<()>().await;
             }
         }
         Ok(())
     };
-    let shown = async {
-        let mut piece = vec![0; PIECE];
+    let outbound = async {
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let count = output.read(&mut piece).await?;
+            let count = output.read(&mut chunk).await?;
             if count == 0 {
                 return sink.close().await.map_err(io::Error::other);
             }
-            let message = Message::binary(piece[..count].to_vec());
+            let message = Message::binary(chunk[..count].to_vec());
             sink.send(message).await.map_err(io::Error::other)?;
         }
     };
     tokio::select! {
-        ended = typed => ended,
-        ended = shown => ended,
+        result = inbound => result,
+        result = outbound => result,
     }
 }
 
@@ -132,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_of_others_get_no_key() {
+    fn cross_origin_handshake_is_rejected() {
         let check = |origin: Option<&'static str>, version: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, HeaderValue::from_static("e:2376"));

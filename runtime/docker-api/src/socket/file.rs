@@ -10,11 +10,11 @@ use berth_wire::failure::chain;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 
-use super::bind_now;
+use super::try_bind;
 use crate::error::DaemonError;
 
 /// How often it is looked at whether the file is there.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The file of a socket that is served.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct SocketFile {
     path: PathBuf,
     group: Option<String>,
     /// Device and number, which tell it from a file of somebody else's in its place.
-    number: Option<(u64, u64)>,
+    file_id: Option<(u64, u64)>,
 }
 
 impl SocketFile {
@@ -31,56 +31,56 @@ impl SocketFile {
         let mut file = Self {
             path,
             group,
-            number: None,
+            file_id: None,
         };
-        file.number = file.find().ok();
+        file.file_id = file.current_file_id().ok();
         file
     }
 
-    fn find(&self) -> io::Result<(u64, u64)> {
-        fs::symlink_metadata(&self.path).map(|found| (found.dev(), found.ino()))
+    fn current_file_id(&self) -> io::Result<(u64, u64)> {
+        fs::symlink_metadata(&self.path).map(|metadata| (metadata.dev(), metadata.ino()))
     }
 
     /// Removes it. One that another daemon has made there meanwhile stays.
     pub(crate) fn remove(&self) {
-        if self.find().ok() == self.number {
+        if self.current_file_id().ok() == self.file_id {
             drop(fs::remove_file(&self.path));
         }
     }
 
     /// Another listener, if the file was deleted.
-    fn renew(&mut self) -> Result<Option<UnixListener>, DaemonError> {
-        match self.find() {
+    fn rebind_if_deleted(&mut self) -> Result<Option<UnixListener>, DaemonError> {
+        match self.current_file_id() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             // Whatever stands there now is somebody else's.
             Ok(_) | Err(_) => return Ok(None),
         }
-        let listener = bind_now(&self.path, self.group.as_deref())?;
-        self.number = self.find().ok();
+        let listener = try_bind(&self.path, self.group.as_deref())?;
+        self.file_id = self.current_file_id().ok();
         Ok(Some(listener))
     }
 
     /// Looks after the file until told to stop. Whoever serves the socket gets the new listeners.
-    pub(crate) async fn keep(
+    pub(crate) async fn monitor(
         mut self,
-        serving: mpsc::Sender<UnixListener>,
+        listeners: mpsc::Sender<UnixListener>,
         mut stop: watch::Receiver<bool>,
     ) -> Self {
-        let mut told = false;
+        let mut logged = false;
         loop {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return self,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            match self.renew() {
-                Ok(None) => told = false,
+            match self.rebind_if_deleted() {
+                Ok(None) => logged = false,
                 Ok(Some(listener)) => {
                     tracing::warn!(socket = %self.path.display(), "the socket was deleted and is made again");
                     // Nobody serves it any more when the daemon is about to end.
-                    drop(serving.send(listener).await);
+                    drop(listeners.send(listener).await);
                 }
                 Err(error) => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut logged, true) {
                         tracing::error!(error = chain(&error), "the deleted socket cannot be made anew");
                     }
                 }

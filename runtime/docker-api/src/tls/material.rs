@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_tls::{
-    Authorities, Clients, FileError, NamedFileError, Pem, Shown, ShownError, VERSIONS, provider,
+    CaClientVerifier, FileError, NamedFileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS,
+    provider,
 };
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
@@ -28,22 +29,22 @@ const KEY: &str = "--tlskey";
 const CRL: &str = "--tlscrl";
 
 impl TlsFiles {
-    /// All of them, in the order in which [`Material::parts`] has them.
-    pub(crate) fn all(&self) -> Vec<PathBuf> {
+    /// All of them, in the order in which [`TlsMaterial::parts`] has them.
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.cloned().collect()
     }
 }
 
 /// What the files hold.
-pub(crate) struct Material {
+pub(crate) struct TlsMaterial {
     ca: Pem,
     cert: Pem,
     key: Pem,
     crl: Option<Pem>,
 }
 
-impl Material {
+impl TlsMaterial {
     /// Reads all files.
     pub(crate) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |flag, path: &PathBuf| Pem::read(path).map_err(|error| error.named(flag));
@@ -63,9 +64,9 @@ impl Material {
     }
 
     /// Those of another process; what is missing is empty.
-    pub(crate) fn of(parts: Vec<Vec<u8>>, files: &TlsFiles) -> Self {
+    pub(crate) fn from_parts(parts: Vec<Vec<u8>>, files: &TlsFiles) -> Self {
         let mut parts = parts.into_iter();
-        let mut next = |path: &PathBuf| Pem::of(path, parts.next().unwrap_or_default());
+        let mut next = |path: &PathBuf| Pem::from_bytes(path, parts.next().unwrap_or_default());
         Self {
             ca: next(&files.ca),
             cert: next(&files.cert),
@@ -76,27 +77,27 @@ impl Material {
 }
 
 /// Makes TLS of what the files hold.
-pub(crate) fn server_config(material: &Material) -> Result<ServerConfig, TlsError> {
+pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(provider());
-    let Material { ca, cert, key, crl } = material;
-    let of_ca = |error: FileError| error.named(CA);
-    let authorities = Authorities::new(ca.certificates().map_err(of_ca)?, Arc::clone(&provider));
-    let mut authorities = authorities.map_err(|source| of_ca(ca.unusable(source)))?;
+    let TlsMaterial { ca, cert, key, crl } = material;
+    let ca_error = |error: FileError| error.named(CA);
+    let cas = TrustedCas::new(ca.certificates().map_err(ca_error)?, Arc::clone(&provider));
+    let mut cas = cas.map_err(|source| ca_error(ca.unusable(source)))?;
     if let Some(crl) = crl {
-        let of_crl = |error: FileError| error.named(CRL);
+        let crl_error = |error: FileError| error.named(CRL);
         // A list that has run out lets nobody in.
-        let without = authorities.without(crl.revoked().map_err(of_crl)?);
-        authorities = without.map_err(|source| of_crl(crl.unusable(source)))?;
+        let with_crl = cas.with_crls(crl.revoked().map_err(crl_error)?);
+        cas = with_crl.map_err(|source| crl_error(crl.unusable(source)))?;
     }
-    let shown = Shown::new(cert, key, &provider).map_err(|wrong| match wrong {
-        ShownError::Cert(error) => error.named(CERT),
-        ShownError::Key(error) => error.named(KEY),
+    let identity = TlsIdentity::new(cert, key, &provider).map_err(|wrong| match wrong {
+        TlsIdentityError::Cert(error) => error.named(CERT),
+        TlsIdentityError::Key(error) => error.named(KEY),
     })?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(VERSIONS)
         .map_err(TlsError::Setup)?
-        .with_client_cert_verifier(Arc::new(Clients::new(Arc::new(authorities))))
-        .with_cert_resolver(shown.to_all());
+        .with_client_cert_verifier(Arc::new(CaClientVerifier::new(Arc::new(cas))))
+        .with_cert_resolver(identity.resolver());
     // Offering more than HTTP/1.1 would break the streams of attach and exec.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Whoever comes back shows a certificate again.

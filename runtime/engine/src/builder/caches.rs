@@ -5,45 +5,45 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_images::{Extract, Instruction, Pin};
+use berth_images::{ExtractOptions, Instruction, LayerPin};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::mounts::{MountFlag, missing, source_of};
-use super::sources::FoundSource;
+use super::sources::ResolvedSource;
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 
 /// Permissions of a new one, unless the flag says otherwise.
-const MODE: u32 = 0o755;
+const DEFAULT_MODE: u32 = 0o755;
 
 /// The time between two looks whether another build has done with it.
-const PAUSE: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Commands that have one of the same name for themselves at the same time; a further one waits.
-const MOST_PRIVATE: usize = 100;
+const MAX_PRIVATE_INSTANCES: usize = 100;
 
 /// A cache that a command uses. It stays as long as this does.
 #[derive(Debug)]
-pub(super) struct UsedCache {
+pub(super) struct CacheGuard {
     pub(super) path: PathBuf,
-    _pin: Pin,
+    _pin: LayerPin,
     /// Says to other builds how it is used.
     _lock: File,
 }
 
 impl StageBuild<'_> {
     /// What builds keep for each other. With `sharing=locked` it waits for others, with `private` nobody else has the same.
-    pub(super) async fn cache(
+    pub(super) async fn acquire_cache(
         &self,
         instruction: &Instruction,
         flag: &MountFlag,
-    ) -> Result<UsedCache, Failure> {
+    ) -> Result<CacheGuard, Failure> {
         let id = flag.option(&["id"]).unwrap_or(&flag.target);
-        let (how, names) = match flag.option(&["sharing"]).unwrap_or("shared") {
+        let (lock_mode, instances) = match flag.option(&["sharing"]).unwrap_or("shared") {
             "shared" => (FlockOperation::NonBlockingLockShared, 1),
             "locked" => (FlockOperation::NonBlockingLockExclusive, 1),
-            "private" => (FlockOperation::NonBlockingLockExclusive, MOST_PRIVATE),
+            "private" => (FlockOperation::NonBlockingLockExclusive, MAX_PRIVATE_INSTANCES),
             other => {
                 return Err(Failure::NoSuchThing(format!(
                     "--mount: sharing={other} is not supported"
@@ -51,28 +51,28 @@ impl StageBuild<'_> {
             }
         };
         loop {
-            for number in 0..names {
+            for number in 0..instances {
                 let id = if number == 0 {
                     id.to_owned()
                 } else {
                     format!("{id}#{number}")
                 };
-                if let Some(cache) = self.try_cache(instruction, flag, id, how).await? {
+                if let Some(cache) = self.try_acquire_cache(instruction, flag, id, lock_mode).await? {
                     return Ok(cache);
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
         }
     }
 
     /// None if somebody else has it.
-    async fn try_cache(
+    async fn try_acquire_cache(
         &self,
         instruction: &Instruction,
         flag: &MountFlag,
         id: String,
-        how: FlockOperation,
-    ) -> Result<Option<UsedCache>, Failure> {
+        lock_mode: FlockOperation,
+    ) -> Result<Option<CacheGuard>, Failure> {
         let opened = self.builder.engine.actions.with_images(move |images| {
             let (path, pin) = images.cache_directory(&id)?;
             let lock =
@@ -80,26 +80,26 @@ impl StageBuild<'_> {
             Ok((path, pin, lock))
         });
         let (path, pin, lock) = opened.await?;
-        match flock(&lock, how) {
+        match flock(&lock, lock_mode) {
             Err(Errno::WOULDBLOCK) => return Ok(None),
             locked => locked.map_err(std::io::Error::from)?,
         }
         // What it begins with counts once.
         if fs::read_dir(&path)?.next().is_none() {
             if let Some(from) = flag.option(&["from"]).filter(|from| !from.is_empty()) {
-                self.fill(instruction, flag, from, &path).await?;
+                self.seed_cache(instruction, flag, from, &path).await?;
             }
             chown(&path, flag.number("uid"), flag.number("gid"))?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(MODE)))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(DEFAULT_MODE)))?;
         }
-        Ok(Some(UsedCache {
+        Ok(Some(CacheGuard {
             path,
             _pin: pin,
             _lock: lock,
         }))
     }
 
-    async fn fill(
+    async fn seed_cache(
         &self,
         instruction: &Instruction,
         flag: &MountFlag,
@@ -110,9 +110,9 @@ impl StageBuild<'_> {
         let root = self.source_root(Some(from), instruction).await?;
         let to = File::open(path)?;
         let copied = self.builder.engine.actions.blocking(move || {
-            let found = FoundSource::at(&root, &source)?.filter(|found| found.is_directory);
+            let found = ResolvedSource::open(&root, &source)?.filter(|found| found.is_directory);
             let found = found.ok_or_else(|| missing(&source))?;
-            let copied = found.source.copy(to.into(), Extract::default());
+            let copied = found.source.copy(to.into(), ExtractOptions::default());
             copied.map_err(|error| Failure::Image(error.into()))
         });
         copied.await?

@@ -6,26 +6,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_exec::Root;
-use berth_images::Extract;
+use berth_images::ExtractOptions;
 
-use super::sources::FoundSource;
-use super::{Builder, LONGEST_IGNORE, Made};
-use crate::model::build::{CONTEXTS, CONTEXTS_INDEX, NamedContext, contexts_of};
+use super::sources::ResolvedSource;
+use super::{Builder, BuiltStage, MAX_IGNORE_FILE_BYTES};
+use crate::model::build::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext, parse_context_index};
 use crate::model::error::Failure;
 
 /// Where they are kept beside the files of the build.
-const PLACE: &str = "contexts";
+const CONTEXTS_DIR: &str = "contexts";
 
 /// Takes them out of the files of the build, and reads what names mean.
-pub(super) fn take(files: &Path, place: &Path) -> Result<BTreeMap<String, NamedContext>, Failure> {
-    let sent = files.join(CONTEXTS);
+pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String, NamedContext>, Failure> {
+    let sent = files.join(NAMED_CONTEXTS_DIR);
     if !is_directory(&sent) {
         return Ok(BTreeMap::new());
     }
-    let place = place.join(PLACE);
-    fs::rename(sent, &place)?;
-    let index = Root::at(&place)?.file(&Path::new("/").join(CONTEXTS_INDEX), LONGEST_IGNORE)?;
-    contexts_of(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
+    let directory = directory.join(CONTEXTS_DIR);
+    fs::rename(sent, &directory)?;
+    let index =
+        Root::at(&directory)?.read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
+    parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
 
 /// A link is none: it could lead anywhere.
@@ -35,8 +36,8 @@ fn is_directory(path: &Path) -> bool {
 
 impl Builder {
     /// The place of a folder.
-    pub(super) fn folder(&self, number: &str) -> Result<PathBuf, Failure> {
-        let path = self.place.path().join(PLACE).join(number);
+    pub(super) fn context_dir(&self, number: &str) -> Result<PathBuf, Failure> {
+        let path = self.workspace.path().join(CONTEXTS_DIR).join(number);
         if is_directory(&path) {
             return Ok(path);
         }
@@ -49,22 +50,22 @@ impl Builder {
     }
 
     /// A folder as an image that has its files and nothing else.
-    pub(super) async fn folder_as_image(&self, number: &str) -> Result<Made, Failure> {
-        let root = Arc::new(Root::at(&self.folder(number)?)?);
+    pub(super) async fn context_as_image(&self, number: &str) -> Result<BuiltStage, Failure> {
+        let root = Arc::new(Root::at(&self.context_dir(number)?)?);
         let actions = self.engine.actions.clone();
-        let drafted = actions.with_images(|images| images.draft(None));
+        let drafted = actions.with_images(|images| images.start_image(None));
         let mut draft = drafted.await?;
-        let own = draft.clone();
+        let base = draft.clone();
         let copied = self.engine.actions.blocking(move || {
             let top = Path::new("/");
-            let found = FoundSource::at(&root, top)?.ok_or(Failure::Stopping)?;
+            let found = ResolvedSource::open(&root, top)?.ok_or(Failure::Stopping)?;
             let digest = found.source.digest()?;
-            let how = Extract {
+            let options = ExtractOptions {
                 owner: Some((0, 0)),
-                ..Extract::default()
+                ..ExtractOptions::default()
             };
-            let ((), layer) = actions.change_draft(&own, |root| {
-                let copied = found.source.copy(root.make_directory(top, (0, 0))?, how);
+            let ((), layer) = actions.modify_build_rootfs(&base, |root| {
+                let copied = found.source.copy(root.create_dir_all(top, (0, 0))?, options);
                 copied.map_err(|error| Failure::Image(error.into()))
             })?;
             Ok::<_, Failure>((digest, layer))
@@ -72,7 +73,7 @@ impl Builder {
         let (key, layer) = copied.await??;
         let config = draft.config().clone();
         draft.add(config, "COPY / /", layer);
-        Ok(Made {
+        Ok(BuiltStage {
             draft,
             key,
             arguments: Vec::new(),

@@ -5,19 +5,19 @@ use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use berth_images::{Extract, Instruction, expand};
+use berth_images::{ExtractOptions, Instruction, expand};
 use berth_wire::docker::Mount;
 
-use super::caches::UsedCache;
-use super::sources::{FoundSource, clean};
+use super::caches::CacheGuard;
+use super::sources::{ResolvedSource, clean};
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 
 /// Where secrets are found.
-const SECRETS: &str = "/run/secrets";
+const SECRETS_DIR: &str = "/run/secrets";
 
 /// Permissions of a secret, unless the flag says otherwise.
-const OF_SECRET: u32 = 0o400;
+const DEFAULT_SECRET_MODE: u32 = 0o400;
 
 /// All that one command sees.
 #[derive(Debug, Default)]
@@ -59,10 +59,10 @@ impl MountFlag {
         self.options.get(name)?.parse().ok()
     }
 
-    pub(super) fn mode(&self, usual: u32) -> u32 {
+    pub(super) fn mode(&self, default: u32) -> u32 {
         let given = self.options.get("mode");
         let given = given.and_then(|text| u32::from_str_radix(text.trim_start_matches("0o"), 8).ok());
-        given.unwrap_or(usual)
+        given.unwrap_or(default)
     }
 }
 
@@ -101,7 +101,7 @@ impl Mounts {
 }
 
 fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
-    const KNOWN: [&str; 19] = [
+    const VALID_KEYS: [&str; 19] = [
         "type",
         "target",
         "dst",
@@ -126,7 +126,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
     for part in text.split(',') {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         let name = name.trim().to_ascii_lowercase();
-        if !KNOWN.contains(&name.as_str()) {
+        if !VALID_KEYS.contains(&name.as_str()) {
             return Err(format!("--mount: unexpected key '{name}' in '{part}'"));
         }
         options.insert(name, value.to_owned());
@@ -155,7 +155,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
         _ if kind == Kind::Ssh || kind == Kind::Secret && flag.options.contains_key("env") => {
             return Ok(flag);
         }
-        _ if kind == Kind::Secret && !id.is_empty() => format!("{SECRETS}/{id}"),
+        _ if kind == Kind::Secret && !id.is_empty() => format!("{SECRETS_DIR}/{id}"),
         _ => return Err("--mount: target is required".to_owned()),
     };
     let target = clean(&Path::new("/").join(directory).join(&flag.target));
@@ -164,7 +164,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
 }
 
 /// A file or directory of the host as a container sees it.
-pub(super) fn bound(path: &Path, target: &str, read_only: bool) -> Mount {
+pub(super) fn bind_mount(path: &Path, target: &str, read_only: bool) -> Mount {
     Mount {
         kind: "bind".to_owned(),
         source: path.to_string_lossy().into_owned(),
@@ -180,7 +180,7 @@ impl StageBuild<'_> {
         &self,
         instruction: &Instruction,
         mounts: &Mounts,
-    ) -> Result<(Vec<Mount>, Vec<UsedCache>), Failure> {
+    ) -> Result<(Vec<Mount>, Vec<CacheGuard>), Failure> {
         let (mut ready, mut caches) = (Vec::new(), Vec::new());
         for flag in &mounts.0 {
             match flag.kind {
@@ -192,17 +192,17 @@ impl StageBuild<'_> {
                 Kind::Ssh => {}
                 Kind::Secret if flag.target.is_empty() => {}
                 Kind::Cache => {
-                    let cache = self.cache(instruction, flag).await?;
-                    ready.push(bound(&cache.path, &flag.target, is_read_only(flag, false)));
+                    let cache = self.acquire_cache(instruction, flag).await?;
+                    ready.push(bind_mount(&cache.path, &flag.target, is_read_only(flag, false)));
                     caches.push(cache);
                 }
                 Kind::Secret => {
                     let path = self.secret(flag)?;
-                    ready.extend(path.map(|path| bound(&path, &flag.target, true)));
+                    ready.extend(path.map(|path| bind_mount(&path, &flag.target, true)));
                 }
                 Kind::Bind => {
-                    let path = self.files(instruction, flag).await?;
-                    ready.push(bound(&path, &flag.target, is_read_only(flag, true)));
+                    let path = self.bind_source(instruction, flag).await?;
+                    ready.push(bind_mount(&path, &flag.target, is_read_only(flag, true)));
                 }
             }
         }
@@ -218,13 +218,13 @@ impl StageBuild<'_> {
         let mut digests = Vec::new();
         for flag in mounts.0.iter().filter(|flag| flag.kind == Kind::Bind) {
             if let Some(from) = flag.option(&["from"]).filter(|from| !from.is_empty()) {
-                digests.push(self.meant(from, instruction).await?.key);
+                digests.push(self.resolve_from(from, instruction).await?.key);
                 continue;
             }
             let source = source_of(flag);
             let root = self.source_root(None, instruction).await?;
             let digest = self.builder.engine.actions.blocking(move || {
-                let found = FoundSource::at(&root, &source)?.ok_or_else(|| missing(&source))?;
+                let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing(&source))?;
                 Ok::<_, Failure>(found.source.digest()?)
             });
             digests.push(digest.await??);
@@ -236,7 +236,7 @@ impl StageBuild<'_> {
     pub(super) fn secret_variables(&self, mounts: &Mounts) -> Result<Vec<String>, Failure> {
         let mut variables = Vec::new();
         for flag in mounts.0.iter().filter(|flag| flag.kind == Kind::Secret) {
-            if let (Some(name), Some(secret)) = (flag.options.get("env"), self.given(flag)?) {
+            if let (Some(name), Some(secret)) = (flag.options.get("env"), self.find_secret(flag)?) {
                 variables.push(format!("{name}={}", String::from_utf8_lossy(secret)));
             }
         }
@@ -244,7 +244,7 @@ impl StageBuild<'_> {
     }
 
     /// None when the request has no such secret, and the flag does not need it.
-    fn given(&self, flag: &MountFlag) -> Result<Option<&Vec<u8>>, Failure> {
+    fn find_secret(&self, flag: &MountFlag) -> Result<Option<&Vec<u8>>, Failure> {
         let names = ["id", "source", "src", "env"];
         let id = flag.option(&names).unwrap_or_default();
         let found = self.builder.request.secrets.get(id);
@@ -256,44 +256,44 @@ impl StageBuild<'_> {
 
     /// A secret as a file.
     fn secret(&self, flag: &MountFlag) -> Result<Option<PathBuf>, Failure> {
-        let Some(secret) = self.given(flag)? else {
+        let Some(secret) = self.find_secret(flag)? else {
             return Ok(None);
         };
-        let path = self.builder.place("secret")?.join("secret");
+        let path = self.builder.create_temp_dir("secret")?.join("secret");
         fs::write(&path, secret)?;
         chown(
             &path,
             Some(flag.number("uid").unwrap_or(0)),
             Some(flag.number("gid").unwrap_or(0)),
         )?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(OF_SECRET)))?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(DEFAULT_SECRET_MODE)))?;
         Ok(Some(path))
     }
 
     /// Files of the build, a stage or an image: copied, so that nothing that is written there stays.
-    async fn files(&self, instruction: &Instruction, flag: &MountFlag) -> Result<PathBuf, Failure> {
+    async fn bind_source(&self, instruction: &Instruction, flag: &MountFlag) -> Result<PathBuf, Failure> {
         let from = flag.option(&["from"]).filter(|from| !from.is_empty());
         let source = source_of(flag);
         let context = fs::canonicalize(&self.builder.context)?;
-        let own = context.join(source.strip_prefix("/").unwrap_or(&source));
+        let path = context.join(source.strip_prefix("/").unwrap_or(&source));
         if from.is_none() && is_read_only(flag, true) {
             // No link may lead out of them.
-            let real = fs::canonicalize(&own)
+            let real = fs::canonicalize(&path)
                 .ok()
                 .filter(|real| real.starts_with(&context));
             return real.ok_or_else(|| missing(&source));
         }
         let root = self.source_root(from, instruction).await?;
-        let place = self.builder.place("bind")?;
+        let temp_dir = self.builder.create_temp_dir("bind")?;
         let copied = self.builder.engine.actions.blocking(move || {
-            let found = FoundSource::at(&root, &source)?.ok_or_else(|| missing(&source))?;
-            let how = Extract::default();
-            let copied = found.source.copy(File::open(&place)?.into(), how);
+            let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing(&source))?;
+            let options = ExtractOptions::default();
+            let copied = found.source.copy(File::open(&temp_dir)?.into(), options);
             copied.map_err(|error| Failure::Image(error.into()))?;
             Ok(if found.is_directory {
-                place
+                temp_dir
             } else {
-                place.join(found.name())
+                temp_dir.join(found.name())
             })
         });
         copied.await?
@@ -312,9 +312,9 @@ pub(super) fn missing(source: &Path) -> Failure {
     ))
 }
 
-fn is_read_only(flag: &MountFlag, usual: bool) -> bool {
+fn is_read_only(flag: &MountFlag, default: bool) -> bool {
     let writes = flag.is_set(&["rw", "readwrite"]);
     flag.is_set(&["ro", "readonly"])
         .or(writes.map(|writes| !writes))
-        .unwrap_or(usual)
+        .unwrap_or(default)
 }

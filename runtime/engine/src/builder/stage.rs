@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use berth_images::{
-    Dockerfile, DockerfileError, Draft, HereDocument, Instruction, Keyword, MadeLayer, change_config,
-    digest_of, in_shell, split_words,
+    BuiltLayer, Dockerfile, DockerfileError, HereDocument, Instruction, Keyword, PendingImage, change_config,
+    digest_of, shell_command, shell_split,
 };
 use berth_wire::docker::{ImageConfig, Words};
 
-use super::copying::Copying;
-use super::placing::user_of;
-use super::running::Command;
-use super::{BuildEvent, Builder, Made};
+use super::copy::user_of;
+use super::copy_plan::CopyPlan;
+use super::run::Command;
+use super::{BuildEvent, Builder, BuiltStage};
 use crate::model::build::{BuildFailure, Variables};
 use crate::model::error::Failure;
 
@@ -20,11 +20,11 @@ use crate::model::error::Failure;
 pub(super) struct StageBuild<'a> {
     pub(super) builder: &'a Builder,
     pub(super) index: usize,
-    pub(super) made: Made,
+    pub(super) built: BuiltStage,
     pub(super) variables: Variables,
     /// The stages before it.
-    pub(super) done: &'a BTreeMap<usize, Made>,
-    kept: &'a mut Vec<(String, Draft)>,
+    pub(super) done: &'a BTreeMap<usize, BuiltStage>,
+    cache_entries: &'a mut Vec<(String, PendingImage)>,
     /// `CMD` was in this stage: only another one's goes with a new `ENTRYPOINT`.
     has_command: bool,
 }
@@ -33,16 +33,16 @@ pub(super) struct StageBuild<'a> {
 struct Step {
     config: ImageConfig,
     created_by: String,
-    work: Work,
+    work: StepAction,
 }
 
 /// What has to be done for it, unless it was before.
-enum Work {
+enum StepAction {
     /// Only the configuration changes.
-    Nothing,
+    ConfigOnly,
     /// A directory, and whose it is.
     Directory(PathBuf, String),
-    Copy(Box<Copying>),
+    Copy(Box<CopyPlan>),
     Run(Box<Command>),
 }
 
@@ -50,32 +50,32 @@ impl<'a> StageBuild<'a> {
     pub(super) fn new(
         builder: &'a Builder,
         index: usize,
-        mut base: Made,
-        done: &'a BTreeMap<usize, Made>,
-        kept: &'a mut Vec<(String, Draft)>,
+        mut base: BuiltStage,
+        done: &'a BTreeMap<usize, BuiltStage>,
+        cache_entries: &'a mut Vec<(String, PendingImage)>,
     ) -> Self {
-        base.draft.set_usual_path();
+        base.draft.set_default_path();
         Self {
-            variables: builder.stages.variables.of_stage(&base.arguments),
+            variables: builder.stages.variables.for_stage(&base.arguments),
             builder,
             index,
-            made: base,
+            built: base,
             done,
-            kept,
+            cache_entries,
             has_command: false,
         }
     }
 
-    pub(super) fn made(self) -> Made {
-        Made {
-            arguments: self.variables.own().to_vec(),
-            ..self.made
+    pub(super) fn finish(self) -> BuiltStage {
+        BuiltStage {
+            arguments: self.variables.stage_args().to_vec(),
+            ..self.built
         }
     }
 
     /// What the image that it begins with has left to be done.
     pub(super) fn triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
-        let triggers = self.made.draft.take_triggers();
+        let triggers = self.built.draft.take_triggers();
         // They have no line of their own here: that of the image has brought them.
         let line = self.builder.stages.all[self.index].from.line;
         let triggers = triggers.iter().map(|text| match Dockerfile::parse_one(text) {
@@ -84,127 +84,138 @@ impl<'a> StageBuild<'a> {
         });
         Ok(triggers
             .collect::<Result<_, _>>()
-            .map_err(|error| BuildFailure::Dockerfile(self.builder.file().to_owned(), error))?)
+            .map_err(|error| BuildFailure::Dockerfile(self.builder.dockerfile_name().to_owned(), error))?)
     }
 
     fn failed(&self, instruction: &Instruction, reason: impl ToString) -> Failure {
-        BuildFailure::of(self.builder.file(), instruction, reason).into()
+        BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
     }
 
     /// What texts of this stage may name.
     pub(super) fn scope(&self) -> Vec<String> {
-        [self.variables.own(), self.made.draft.config().env.as_slice()].concat()
+        [
+            self.variables.stage_args(),
+            self.built.draft.config().env.as_slice(),
+        ]
+        .concat()
     }
 
     /// Carries out an instruction, or finds what it came to the last time.
-    pub(super) async fn carry_out(&mut self, instruction: &Instruction) -> Result<(), Failure> {
+    pub(super) async fn execute(&mut self, instruction: &Instruction) -> Result<(), Failure> {
         let step = self.plan(instruction).await?;
         let config = serde_json::to_string(&step.config)?;
         let content = match &step.work {
-            Work::Nothing | Work::Directory(..) => "",
-            Work::Copy(copying) => copying.digest(),
-            Work::Run(command) => command.key(),
+            StepAction::ConfigOnly | StepAction::Directory(..) => "",
+            StepAction::Copy(copy_plan) => copy_plan.digest(),
+            StepAction::Run(command) => command.key(),
         };
-        let parts = [self.made.key.as_str(), &step.created_by, &config, content];
+        let parts = [self.built.key.as_str(), &step.created_by, &config, content];
         let key = digest_of(&serde_json::to_vec(&parts)?);
         let actions = &self.builder.engine.actions;
-        let known = if self.builder.request.no_cache {
+        let cached = if self.builder.request.no_cache {
             None
         } else {
             let key = key.clone();
             actions
-                .with_images(move |images| Ok(images.known_step(&key)))
+                .with_images(move |images| Ok(images.cached_step(&key)))
                 .await?
         };
-        if let Some(draft) = known {
-            self.builder.tell(BuildEvent::Cached).await?;
-            (self.made.draft, self.made.key) = (draft, key);
+        if let Some(draft) = cached {
+            self.builder.emit(BuildEvent::Cached).await?;
+            (self.built.draft, self.built.key) = (draft, key);
         } else {
-            let layer = self.work(instruction, step.work).await?;
-            self.made.draft.add(step.config, &step.created_by, layer);
-            self.made.key = key;
-            self.kept.push((self.made.key.clone(), self.made.draft.clone()));
+            let layer = self.run_action(instruction, step.work).await?;
+            self.built.draft.add(step.config, &step.created_by, layer);
+            self.built.key = key;
+            self.cache_entries
+                .push((self.built.key.clone(), self.built.draft.clone()));
         }
-        self.builder.tell(BuildEvent::Became(self.made.draft.id())).await
+        self.builder
+            .emit(BuildEvent::StepImage(self.built.draft.id()))
+            .await
     }
 
-    async fn work(&self, instruction: &Instruction, work: Work) -> Result<Option<MadeLayer>, Failure> {
+    async fn run_action(
+        &self,
+        instruction: &Instruction,
+        work: StepAction,
+    ) -> Result<Option<BuiltLayer>, Failure> {
         let actions = self.builder.engine.actions.clone();
-        let draft = self.made.draft.clone();
+        let draft = self.built.draft.clone();
         let done = match work {
-            Work::Nothing => return Ok(None),
-            Work::Run(command) => return self.run(instruction, *command).await,
-            Work::Directory(path, user) => {
-                let make = move || {
-                    actions.change_draft(&draft, |root| {
-                        root.make_directory(&path, user_of(root, &user)?)?;
+            StepAction::ConfigOnly => return Ok(None),
+            StepAction::Run(command) => return self.run(instruction, *command).await,
+            StepAction::Directory(path, user) => {
+                let create = move || {
+                    actions.modify_build_rootfs(&draft, |root| {
+                        root.create_dir_all(&path, user_of(root, &user)?)?;
                         Ok(None)
                     })
                 };
-                self.builder.engine.actions.blocking(make).await?
+                self.builder.engine.actions.blocking(create).await?
             }
-            Work::Copy(copying) => {
-                let copy = move || actions.change_draft(&draft, |root| copying.copy(root));
+            StepAction::Copy(copy_plan) => {
+                let copy = move || actions.modify_build_rootfs(&draft, |root| copy_plan.copy(root));
                 self.builder.engine.actions.blocking(copy).await?
             }
         };
         let (unknown, layer) = done.map_err(|error| self.failed(instruction, error))?;
         if let Some(unknown) = unknown {
-            let (file, line) = (self.builder.file(), instruction.line);
+            let (file, line) = (self.builder.dockerfile_name(), instruction.line);
             let note = format!("[Warning] {file}:{line}: {instruction}: {unknown}; root takes their place");
-            self.builder.tell(BuildEvent::Note(note)).await?;
+            self.builder.emit(BuildEvent::Note(note)).await?;
         }
         Ok(layer)
     }
 
     async fn plan(&mut self, instruction: &Instruction) -> Result<Step, Failure> {
-        let mut config = self.made.draft.config().clone();
+        let mut config = self.built.draft.config().clone();
         let text = instruction.to_string();
         let mut created_by = format!("/bin/sh -c #(nop)  {text}");
-        self.warn_of_nothing(instruction).await?;
+        self.warn_if_empty(instruction).await?;
         let work = match instruction.keyword {
             Keyword::Arg => {
-                let words = self.words_of(instruction)?;
-                words.iter().for_each(|word| self.variables.define(word));
-                Work::Nothing
+                let args = self.split_args(instruction)?;
+                args.iter().for_each(|arg| self.variables.define(arg));
+                StepAction::ConfigOnly
             }
             Keyword::Run => {
                 let mut command = self.command(instruction)?;
-                let seen = self.mounted_digests(instruction, command.mounts()).await;
-                command.count_in(&seen.map_err(|error| self.failed(instruction, error))?);
+                let digests = self.mounted_digests(instruction, command.mounts()).await;
+                command.add_to_key(&digests.map_err(|error| self.failed(instruction, error))?);
                 created_by = command.created_by().to_owned();
-                Work::Run(Box::new(command))
+                StepAction::Run(Box::new(command))
             }
-            Keyword::Copy | Keyword::Add => Work::Copy(Box::new(self.copying(instruction).await?)),
+            Keyword::Copy | Keyword::Add => StepAction::Copy(Box::new(self.resolve_copy(instruction).await?)),
             Keyword::Maintainer => {
-                self.made.draft.set_author(&instruction.arguments);
-                Work::Nothing
+                self.built.draft.set_author(&instruction.arguments);
+                StepAction::ConfigOnly
             }
             Keyword::Shell => {
-                let shell = instruction.list().filter(|shell| !shell.is_empty());
+                let shell = instruction.json_arguments().filter(|shell| !shell.is_empty());
                 let reason = "requires the arguments to be in JSON form";
                 config.shell = Some(shell.ok_or_else(|| self.failed(instruction, reason))?);
-                Work::Nothing
+                StepAction::ConfigOnly
             }
             Keyword::Workdir => {
                 self.change(&mut config, &text, instruction)?;
-                Work::Directory(PathBuf::from(&config.working_dir), config.user.clone())
+                StepAction::Directory(PathBuf::from(&config.working_dir), config.user.clone())
             }
             Keyword::Cmd | Keyword::Entrypoint => {
                 self.set_command(&mut config, &text, instruction)?;
-                Work::Nothing
+                StepAction::ConfigOnly
             }
             Keyword::OnBuild => {
-                let documents = instruction.documents.iter().map(HereDocument::to_string);
+                let documents = instruction.heredocs.iter().map(HereDocument::to_string);
                 let text = text + &documents.collect::<String>();
                 self.change(&mut config, &text, instruction)?;
-                Work::Nothing
+                StepAction::ConfigOnly
             }
             Keyword::Env => {
-                let words = self.words_of(instruction)?;
+                let args = self.split_args(instruction)?;
                 self.change(&mut config, &text, instruction)?;
-                self.variables.give_way(&words);
-                Work::Nothing
+                self.variables.shadow_by_env(&args);
+                StepAction::ConfigOnly
             }
             Keyword::Expose
             | Keyword::Healthcheck
@@ -213,7 +224,7 @@ impl<'a> StageBuild<'a> {
             | Keyword::User
             | Keyword::Volume => {
                 self.change(&mut config, &text, instruction)?;
-                Work::Nothing
+                StepAction::ConfigOnly
             }
             Keyword::From => return Err(self.failed(instruction, "FROM is no trigger")),
         };
@@ -224,23 +235,23 @@ impl<'a> StageBuild<'a> {
         })
     }
 
-    fn words_of(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
-        let words = split_words(&instruction.arguments, &self.scope(), self.builder.stages.escape);
-        words.map_err(|reason| self.failed(instruction, reason))
+    fn split_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
+        let args = shell_split(&instruction.arguments, &self.scope(), self.builder.stages.escape);
+        args.map_err(|reason| self.failed(instruction, reason))
     }
 
     /// Says that an instruction has nothing but variables that are empty.
-    async fn warn_of_nothing(&self, instruction: &Instruction) -> Result<(), Failure> {
-        let may_be = [Keyword::Expose, Keyword::User, Keyword::Workdir].contains(&instruction.keyword);
-        if may_be
+    async fn warn_if_empty(&self, instruction: &Instruction) -> Result<(), Failure> {
+        let applies = [Keyword::Expose, Keyword::User, Keyword::Workdir].contains(&instruction.keyword);
+        if applies
             && self
-                .words_of(instruction)?
+                .split_args(instruction)?
                 .iter()
-                .all(|word| word.trim().is_empty())
+                .all(|arg| arg.trim().is_empty())
         {
-            let (file, line) = (self.builder.file(), instruction.line);
+            let (file, line) = (self.builder.dockerfile_name(), instruction.line);
             let note = format!("[Warning] {file}:{line}: {instruction}: the variable is empty");
-            self.builder.tell(BuildEvent::Note(note)).await?;
+            self.builder.emit(BuildEvent::Note(note)).await?;
         }
         Ok(())
     }
@@ -268,12 +279,17 @@ impl<'a> StageBuild<'a> {
     }
 
     fn change(&self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
-        let changed = change_config(config, text, self.variables.own(), self.builder.stages.escape);
+        let changed = change_config(
+            config,
+            text,
+            self.variables.stage_args(),
+            self.builder.stages.escape,
+        );
         changed.map_err(|error| self.failed(instruction, error))
     }
 
     /// What runs a text.
     pub(super) fn shell(&self, text: &str) -> Vec<String> {
-        in_shell(text, self.made.draft.config().shell.as_deref())
+        shell_command(text, self.built.draft.config().shell.as_deref())
     }
 }

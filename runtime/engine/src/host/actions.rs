@@ -1,23 +1,23 @@
 //! What takes time or touches the host: each action runs outside of the event loop and reports back to it.
 
+mod cleanup;
 mod deadlines;
 mod disk;
 mod drain;
 mod exec;
-mod figures;
-mod found;
 mod freeze;
 mod images;
 mod interpreter;
+mod kill_timeout;
 mod launch;
 mod layers;
 mod mounts;
+mod network_probe;
 mod networks;
-mod overdue;
 mod ports;
 mod probe;
-mod reach;
-mod undo;
+mod registration_wait;
+mod resources;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -26,9 +26,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_exec::{Attach, ExecError, Exit, Launcher, Users};
+use berth_exec::{AttachStreams, ExecError, Exit, Launcher, UserRemap};
 use berth_images::ImageStore;
-use berth_plan::{Facts, Given, Network, PlanError, Spec};
+use berth_plan::{HostFeatures, Network, PlanError, ResolveContext, Spec};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, watch};
@@ -36,30 +36,30 @@ use tokio::sync::{mpsc, watch};
 use crate::host::attached::Attached;
 use crate::host::directories::{Directories, Paths};
 use crate::host::dns::Resolvers;
-use crate::host::logs::{LogTarget, send_all};
+use crate::host::logs::{LogTarget, forward_log};
 use crate::host::relays::Relays;
+use crate::host::rootfs_locks::RootfsLocks;
 use crate::host::roots::Roots;
 use crate::host::service_links::ServiceLinks;
-use crate::host::starts::Starts;
-use crate::host::views::Views;
+use crate::host::start_priority::StartTracker;
 use crate::host::volumes::Volumes;
 use crate::model::clock;
 use crate::model::container::{Container, RunState};
 use crate::model::error::Failure;
-use crate::model::inputs::{Ended, Input, Reply};
+use crate::model::inputs::{Input, ProcessExit, Reply};
 use crate::model::lifecycle::Outcome;
 use crate::model::merge;
 use crate::model::start_gate::StartGate;
 
 pub(crate) use mounts::InitProgram;
-pub(crate) use ports::ChosenPorts;
+pub(crate) use ports::PortAllocator;
 pub(crate) use probe::DueProbe;
 
 /// How long what has happened to containers may wait for an answer that needs a flush, too.
-const RECORDS_MAY_WAIT: Duration = Duration::from_millis(100);
+const RECORD_FLUSH_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a container that is started again stays registered where it was.
-const LONGEST_RETURN: Duration = Duration::from_secs(1);
+const RESTART_REGISTRATION_GRACE: Duration = Duration::from_secs(1);
 
 /// Only asks whether there is somebody to send a signal to.
 const NO_SIGNAL: i32 = 0;
@@ -79,17 +79,17 @@ pub(crate) struct Shared {
     pub(crate) with_deadline: Mutex<BTreeSet<String>>,
     pub(crate) images: ImageStore,
     /// Those of containers that have users of their own.
-    pub(crate) users: Option<Users>,
+    pub(crate) users: Option<UserRemap>,
     pub(crate) volumes: Volumes,
-    pub(crate) views: Views,
+    pub(crate) views: RootfsLocks,
     pub(crate) roots: Roots,
-    pub(crate) starts: Arc<Starts>,
+    pub(crate) starts: Arc<StartTracker>,
     pub(crate) init: InitProgram,
-    pub(crate) facts: Arc<Facts>,
+    pub(crate) facts: Arc<HostFeatures>,
     pub(crate) resolvers: Resolvers,
     pub(crate) relays: Relays,
     pub(crate) service_links: ServiceLinks,
-    pub(crate) ports: ChosenPorts,
+    pub(crate) ports: PortAllocator,
     pub(crate) runtime: Runtime,
     pub(crate) inputs: mpsc::WeakSender<Input>,
     pub(crate) directories: Directories,
@@ -111,10 +111,10 @@ pub(crate) const NO_KERNEL_MEMORY: &str =
 
 impl Shared {
     /// What is known about the host, with the AppArmor profiles that are loaded now: they come and go.
-    pub(crate) fn facts_now(&self) -> Cow<'_, Facts> {
+    pub(crate) fn current_host_info(&self) -> Cow<'_, HostFeatures> {
         match &self.facts.apparmor {
             None => Cow::Borrowed(&*self.facts),
-            Some(_) => Cow::Owned(Facts {
+            Some(_) => Cow::Owned(HostFeatures {
                 apparmor: berth_exec::apparmor(),
                 ..(*self.facts).clone()
             }),
@@ -124,7 +124,7 @@ impl Shared {
 
 /// A request that has been understood.
 #[derive(Debug)]
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedRequest {
     pub(crate) spec: Spec,
     pub(crate) config: ContainerConfig,
     pub(crate) host_config: HostConfig,
@@ -139,9 +139,9 @@ impl Actions {
         image: &ImageConfig,
         id: &str,
         name: &str,
-        given: &Given,
-    ) -> Result<Resolved, PlanError> {
-        let facts = self.shared.facts_now();
+        given: &ResolveContext,
+    ) -> Result<ResolvedRequest, PlanError> {
+        let facts = self.shared.current_host_info();
         let spec = berth_plan::resolve_with(request, image, id, name, &facts, given)?;
         let mut config = merge::config(request, image, id);
         if config.hostname.is_empty() {
@@ -162,14 +162,14 @@ impl Actions {
             host_config.blkio_weight = 0;
             warnings.push(NO_IO_WEIGHT.to_owned());
         }
-        let unknown = berth_plan::unknown_calls(&spec, &facts);
+        let unknown = berth_plan::unknown_syscalls(&spec, &facts);
         if !unknown.is_empty() {
             let names = unknown.join(", ");
             warnings.push(format!(
                 "the seccomp profile forbids system calls that nobody knows, so it has no effect on them: {names}"
             ));
         }
-        Ok(Resolved {
+        Ok(ResolvedRequest {
             spec,
             config,
             host_config,
@@ -200,7 +200,7 @@ impl Actions {
     }
 
     pub(crate) fn directory(&self, id: &str) -> PathBuf {
-        self.shared.directories.of(id)
+        self.shared.directories.path_of(id)
     }
 
     /// Sends a signal; the reply, if there is one, is answered when it has been sent.
@@ -227,19 +227,19 @@ impl Actions {
     }
 
     /// Reports `ReturnOverdue` when a container that is started again should have been back.
-    pub(crate) fn arm_return(&self, id: &str, exits: u64) {
+    pub(crate) fn arm_registration_grace(&self, id: &str, exits: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
-            tokio::time::sleep(LONGEST_RETURN).await;
+            tokio::time::sleep(RESTART_REGISTRATION_GRACE).await;
             report(&inputs, Input::ReturnOverdue { id, exits }).await;
         });
     }
 
     /// Reports `RecordsDue` after a moment.
-    pub(crate) fn arm_records(&self) {
+    pub(crate) fn arm_record_flush(&self) {
         let inputs = self.shared.inputs.clone();
         self.shared.runtime.spawn(async move {
-            tokio::time::sleep(RECORDS_MAY_WAIT).await;
+            tokio::time::sleep(RECORD_FLUSH_DELAY).await;
             report(&inputs, Input::RecordsDue).await;
         });
     }
@@ -254,7 +254,7 @@ impl Actions {
     }
 
     /// A live connection to the container's input and output.
-    pub(crate) async fn attach(&self, id: &str, attach: Attach) -> Result<Attached, Failure> {
+    pub(crate) async fn attach(&self, id: &str, attach: AttachStreams) -> Result<Attached, Failure> {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         let attached = self.blocking(move || shared.launcher.attach(&id, attach));
         Ok(Attached::new(attached.await??)?)
@@ -279,7 +279,7 @@ impl Actions {
 
     /// Makes sure that a process which was taken by its number was the container's: the news of an end may be on its way,
     /// and the number somebody else's, but not as long as the keeper has the process.
-    pub(crate) fn still_runs(&self, id: &str) -> Result<(), ExecError> {
+    pub(crate) fn check_running(&self, id: &str) -> Result<(), ExecError> {
         self.shared.launcher.signal(id, NO_SIGNAL)
     }
 
@@ -319,18 +319,18 @@ async fn report(inputs: &mpsc::WeakSender<Input>, input: Input) {
 
 impl Actions {
     pub(crate) fn send_log(&self, container: &Arc<Container>, run: watch::Receiver<RunState>) {
-        if LogTarget::of(container).is_some() {
+        if LogTarget::for_container(container).is_some() {
             let log = self.paths(&container.id).log.into();
             self.shared
                 .runtime
-                .spawn(send_all(Arc::clone(container), log, run));
+                .spawn(forward_log(Arc::clone(container), log, run));
         }
     }
 }
 
 /// How a process ended, in the words of the records.
-pub(crate) fn ended(exit: &Exit) -> Ended {
-    Ended {
+pub(crate) fn process_exit(exit: &Exit) -> ProcessExit {
+    ProcessExit {
         code: i64::from(exit.code),
         oom_killed: exit.oom_killed,
         finished_at: clock::nanos(exit.finished_at),

@@ -14,23 +14,23 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 /// Room for what is read at a time, in bytes: a frame of the longest that keepers write.
-const PIECE: usize = 64 * 1024 + 8;
+const READ_BUFFER_BYTES: usize = 64 * 1024 + 8;
 
 /// How often output is gathered for a slow reader of an earlier keeper, which has to see it go within ten seconds.
-const TURN: Duration = Duration::from_secs(3);
+const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The most that is gathered in one turn, in bytes: all that the socket holds.
-const MOST_OF_TURN: usize = 256 * 1024;
+const MAX_DRAIN_BYTES: usize = 256 * 1024;
 
 /// The most that is gathered for one reader, in bytes: a pause of about a quarter of an hour. A longer one costs it the rest,
 /// and it gets an error behind what is there.
-const MOST: usize = 64 * 1024 * 1024;
+const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A connection to the input and output of a process.
 #[derive(Debug)]
 pub struct Attached {
     stream: UnixStream,
-    is_patient: bool,
+    has_backpressure: bool,
 }
 
 /// The output of a process: frames, unless it is raw.
@@ -38,8 +38,8 @@ pub struct Attached {
 pub struct AttachedOutput {
     stream: OwnedReadHalf,
     /// How often it is gathered; never where the process waits.
-    turn: Option<Duration>,
-    gathered: BytesMut,
+    drain_interval: Option<Duration>,
+    buffered: BytesMut,
     /// There was no room for more, so the keeper may have cut it off.
     is_full: bool,
 }
@@ -54,7 +54,7 @@ impl Attached {
         stream.set_nonblocking(true)?;
         Ok(Self {
             stream: UnixStream::from_std(stream)?,
-            is_patient: attached.is_patient,
+            has_backpressure: attached.has_backpressure,
         })
     }
 
@@ -64,8 +64,8 @@ impl Attached {
         let (stream, input) = self.stream.into_split();
         let output = AttachedOutput {
             stream,
-            turn: (!self.is_patient).then_some(TURN),
-            gathered: BytesMut::new(),
+            drain_interval: (!self.has_backpressure).then_some(DRAIN_INTERVAL),
+            buffered: BytesMut::new(),
             is_full: false,
         };
         (output, input)
@@ -79,12 +79,12 @@ impl AttachedOutput {
     /// # Errors
     /// When the rest is lost.
     pub async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
-        if !self.gathered.is_empty() {
-            let count = self.gathered.len();
-            buffer.unsplit(std::mem::take(&mut self.gathered));
+        if !self.buffered.is_empty() {
+            let count = self.buffered.len();
+            buffer.unsplit(std::mem::take(&mut self.buffered));
             return Ok(count);
         }
-        buffer.reserve(PIECE);
+        buffer.reserve(READ_BUFFER_BYTES);
         match self.stream.read_buf(buffer).await? {
             0 if self.is_full => Err(io::Error::other(
                 "the rest of the output is lost: it was not read for too long",
@@ -94,29 +94,29 @@ impl AttachedOutput {
     }
 
     /// Waits while a piece of the output is delivered. It may take as long as it wants.
-    pub async fn during<T>(&mut self, delivery: impl Future<Output = T>) -> T {
-        let Some(turn) = self.turn else {
+    pub async fn buffer_while<T>(&mut self, delivery: impl Future<Output = T>) -> T {
+        let Some(drain_interval) = self.drain_interval else {
             return delivery.await;
         };
         let mut delivery = pin!(delivery);
         loop {
-            match tokio::time::timeout(turn, &mut delivery).await {
+            match tokio::time::timeout(drain_interval, &mut delivery).await {
                 Ok(delivered) => return delivered,
-                Err(_) => self.gather(),
+                Err(_) => self.drain_socket(),
             }
         }
     }
 
-    fn gather(&mut self) {
-        if self.gathered.len() >= MOST {
+    fn drain_socket(&mut self) {
+        if self.buffered.len() >= MAX_BUFFERED_BYTES {
             self.is_full = true;
             return;
         }
-        let end = self.gathered.len() + MOST_OF_TURN;
-        while self.gathered.len() < end {
-            self.gathered.reserve(PIECE);
+        let end = self.buffered.len() + MAX_DRAIN_BYTES;
+        while self.buffered.len() < end {
+            self.buffered.reserve(READ_BUFFER_BYTES);
             // An end or a failure is seen again by the next who reads.
-            if !matches!(self.stream.try_read_buf(&mut self.gathered), Ok(1..)) {
+            if !matches!(self.stream.try_read_buf(&mut self.buffered), Ok(1..)) {
                 return;
             }
         }
@@ -132,16 +132,22 @@ mod tests {
 
     use super::*;
 
-    const SHORT: Duration = Duration::from_millis(20);
+    const SHORT_INTERVAL: Duration = Duration::from_millis(20);
 
-    fn output(turn: Option<Duration>) -> (AttachedOutput, UnixStream) {
+    fn output(drain_interval: Option<Duration>) -> (AttachedOutput, UnixStream) {
         let (stream, keeper) = UnixStream::pair().unwrap();
         let attached = Attached {
             stream,
-            is_patient: true,
+            has_backpressure: true,
         };
         let (output, _) = attached.into_split();
-        (AttachedOutput { turn, ..output }, keeper)
+        (
+            AttachedOutput {
+                drain_interval,
+                ..output
+            },
+            keeper,
+        )
     }
 
     /// Writes until the socket is full.
@@ -160,15 +166,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_earlier_keeper_sees_its_output_go_while_the_reader_pauses() {
-        let (mut output, mut keeper) = output(Some(SHORT));
+    async fn old_keeper_is_drained_while_reader_stalls() {
+        let (mut output, mut keeper) = output(Some(SHORT_INTERVAL));
         let mut written = fill(&keeper);
         for _ in 0..3 {
             let taken = async {
                 keeper.writable().await.unwrap();
                 fill(&keeper)
             };
-            let more = output.during(taken).await;
+            let more = output.buffer_while(taken).await;
             assert!(more > 0, "nothing was taken");
             written += more;
         }
@@ -176,26 +182,26 @@ mod tests {
             keeper.write_all(b"end").await.unwrap();
             drop(keeper);
         };
-        output.during(end).await;
+        output.buffer_while(end).await;
         assert_eq!(read_all(&mut output).await.unwrap(), written + 3);
     }
 
     #[tokio::test]
-    async fn a_pause_without_end_costs_the_rest_and_says_so() {
-        let (mut output, keeper) = output(Some(SHORT));
-        output.gathered = BytesMut::zeroed(MOST);
-        let pause = timeout(3 * SHORT, pending::<()>());
-        assert!(output.during(pause).await.is_err());
+    async fn buffer_overflow_is_reported_as_error() {
+        let (mut output, keeper) = output(Some(SHORT_INTERVAL));
+        output.buffered = BytesMut::zeroed(MAX_BUFFERED_BYTES);
+        let pause = timeout(3 * SHORT_INTERVAL, pending::<()>());
+        assert!(output.buffer_while(pause).await.is_err());
         drop(keeper);
         assert!(read_all(&mut output).await.is_err());
     }
 
     #[tokio::test]
-    async fn a_keeper_that_waits_is_left_to_wait() {
+    async fn keeper_with_backpressure_is_not_drained() {
         let (mut output, keeper) = output(None);
         let written = fill(&keeper);
-        let pause = timeout(3 * SHORT, pending::<()>());
-        assert!(output.during(pause).await.is_err());
+        let pause = timeout(3 * SHORT_INTERVAL, pending::<()>());
+        assert!(output.buffer_while(pause).await.is_err());
         assert_eq!(fill(&keeper), 0, "output was gathered without a need");
         drop(keeper);
         assert_eq!(read_all(&mut output).await.unwrap(), written);

@@ -9,44 +9,48 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_exec::{Adopted, LivingKeeper};
+use berth_exec::{AdoptedContainer, RunningKeeper};
 
-use crate::host::locks::{DirectoryLock, held, is_locked};
+use crate::host::locks::{DirectoryLock, is_locked, lock_unpoisoned};
 use crate::model::error::EngineError;
-use crate::model::holdings::{Holdings, OtherEngine};
+use crate::model::host_resources::{HostResources, OtherEngine};
 
 /// The data directory that the running containers belong to, by its path.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 
 /// What the engine has on the host, for others to read.
-const HOLDINGS: &str = "engine.json";
+const RESOURCES_FILE: &str = "engine.json";
 
 /// How long a keeper without containers may take to follow its engine.
-const PARTING: Duration = Duration::from_millis(500);
+const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often it is looked at whether it has gone.
-const PARTING_LOOK: Duration = Duration::from_millis(10);
+const KEEPER_EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The directory of the keeper that holds the containers of these data, which is not the one that is asked for when the last
 /// engine had another run directory.
-pub(crate) fn keeper_dir(asked: PathBuf, data_dir: &Path, keepers: &[LivingKeeper]) -> PathBuf {
-    if keepers.iter().any(|keeper| keeper.directory() == asked) {
-        return asked;
+pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[RunningKeeper]) -> PathBuf {
+    if keepers.iter().any(|keeper| keeper.directory() == requested) {
+        return requested;
     }
-    let number = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
-    let own = number(data_dir);
-    let is_ours = |keeper: &&LivingKeeper| {
-        let owner = fs::read(keeper.seen(&keeper.directory().join(OWNER))).ok();
-        let owner = owner.map(|path| keeper.seen(Path::new(&OsString::from_vec(path))));
-        own.is_some() && owner.and_then(|owner| number(&owner)) == own
+    let file_id = |path: &Path| {
+        fs::metadata(path)
+            .map(|metadata| (metadata.dev(), metadata.ino()))
+            .ok()
+    };
+    let own = file_id(data_dir);
+    let is_ours = |keeper: &&RunningKeeper| {
+        let owner = fs::read(keeper.path_in_root(&keeper.directory().join(OWNER_FILE))).ok();
+        let owner = owner.map(|path| keeper.path_in_root(Path::new(&OsString::from_vec(path))));
+        own.is_some() && owner.and_then(|owner| file_id(&owner)) == own
     };
     match keepers.iter().find(is_ours) {
         Some(keeper) => {
             let directory = keeper.directory().to_owned();
-            tracing::warn!(asked = %asked.display(), found = %directory.display(), "the containers that run are held from another run directory: going on with that until the last of them has ended");
+            tracing::warn!(asked = %requested.display(), found = %directory.display(), "the containers that run are held from another run directory: going on with that until the last of them has ended");
             directory
         }
-        None => asked,
+        None => requested,
     }
 }
 
@@ -54,27 +58,31 @@ pub(crate) fn keeper_dir(asked: PathBuf, data_dir: &Path, keepers: &[LivingKeepe
 ///
 /// # Errors
 /// The first such thing, with the other engine.
-pub(crate) fn check(own: &Holdings, keeper_dir: &Path, keepers: &[LivingKeeper]) -> Result<(), EngineError> {
+pub(crate) fn check(
+    own: &HostResources,
+    keeper_dir: &Path,
+    keepers: &[RunningKeeper],
+) -> Result<(), EngineError> {
     for keeper in keepers {
-        let directory = keeper.seen(keeper.directory());
-        if same(&directory, keeper_dir) || keeper.has_lost(keeper_dir) {
+        let directory = keeper.path_in_root(keeper.directory());
+        if is_same_file(&directory, keeper_dir) || keeper.has_deleted_socket_in(keeper_dir) {
             continue;
         }
-        let holdings = holdings_of(keeper, &directory);
-        let Some(shared) = own.shared_with(&holdings, keeper.shares_network()) else {
+        let resources = resources_of(keeper, &directory);
+        let Some(shared) = own.conflict_with(&resources, keeper.shares_network()) else {
             continue;
         };
-        let has_ended = !is_locked(&directory);
-        if has_ended && follows(keeper) {
+        let has_exited = !is_locked(&directory);
+        if has_exited && wait_for_keeper_exit(keeper) {
             continue;
         }
-        return Err(EngineError::Held {
-            thing: shared.thing,
+        return Err(EngineError::ResourceInUse {
+            resource: shared.resource,
             advice: shared.advice,
             by: OtherEngine {
-                data_dir: holdings.data_dir,
-                process: Some(holdings.process).filter(|process| *process > 0),
-                has_ended,
+                data_dir: resources.data_dir,
+                process: Some(resources.process).filter(|process| *process > 0),
+                has_exited,
             },
         });
     }
@@ -82,33 +90,33 @@ pub(crate) fn check(own: &Holdings, keeper_dir: &Path, keepers: &[LivingKeeper])
 }
 
 /// Whether a keeper goes, as those do that hold nothing when their engine has ended.
-fn follows(keeper: &LivingKeeper) -> bool {
-    let end = Instant::now() + PARTING;
-    while keeper.lives() {
-        if Instant::now() > end {
+fn wait_for_keeper_exit(keeper: &RunningKeeper) -> bool {
+    let deadline = Instant::now() + KEEPER_EXIT_TIMEOUT;
+    while keeper.is_alive() {
+        if Instant::now() > deadline {
             return false;
         }
-        thread::sleep(PARTING_LOOK);
+        thread::sleep(KEEPER_EXIT_POLL_INTERVAL);
     }
     true
 }
 
-fn same(one: &Path, other: &Path) -> bool {
-    let number = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
-    matches!((number(one), number(other)), (Ok(one), Ok(other)) if one == other)
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let file_id = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()));
+    matches!((file_id(one), file_id(other)), (Ok(one), Ok(other)) if one == other)
 }
 
 /// What an engine has; of one of an earlier build only its group and its directory are known.
-fn holdings_of(keeper: &LivingKeeper, directory: &Path) -> Holdings {
-    let written = fs::read(directory.join(HOLDINGS)).ok();
-    if let Some(holdings) = written.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
-        return holdings;
+fn resources_of(keeper: &RunningKeeper, directory: &Path) -> HostResources {
+    let written = fs::read(directory.join(RESOURCES_FILE)).ok();
+    if let Some(resources) = written.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+        return resources;
     }
-    let owner = fs::read(directory.join(OWNER)).unwrap_or_default();
-    Holdings {
+    let owner = fs::read(directory.join(OWNER_FILE)).unwrap_or_default();
+    HostResources {
         data_dir: String::from_utf8_lossy(&owner).into_owned(),
         cgroup_parent: keeper.cgroup_parent().unwrap_or_default(),
-        ..Holdings::default()
+        ..HostResources::default()
     }
 }
 
@@ -128,7 +136,7 @@ impl Claims {
     /// # Errors
     /// When another engine has it.
     pub(crate) fn take(data: DirectoryLock, run_dir: &Path, keeper_dir: &Path) -> Result<Self, EngineError> {
-        make_run_directories(run_dir, keeper_dir)?;
+        create_run_directories(run_dir, keeper_dir)?;
         Ok(Self {
             data,
             run_dir: run_dir.to_owned(),
@@ -140,24 +148,24 @@ impl Claims {
     /// Writes down what this engine has. The containers that run are its own from now on.
     ///
     /// # Errors
-    /// As [`own`], and when the disk refuses.
+    /// As [`check_ownership`], and when the disk refuses.
     pub(crate) fn write(
         &self,
         data_dir: &Path,
-        holdings: &Holdings,
-        adopted: &[Adopted],
+        resources: &HostResources,
+        adopted: &[AdoptedContainer],
     ) -> Result<(), EngineError> {
-        own(data_dir, self.keeper.directory(), adopted)?;
-        let holdings = serde_json::to_vec(holdings).unwrap_or_default();
-        *held(&self.written) = vec![
-            (OWNER, data_dir.as_os_str().as_bytes().to_vec()),
-            (HOLDINGS, holdings),
+        check_ownership(data_dir, self.keeper.directory(), adopted)?;
+        let resources = serde_json::to_vec(resources).unwrap_or_default();
+        *lock_unpoisoned(&self.written) = vec![
+            (OWNER_FILE, data_dir.as_os_str().as_bytes().to_vec()),
+            (RESOURCES_FILE, resources),
         ];
         self.write_files()
     }
 
     fn write_files(&self) -> Result<(), EngineError> {
-        for (name, content) in &*held(&self.written) {
+        for (name, content) in &*lock_unpoisoned(&self.written) {
             let path = self.keeper.directory().join(name);
             fs::write(&path, content).map_err(|source| EngineError::Path {
                 path,
@@ -173,7 +181,7 @@ impl Claims {
     /// # Errors
     /// When another engine was quicker, or the disk refuses.
     pub(crate) fn renew(&self) -> Result<bool, EngineError> {
-        make_run_directories(&self.run_dir, self.keeper.directory())?;
+        create_run_directories(&self.run_dir, self.keeper.directory())?;
         let is_new = self.keeper.renew()?;
         if is_new {
             self.write_files()?;
@@ -183,16 +191,16 @@ impl Claims {
 }
 
 /// The socket of the API may be in the run directory, too, and its group has to reach it; what the keeper has is for root alone.
-fn make_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), EngineError> {
-    make_directory(run_dir, 0o755)?;
+fn create_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), EngineError> {
+    create_directory(run_dir, 0o755)?;
     if let Some(parent) = keeper_dir.parent() {
-        make_directory(parent, 0o755)?;
+        create_directory(parent, 0o755)?;
     }
-    make_directory(keeper_dir, 0o700)
+    create_directory(keeper_dir, 0o700)
 }
 
 /// Makes a directory with all above it, unless it is there.
-pub(crate) fn make_directory(path: &Path, mode: u32) -> Result<(), EngineError> {
+pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError> {
     DirBuilder::new()
         .recursive(true)
         .mode(mode)
@@ -208,15 +216,22 @@ pub(crate) fn make_directory(path: &Path, mode: u32) -> Result<(), EngineError> 
 ///
 /// # Errors
 /// The first container that runs and belongs to another data directory.
-fn own(data_dir: &Path, keeper_dir: &Path, adopted: &[Adopted]) -> Result<(), EngineError> {
-    let before = fs::read(keeper_dir.join(OWNER)).ok();
-    let before = before.map(|path| PathBuf::from(OsString::from_vec(path)));
-    let before = before.filter(|before| before != data_dir);
-    let running = |adopted: &&Adopted| adopted.exit.is_none() && adopted.inside.is_none();
+fn check_ownership(
+    data_dir: &Path,
+    keeper_dir: &Path,
+    adopted: &[AdoptedContainer],
+) -> Result<(), EngineError> {
+    let previous = fs::read(keeper_dir.join(OWNER_FILE)).ok();
+    let previous = previous.map(|path| PathBuf::from(OsString::from_vec(path)));
+    let previous = previous.filter(|previous| previous != data_dir);
+    let running = |adopted: &&AdoptedContainer| adopted.exit.is_none() && adopted.parent_container.is_none();
     for container in adopted.iter().filter(running) {
         let is_in = |data: &Path| data.join("containers").join(&container.id).exists();
-        if let Some(path) = before.as_ref().filter(|before| !is_in(data_dir) && is_in(before)) {
-            return Err(EngineError::OthersContainer {
+        if let Some(path) = previous
+            .as_ref()
+            .filter(|previous| !is_in(data_dir) && is_in(previous))
+        {
+            return Err(EngineError::ForeignContainer {
                 id: container.id.clone(),
                 path: path.clone(),
             });

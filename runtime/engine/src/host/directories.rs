@@ -10,16 +10,16 @@ use crate::model::container::Container;
 use crate::model::networks::Network;
 
 /// How often what the disk refuses is tried again: a mount that is just going away keeps a directory busy.
-const TRIES: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 
 /// The pause between two tries.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The copy of a container's record, in its directory.
-const COPY: &str = "record";
+const RECORD_BACKUP_FILE: &str = "record";
 
 /// No id begins with it.
-const OUT_OF_SIGHT: char = '.';
+const HIDDEN_PREFIX: char = '.';
 
 /// Files of a container, by their place in its directory.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl Directories {
     }
 
     /// That of a container, made or not.
-    pub(crate) fn of(&self, id: &str) -> PathBuf {
+    pub(crate) fn path_of(&self, id: &str) -> PathBuf {
         self.root.join(id)
     }
 
@@ -61,7 +61,7 @@ impl Directories {
     /// # Errors
     /// When the disk refuses.
     pub(crate) fn hide(&self, id: &str) -> io::Result<()> {
-        tried(|| match fs::rename(self.of(id), self.hidden(id)) {
+        with_retries(|| match fs::rename(self.path_of(id), self.hidden(id)) {
             // A container that was never started has none.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
@@ -86,11 +86,11 @@ impl Directories {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub(crate) fn erase(&self, id: &str, keep_sign: bool) -> io::Result<()> {
+    pub(crate) fn erase(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
         let hidden = self.hidden(id);
-        tried(|| {
-            if keep_sign {
-                empty(&hidden)
+        with_retries(|| {
+            if keep_tombstone {
+                empty_directory(&hidden)
             } else {
                 berth_images::erase(&hidden)
             }
@@ -98,15 +98,15 @@ impl Directories {
     }
 
     /// The containers whose directories are out of sight and not yet erased.
-    pub(crate) fn out_of_sight(&self) -> BTreeSet<String> {
-        let hidden = |name: String| Some(name.strip_prefix(OUT_OF_SIGHT)?.to_owned());
+    pub(crate) fn hidden_ids(&self) -> BTreeSet<String> {
+        let hidden = |name: String| Some(name.strip_prefix(HIDDEN_PREFIX)?.to_owned());
         self.names().into_iter().filter_map(hidden).collect()
     }
 
     /// The containers that have directories.
-    pub(crate) fn in_sight(&self) -> BTreeSet<String> {
+    pub(crate) fn visible_ids(&self) -> BTreeSet<String> {
         let mut names = self.names();
-        names.retain(|name| !name.starts_with(OUT_OF_SIGHT));
+        names.retain(|name| !name.starts_with(HIDDEN_PREFIX));
         names
     }
 
@@ -124,26 +124,26 @@ impl Directories {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub(crate) fn keep_copy(&self, container: &Container, networks: &[Network]) -> io::Result<()> {
-        let path = self.of(&container.id).join(COPY);
-        let unfinished = path.with_extension("new");
-        fs::write(&unfinished, serde_json::to_vec(&(container, networks))?)?;
-        fs::rename(unfinished, path)
+    pub(crate) fn write_record_backup(&self, container: &Container, networks: &[Network]) -> io::Result<()> {
+        let path = self.path_of(&container.id).join(RECORD_BACKUP_FILE);
+        let temp_path = path.with_extension("new");
+        fs::write(&temp_path, serde_json::to_vec(&(container, networks))?)?;
+        fs::rename(temp_path, path)
     }
 
     /// The copy of a container's record, and its networks; none where there is none that can be read.
-    pub(crate) fn copy(&self, id: &str) -> Option<(Container, Vec<Network>)> {
-        let bytes = fs::read(self.of(id).join(COPY)).ok()?;
+    pub(crate) fn record_backup(&self, id: &str) -> Option<(Container, Vec<Network>)> {
+        let bytes = fs::read(self.path_of(id).join(RECORD_BACKUP_FILE)).ok()?;
         let copy: (Container, Vec<Network>) = serde_json::from_slice(&bytes).ok()?;
         Some(copy).filter(|(container, _)| container.id == id)
     }
 
     fn hidden(&self, id: &str) -> PathBuf {
-        self.root.join(format!("{OUT_OF_SIGHT}{id}"))
+        self.root.join(format!("{HIDDEN_PREFIX}{id}"))
     }
 }
 
-fn empty(directory: &Path) -> io::Result<()> {
+fn empty_directory(directory: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
@@ -154,12 +154,12 @@ fn empty(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn tried(mut action: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    for _ in 1..TRIES {
+fn with_retries(mut action: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    for _ in 1..MAX_ATTEMPTS {
         if action().is_ok() {
             return Ok(());
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
     action()
 }
@@ -169,44 +169,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_goes_out_of_sight_before_it_goes() {
-        let place = tempfile::tempdir().expect("a directory");
-        let directories = Directories::new(place.path().to_owned());
-        let there = || directories.out_of_sight().into_iter().collect::<Vec<_>>();
+    fn directory_is_hidden_before_it_is_erased() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let directories = Directories::new(temp_dir.path().to_owned());
+        let hidden = || directories.hidden_ids().into_iter().collect::<Vec<_>>();
         directories.hide("never").expect("nothing to do");
         directories.erase("never", true).expect("nothing to do");
         directories.erase("never", false).expect("nothing to do");
-        let file = directories.of("one").join("upper/file");
+        let file = directories.path_of("one").join("upper/file");
         fs::create_dir_all(file.parent().expect("a folder")).expect("made");
         fs::write(&file, "12345").expect("written");
-        assert!(there().is_empty());
+        assert!(hidden().is_empty());
         directories.hide("one").expect("hidden");
-        assert!(!directories.of("one").exists());
-        assert_eq!(there(), ["one"]);
+        assert!(!directories.path_of("one").exists());
+        assert_eq!(hidden(), ["one"]);
         directories.hide("one").expect("hidden already");
         directories.erase("one", true).expect("emptied");
-        assert_eq!(there(), ["one"]);
+        assert_eq!(hidden(), ["one"]);
         assert_eq!(
-            fs::read_dir(place.path().join(".one")).expect("a list").count(),
+            fs::read_dir(temp_dir.path().join(".one"))
+                .expect("a list")
+                .count(),
             0
         );
         directories.erase("one", false).expect("erased");
-        assert!(there().is_empty());
+        assert!(hidden().is_empty());
     }
 
     #[test]
-    fn the_files_of_a_removed_container_do_not_concern_the_next_one_with_its_id() {
-        let place = tempfile::tempdir().expect("a directory");
-        let directories = Directories::new(place.path().to_owned());
+    fn id_can_be_reused_before_old_files_are_erased() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let directories = Directories::new(temp_dir.path().to_owned());
         assert_eq!(directories.free_id("one").expect("nothing to do"), None);
-        fs::create_dir_all(directories.of("one").join("upper")).expect("made");
+        fs::create_dir_all(directories.path_of("one").join("upper")).expect("made");
         directories.hide("one").expect("hidden");
         let name = directories.free_id("one").expect("renamed").expect("a name");
-        assert_eq!(directories.out_of_sight(), [name.clone()].into());
+        assert_eq!(directories.hidden_ids(), [name.clone()].into());
         assert_ne!(name, "one");
-        fs::create_dir_all(directories.of("one").join("upper")).expect("made");
+        fs::create_dir_all(directories.path_of("one").join("upper")).expect("made");
         directories.hide("one").expect("hidden again");
         directories.erase(&name, false).expect("erased");
-        assert_eq!(directories.out_of_sight(), ["one".to_owned()].into());
+        assert_eq!(directories.hidden_ids(), ["one".to_owned()].into());
     }
 }

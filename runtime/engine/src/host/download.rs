@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use berth_images::{ROOM_STEP, check_room};
+use berth_images::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 use bytes::Bytes;
 use tokio::sync::mpsc::Receiver;
 
@@ -15,7 +15,7 @@ use tokio::sync::mpsc::Receiver;
 #[derive(Debug, Default)]
 struct State {
     length: u64,
-    end: Option<Result<(), String>>,
+    result: Option<Result<(), String>>,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Download(Arc<Shared>);
 pub(crate) struct DownloadReader {
     shared: Arc<Shared>,
     file: File,
-    at: u64,
+    offset: u64,
 }
 
 /// Writes what arrives.
@@ -72,7 +72,7 @@ impl Download {
         let reader = DownloadReader {
             shared: Arc::clone(&shared),
             file: File::open(path)?,
-            at: 0,
+            offset: 0,
         };
         let writer = DownloadWriter {
             shared: Arc::clone(&shared),
@@ -82,32 +82,32 @@ impl Download {
     }
 
     /// There is no more to come.
-    pub(crate) fn end(&self, how: Result<(), String>) {
-        self.0.state().end.get_or_insert(how);
+    pub(crate) fn finish(&self, result: Result<(), String>) {
+        self.0.state().result.get_or_insert(result);
         self.0.changed.notify_all();
     }
 }
 
 impl Drop for Download {
     fn drop(&mut self) {
-        self.end(Err("the download was given up".to_owned()));
+        self.finish(Err("the download was given up".to_owned()));
     }
 }
 
 impl DownloadWriter {
     /// Writes all pieces, and tells how many bytes there are.
-    pub(crate) fn write(mut self, mut pieces: Receiver<Bytes>, progress: impl Fn(u64)) -> io::Result<()> {
-        let mut unchecked = ROOM_STEP;
-        while let Some(piece) = pieces.blocking_recv() {
-            if unchecked >= ROOM_STEP {
-                check_room(&self.file)?;
+    pub(crate) fn write(mut self, mut chunks: Receiver<Bytes>, progress: impl Fn(u64)) -> io::Result<()> {
+        let mut unchecked = SPACE_CHECK_INTERVAL_BYTES;
+        while let Some(chunk) = chunks.blocking_recv() {
+            if unchecked >= SPACE_CHECK_INTERVAL_BYTES {
+                check_free_space(&self.file)?;
                 unchecked = 0;
             }
-            self.file.write_all(&piece)?;
-            unchecked += piece.len() as u64;
+            self.file.write_all(&chunk)?;
+            unchecked += chunk.len() as u64;
             let length = {
                 let mut state = self.shared.state();
-                state.length += piece.len() as u64;
+                state.length += chunk.len() as u64;
                 state.length
             };
             self.shared.changed.notify_all();
@@ -120,8 +120,8 @@ impl DownloadWriter {
 impl Read for DownloadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.shared.state();
-        while state.length <= self.at {
-            match &state.end {
+        while state.length <= self.offset {
+            match &state.result {
                 Some(Ok(())) => return Ok(0),
                 Some(Err(reason)) => return Err(io::Error::other(reason.clone())),
                 None => {
@@ -135,7 +135,7 @@ impl Read for DownloadReader {
         }
         drop(state);
         let count = self.file.read(buffer)?;
-        self.at += count as u64;
+        self.offset += count as u64;
         Ok(count)
     }
 }
@@ -147,33 +147,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_waits_for_what_is_to_come() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("file");
+    fn reader_blocks_until_data_arrives() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("file");
         std::fs::write(&path, "one ").unwrap();
         let (download, mut reader, writer, length) = Download::open(&path, 100).unwrap();
         assert_eq!(length, 4);
-        let (sender, pieces) = mpsc::channel(1);
+        let (sender, chunks) = mpsc::channel(1);
         std::thread::scope(|scope| {
             let reading = scope.spawn(move || {
                 let mut text = String::new();
                 reader.read_to_string(&mut text).map(|_| text)
             });
-            let writing = scope.spawn(move || writer.write(pieces, |_| ()));
-            for piece in ["two ", "three"] {
-                sender.blocking_send(Bytes::from(piece)).unwrap();
+            let writing = scope.spawn(move || writer.write(chunks, |_| ()));
+            for chunk in ["two ", "three"] {
+                sender.blocking_send(Bytes::from(chunk)).unwrap();
             }
             drop(sender);
             writing.join().unwrap().unwrap();
-            download.end(Ok(()));
+            download.finish(Ok(()));
             assert_eq!(reading.join().unwrap().unwrap(), "one two three");
         });
     }
 
     #[test]
-    fn a_download_that_is_given_up_is_not_whole() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("file");
+    fn aborted_download_fails_its_reader() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("file");
         std::fs::write(&path, "more than there should be").unwrap();
         let (download, mut reader, writer, length) = Download::open(&path, 5).unwrap();
         assert_eq!(length, 0);

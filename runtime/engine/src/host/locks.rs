@@ -14,16 +14,16 @@ use rustix::io::Errno;
 use crate::model::error::EngineError;
 
 /// Where the directory that is locked is locked. The file has the number of the engine's process.
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 
 /// What stands for the host's network: engines that start there lock it one after the other.
-const NETWORK: &str = "/proc/self/ns/net";
+const NETNS_PATH: &str = "/proc/self/ns/net";
 
 /// Longest wait for another engine that starts. After that both go on: each sees what the other has made.
-const TURN: Duration = Duration::from_secs(20);
+const STARTUP_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often it is looked at whether the other one is done.
-const TURN_LOOK: Duration = Duration::from_millis(10);
+const STARTUP_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A directory that no other engine has.
 #[derive(Debug)]
@@ -48,27 +48,27 @@ impl DirectoryLock {
 
     /// Locks the directory again if somebody has deleted its lock. Says whether it was so.
     pub(crate) fn renew(&self) -> Result<bool, EngineError> {
-        let mut file = held(&self.file);
-        let path = self.directory.join(LOCK);
-        let number = |found: fs::Metadata| (found.dev(), found.ino());
-        let is_there = matches!(
-            (fs::metadata(path).map(number), file.metadata().map(number)),
+        let mut file = lock_unpoisoned(&self.file);
+        let path = self.directory.join(LOCK_FILE);
+        let file_id = |found: fs::Metadata| (found.dev(), found.ino());
+        let is_intact = matches!(
+            (fs::metadata(path).map(file_id), file.metadata().map(file_id)),
             (Ok(found), Ok(own)) if found == own
         );
-        if !is_there {
+        if !is_intact {
             *file = lock(&self.directory)?;
         }
-        Ok(!is_there)
+        Ok(!is_intact)
     }
 }
 
-pub(crate) fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // What is in there is replaced as a whole.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn lock(directory: &Path) -> Result<File, EngineError> {
-    let path = directory.join(LOCK);
+    let path = directory.join(LOCK_FILE);
     let failed = |source| EngineError::Path {
         path: path.clone(),
         action: "locking",
@@ -104,32 +104,32 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
 
 /// The turn of an engine that starts: as long as it is held, no other one looks what is free in this network.
 #[derive(Debug)]
-pub(crate) struct Turn(File);
+pub(crate) struct StartupLock(File);
 
-impl Turn {
-    pub(crate) fn wait() -> Result<Self, EngineError> {
+impl StartupLock {
+    pub(crate) fn acquire() -> Result<Self, EngineError> {
         let failed = |source| EngineError::Path {
-            path: NETWORK.into(),
+            path: NETNS_PATH.into(),
             action: "locking",
             source,
         };
-        let file = File::open(NETWORK).map_err(failed)?;
-        let end = Instant::now() + TURN;
+        let file = File::open(NETNS_PATH).map_err(failed)?;
+        let deadline = Instant::now() + STARTUP_LOCK_TIMEOUT;
         while let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
             if error != Errno::WOULDBLOCK {
                 return Err(failed(error.into()));
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 tracing::warn!("another engine of this host has been starting for long: going on beside it");
                 break;
             }
-            thread::sleep(TURN_LOOK);
+            thread::sleep(STARTUP_LOCK_POLL_INTERVAL);
         }
         Ok(Self(file))
     }
 }
 
-impl Drop for Turn {
+impl Drop for StartupLock {
     fn drop(&mut self) {
         // A process that is being made has the file open for a moment, too.
         let _ = flock(&self.0, FlockOperation::Unlock);
@@ -138,7 +138,7 @@ impl Drop for Turn {
 
 /// Whether an engine lives that has this directory. Nobody takes it in the same moment: that is the turn of the caller.
 pub(crate) fn is_locked(directory: &Path) -> bool {
-    let file = File::open(directory.join(LOCK));
+    let file = File::open(directory.join(LOCK_FILE));
     file.is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK))
 }
 
@@ -147,33 +147,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_one_engines() {
-        let place = tempfile::tempdir().unwrap();
-        let first = DirectoryLock::take(place.path()).unwrap();
-        assert!(is_locked(place.path()));
-        match DirectoryLock::take(place.path()) {
+    fn directory_lock_is_exclusive() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let first = DirectoryLock::take(temp_dir.path()).unwrap();
+        assert!(is_locked(temp_dir.path()));
+        match DirectoryLock::take(temp_dir.path()) {
             Err(EngineError::DirectoryInUse { directory, process }) => {
-                assert_eq!(directory, place.path());
+                assert_eq!(directory, temp_dir.path());
                 assert_eq!(process, Some(std::process::id()));
             }
             other => panic!("{other:?}"),
         }
         drop(first);
-        assert!(!is_locked(place.path()));
-        DirectoryLock::take(place.path()).unwrap();
+        assert!(!is_locked(temp_dir.path()));
+        DirectoryLock::take(temp_dir.path()).unwrap();
     }
 
     #[test]
-    fn a_lock_that_is_deleted_is_made_again() {
-        let place = tempfile::tempdir().unwrap();
-        let lock = DirectoryLock::take(place.path()).unwrap();
+    fn deleted_lock_file_is_recreated() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let lock = DirectoryLock::take(temp_dir.path()).unwrap();
         assert!(!lock.renew().unwrap());
-        fs::remove_file(place.path().join(LOCK)).unwrap();
+        fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         assert!(lock.renew().unwrap());
-        assert!(is_locked(place.path()) && !lock.renew().unwrap());
+        assert!(is_locked(temp_dir.path()) && !lock.renew().unwrap());
         // Somebody else was quicker.
-        fs::remove_file(place.path().join(LOCK)).unwrap();
-        let other = DirectoryLock::take(place.path()).unwrap();
+        fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
+        let other = DirectoryLock::take(temp_dir.path()).unwrap();
         assert!(matches!(lock.renew(), Err(EngineError::DirectoryInUse { .. })));
         drop(other);
     }

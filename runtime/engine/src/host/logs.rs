@@ -1,11 +1,11 @@
 //! Reads json-file logs: the tail, a span of time, and what is still being written.
 
 mod attributes;
-mod changes;
+mod disk_budget;
 mod files;
 mod forward;
-mod held;
 mod target;
+mod watcher;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,19 +18,19 @@ use tokio::sync::{mpsc, watch};
 use crate::model::clock;
 use crate::model::container::RunState;
 pub use attributes::details;
-use changes::Changes;
-use files::{LogFiles, Piece, Place, Start};
-pub(crate) use forward::send_all;
+use files::{LogFiles, LogPosition, ReadOutcome, Start};
+pub(crate) use forward::forward_log;
 pub(crate) use target::LogTarget;
+use watcher::LogWatcher;
 
 /// How much of the file is read at a time.
 const READ_SIZE: usize = 64 * 1024;
 
 /// The longest record that is believed: a keeper cuts lines at 16 KiB, escapes make at most six bytes of one.
-const MAX_RECORD: usize = 1024 * 1024;
+const MAX_RECORD_BYTES: usize = 1024 * 1024;
 
 /// Output waiting for a slow reader, in batches of about [`READ_SIZE`]; then reading the file waits too.
-const BATCHES: usize = 4;
+const MAX_QUEUED_BATCHES: usize = 4;
 
 /// What a client wants to see of a log.
 #[derive(Debug, Clone)]
@@ -80,7 +80,7 @@ struct Record<'a> {
 struct Batch {
     frames: Bytes,
     /// Where its first line stands; none for what is no part of the log.
-    place: Option<Place>,
+    position: Option<LogPosition>,
 }
 
 impl From<Batch> for Bytes {
@@ -104,7 +104,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
     options: LogOptions,
     run: watch::Receiver<RunState>,
 ) -> mpsc::Receiver<io::Result<T>> {
-    let (sender, receiver) = mpsc::channel(BATCHES);
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
     tokio::spawn(async move {
         if let Err(error) = pump(start, path, options, run, &sender).await {
             // A reader that has gone away needs no error.
@@ -122,31 +122,31 @@ async fn pump<T: From<Batch>>(
     sender: &mpsc::Sender<io::Result<T>>,
 ) -> io::Result<()> {
     let follow = options.follow;
-    let changes = if follow { Changes::of(&path)? } else { None };
+    let changes = if follow { LogWatcher::new(&path)? } else { None };
     let Some(mut reader) = blocking(move || LogReader::open(&path, start, options)).await? else {
         return Ok(());
     };
     loop {
         // Looked at before reading: the log is complete when the container is reported to have ended.
-        let ended = !run.borrow_and_update().running;
+        let exited = !run.borrow_and_update().running;
         loop {
-            let (back, batch) = blocking(move || {
+            let (returned, batch) = blocking(move || {
                 let batch = reader.next_batch()?;
                 Ok((reader, batch))
             })
             .await?;
-            reader = back;
+            reader = returned;
             let Some(batch) = batch else { break };
             if batch.frames.is_empty() {
                 continue;
             }
-            let Some((room, back)) = wait_for_room(sender, changes.as_ref(), reader).await? else {
+            let Some((permit, returned)) = wait_for_capacity(sender, changes.as_ref(), reader).await? else {
                 return Ok(());
             };
-            reader = back;
-            room.send(Ok(batch.into()));
+            reader = returned;
+            permit.send(Ok(batch.into()));
         }
-        let Some(changes) = changes.as_ref().filter(|_| !ended && !reader.past_until) else {
+        let Some(changes) = changes.as_ref().filter(|_| !exited && !reader.past_until) else {
             return Ok(());
         };
         tokio::select! {
@@ -158,33 +158,33 @@ async fn pump<T: From<Batch>>(
 }
 
 /// Waits until the client takes more; none when it has gone. The files in which the log goes on meanwhile are kept for it.
-async fn wait_for_room<'a, T>(
+async fn wait_for_capacity<'a, T>(
     sender: &'a mpsc::Sender<io::Result<T>>,
-    changes: Option<&Changes>,
+    changes: Option<&LogWatcher>,
     mut reader: LogReader,
 ) -> io::Result<Option<(mpsc::Permit<'a, io::Result<T>>, LogReader)>> {
-    if let Ok(room) = sender.try_reserve() {
-        return Ok(Some((room, reader)));
+    if let Ok(permit) = sender.try_reserve() {
+        return Ok(Some((permit, reader)));
     }
     let Some(changes) = changes else {
-        return Ok(sender.reserve().await.ok().map(|room| (room, reader)));
+        return Ok(sender.reserve().await.ok().map(|permit| (permit, reader)));
     };
-    changes.tell_all(false)?;
-    let room = loop {
+    changes.watch_writes(false)?;
+    let permit = loop {
         tokio::select! {
             biased;
-            room = sender.reserve() => break room,
-            other_file = changes.next() => if other_file? {
+            permit = sender.reserve() => break permit,
+            rotated = changes.next() => if rotated? {
                 reader = blocking(move || {
-                    reader.files.hold()?;
+                    reader.files.retain_new_files()?;
                     Ok(reader)
                 })
                 .await?;
             }
         }
     };
-    changes.tell_all(true)?;
-    Ok(room.ok().map(|room| (room, reader)))
+    changes.watch_writes(true)?;
+    Ok(permit.ok().map(|permit| (permit, reader)))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -224,19 +224,19 @@ impl LogReader {
             return Ok(None);
         }
         let before = self.pending.len();
-        let place = self.files.place(before)?;
+        let position = self.files.log_position(before)?;
         self.pending.resize(before + READ_SIZE, 0);
         let count = match self.files.read(&mut self.pending[before..])? {
-            Piece::Bytes(count) => count,
-            Piece::End => {
+            ReadOutcome::Bytes(count) => count,
+            ReadOutcome::End => {
                 self.pending.truncate(before);
                 return Ok(None);
             }
             // Records are whole; what is left of one was cut by a crash.
-            Piece::OtherFile(missing) => {
+            ReadOutcome::NextFile(missing) => {
                 self.pending.clear();
                 self.skipping = false;
-                return Ok(Some(self.tell_missing(missing)));
+                return Ok(Some(self.missing_lines_notice(missing)));
             }
         };
         self.pending.truncate(before + count);
@@ -253,18 +253,18 @@ impl LogReader {
                 break;
             }
         }
-        if rest.len() > MAX_RECORD {
+        if rest.len() > MAX_RECORD_BYTES {
             self.skipping = true;
         }
         self.pending = if self.skipping { Vec::new() } else { rest.to_vec() };
         Ok(Some(Batch {
             frames: out.into(),
-            place: Some(place),
+            position: Some(position),
         }))
     }
 
     /// Tells a reader that was overtaken how much it has missed, whichever outputs it wants.
-    fn tell_missing(&self, lines: u64) -> Batch {
+    fn missing_lines_notice(&self, lines: u64) -> Batch {
         let mut out = Vec::new();
         if lines > 0 {
             let are = if lines == 1 { "line is" } else { "lines are" };
@@ -274,7 +274,7 @@ impl LogReader {
         }
         Batch {
             frames: out.into(),
-            place: None,
+            position: None,
         }
     }
 
@@ -283,7 +283,7 @@ impl LogReader {
         let Ok(record) = serde_json::from_slice::<Record<'_>>(line) else {
             return;
         };
-        let (stream, wanted) = match record.stream.as_ref() {
+        let (stream, selected) = match record.stream.as_ref() {
             "stderr" => (Stream::Stderr, self.options.stderr),
             _ => (Stream::Stdout, self.options.stdout),
         };
@@ -292,7 +292,7 @@ impl LogReader {
             self.past_until = true;
             return;
         }
-        if !wanted || self.options.since.is_some_and(|since| time < since) {
+        if !selected || self.options.since.is_some_and(|since| time < since) {
             return;
         }
         self.frame(stream, time, &record.log, out);

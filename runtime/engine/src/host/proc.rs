@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use crate::model::processes::{Host, Process, TICKS, parse};
+use crate::model::processes::{Host, Process, TICKS_PER_SECOND, parse};
 
 /// One process, by its number; none when it has ended. May block.
 pub(crate) fn read(pid: u32) -> Option<Process> {
@@ -23,7 +23,7 @@ pub(crate) fn age(pid: u32) -> Option<Duration> {
     let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
     let uptime = uptime.split_whitespace().next()?.parse().ok()?;
     let started = read(pid)?.started;
-    let started = Duration::from_millis(started.saturating_mul(1_000 / TICKS));
+    let started = Duration::from_millis(started.saturating_mul(1_000 / TICKS_PER_SECOND));
     Duration::try_from_secs_f64(uptime).ok()?.checked_sub(started)
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_that_are_there_and_not() {
+    fn reads_existing_and_missing_processes() {
         let itself = read(std::process::id()).expect("this process");
         assert_eq!(itself.pid, std::process::id());
         assert_eq!(read(u32::MAX), None);

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_exec::RelaySocket;
-use berth_relay::{Port, RelayPlaces};
+use berth_relay::{Port, RelaySlots};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -16,19 +16,19 @@ use tokio::time::timeout;
 
 /// How long the end of a relay is waited for. It only has to close its sockets; if that takes longer, the ports are taken
 /// for a moment after they were said to be free.
-const END: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All relays of an engine: one for each running container with ports on IPv6 addresses.
 #[derive(Debug)]
 pub(crate) struct Relays {
     runtime: Runtime,
-    places: RelayPlaces,
+    slots: RelaySlots,
     running: Mutex<BTreeMap<String, Relay>>,
 }
 
 #[derive(Debug)]
 struct Relay {
-    to: Ipv4Addr,
+    target: Ipv4Addr,
     /// Ends when this is dropped.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
@@ -38,14 +38,14 @@ impl Relays {
     pub(crate) fn new(runtime: Runtime) -> Self {
         Self {
             runtime,
-            places: RelayPlaces::of_process(),
+            slots: RelaySlots::from_rlimit(),
             running: Mutex::default(),
         }
     }
 
     /// The places that its clients take.
-    pub(crate) fn places(&self) -> &RelayPlaces {
-        &self.places
+    pub(crate) fn slots(&self) -> &RelaySlots {
+        &self.slots
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Relay>> {
@@ -54,54 +54,54 @@ impl Relays {
     }
 
     /// Begins to pass on what comes on these sockets to ports of this address.
-    pub(crate) fn serve(&self, container: &str, to: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
+    pub(crate) fn serve(&self, container: &str, target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
         let task = self
             .runtime
-            .spawn(serve(to, sockets, self.places.clone(), stopped));
+            .spawn(serve(target, sockets, self.slots.clone(), stopped));
         // A container has one at a time; should it have had another, that ends when its entry is dropped.
         self.running()
-            .insert(container.to_owned(), Relay { to, stop, task });
+            .insert(container.to_owned(), Relay { target, stop, task });
     }
 
     /// Ends the relay of a container; its ports are free after that. For threads that may wait.
-    pub(crate) fn end(&self, container: &str) {
+    pub(crate) fn stop(&self, container: &str) {
         let relay = self.running().remove(container);
         let Some(Relay { stop, task, .. }) = relay else {
             return;
         };
         drop(stop);
-        let ended = self.runtime.block_on(async { timeout(END, task).await });
-        if ended.is_err() {
+        let result = self.runtime.block_on(async { timeout(STOP_TIMEOUT, task).await });
+        if result.is_err() {
             tracing::warn!(container, "the relay of a container goes on for a moment");
         }
     }
 
     /// Ends the relay of a container if it leads to this address of it.
     pub(crate) fn leave(&self, container: &str, address: Ipv4Addr) {
-        let leads = self
+        let is_target = self
             .running()
             .get(container)
-            .is_some_and(|relay| relay.to == address);
-        if leads {
-            self.end(container);
+            .is_some_and(|relay| relay.target == address);
+        if is_target {
+            self.stop(container);
         }
     }
 }
 
 /// Serves all sockets until the sender is dropped.
 async fn serve(
-    to: Ipv4Addr,
+    target: Ipv4Addr,
     sockets: Vec<(u16, RelaySocket)>,
-    places: RelayPlaces,
+    slots: RelaySlots,
     stopped: watch::Receiver<()>,
 ) {
     let mut all = JoinSet::new();
     for (port, socket) in sockets {
-        let (to, places, stopped) = (SocketAddr::from((to, port)), places.clone(), stopped.clone());
+        let (target, slots, stopped) = (SocketAddr::from((target, port)), slots.clone(), stopped.clone());
         all.spawn(async move {
-            if let Err(error) = serve_one(socket, to, &places, stopped).await {
-                tracing::error!(%to, %error, "a port of IPv6 is not served");
+            if let Err(error) = serve_one(socket, target, &slots, stopped).await {
+                tracing::error!(%target, %error, "a port of IPv6 is not served");
             }
         });
     }
@@ -111,13 +111,13 @@ async fn serve(
 
 async fn serve_one(
     socket: RelaySocket,
-    to: SocketAddr,
-    places: &RelayPlaces,
+    target: SocketAddr,
+    slots: &RelaySlots,
     mut stopped: watch::Receiver<()>,
 ) -> io::Result<()> {
     // Nothing is ever sent: what counts is when the sender is gone.
     let stopped = async move { while stopped.changed().await.is_ok() {} };
-    relay_port(socket)?.relay_to(to, places, stopped).await;
+    relay_port(socket)?.relay_to(target, slots, stopped).await;
     Ok(())
 }
 
@@ -127,7 +127,7 @@ async fn serve_one(
 /// When the runtime cannot watch the socket.
 pub fn relay_port(socket: RelaySocket) -> io::Result<Port> {
     match socket {
-        RelaySocket::Streams(listener) => listener.try_into(),
-        RelaySocket::Datagrams(socket) => socket.try_into(),
+        RelaySocket::Tcp(listener) => listener.try_into(),
+        RelaySocket::Udp(socket) => socket.try_into(),
     }
 }

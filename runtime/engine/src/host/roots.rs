@@ -9,14 +9,14 @@ use berth_exec::Root;
 use tokio::runtime::Handle as Runtime;
 
 /// How long ended ones are gathered: what the first has written out the others need not write again.
-const GATHERED: Duration = Duration::from_secs(1);
+const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Roots(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    known: Mutex<OpenRoots>,
+    open_roots: Mutex<OpenRoots>,
     closed: Condvar,
 }
 
@@ -24,9 +24,9 @@ struct Shared {
 #[derive(Debug, Default)]
 struct OpenRoots {
     running: HashMap<String, Root>,
-    ended: HashMap<String, Root>,
+    exited: HashMap<String, Root>,
     /// The ended ones are closed when their time is over.
-    is_gathering: bool,
+    is_close_scheduled: bool,
     /// Whose root is being closed just now.
     closing: Option<String>,
 }
@@ -34,61 +34,61 @@ struct OpenRoots {
 impl Roots {
     /// Holds the root of a container that runs.
     pub(crate) fn hold(&self, id: &str, root: Root) {
-        self.0.known().running.insert(id.to_owned(), root);
+        self.0.open_roots().running.insert(id.to_owned(), root);
     }
 
     /// The container has ended: its root is closed soon.
-    pub(crate) fn end(&self, id: &str, runtime: &Runtime) {
-        let mut known = self.0.known();
-        let Some(root) = known.running.remove(id) else {
+    pub(crate) fn schedule_close(&self, id: &str, runtime: &Runtime) {
+        let mut open_roots = self.0.open_roots();
+        let Some(root) = open_roots.running.remove(id) else {
             return;
         };
-        known.ended.insert(id.to_owned(), root);
-        if known.is_gathering {
+        open_roots.exited.insert(id.to_owned(), root);
+        if open_roots.is_close_scheduled {
             return;
         }
-        known.is_gathering = true;
+        open_roots.is_close_scheduled = true;
         let shared = Arc::clone(&self.0);
         runtime.spawn(async move {
-            tokio::time::sleep(GATHERED).await;
-            tokio::task::spawn_blocking(move || shared.close_ended());
+            tokio::time::sleep(CLOSE_DELAY).await;
+            tokio::task::spawn_blocking(move || shared.close_exited());
         });
     }
 
     /// Closes the root of a container, if it is still held: the same layers are about to be mounted again, which may not be
     /// mounted twice. May block.
     pub(crate) fn close(&self, id: &str) {
-        let is_closing = |known: &mut OpenRoots| known.closing.as_deref() == Some(id);
-        let waited = self.0.closed.wait_while(self.0.known(), is_closing);
-        let mut known = waited.unwrap_or_else(PoisonError::into_inner);
-        let roots = (known.running.remove(id), known.ended.remove(id));
-        drop(known);
+        let is_closing = |open_roots: &mut OpenRoots| open_roots.closing.as_deref() == Some(id);
+        let waited = self.0.closed.wait_while(self.0.open_roots(), is_closing);
+        let mut open_roots = waited.unwrap_or_else(PoisonError::into_inner);
+        let roots = (open_roots.running.remove(id), open_roots.exited.remove(id));
+        drop(open_roots);
         drop(roots);
     }
 }
 
 impl Shared {
-    fn known(&self) -> MutexGuard<'_, OpenRoots> {
+    fn open_roots(&self) -> MutexGuard<'_, OpenRoots> {
         // Only whole entries come and go.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open_roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes those that have ended by now. Who ends meanwhile waits for the next time: one after the other would keep the disk
     /// busy without end.
-    fn close_ended(&self) {
-        let mut known = self.known();
-        known.is_gathering = false;
-        let ended: Vec<String> = known.ended.keys().cloned().collect();
-        drop(known);
-        for id in ended {
-            let mut known = self.known();
-            let Some(root) = known.ended.remove(&id) else {
+    fn close_exited(&self) {
+        let mut open_roots = self.open_roots();
+        open_roots.is_close_scheduled = false;
+        let exited: Vec<String> = open_roots.exited.keys().cloned().collect();
+        drop(open_roots);
+        for id in exited {
+            let mut open_roots = self.open_roots();
+            let Some(root) = open_roots.exited.remove(&id) else {
                 continue;
             };
-            known.closing = Some(id);
-            drop(known);
+            open_roots.closing = Some(id);
+            drop(open_roots);
             drop(root);
-            self.known().closing = None;
+            self.open_roots().closing = None;
             self.closed.notify_all();
         }
     }
@@ -112,11 +112,11 @@ mod tests {
 
     impl Layers {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
+            let directory = tempfile::tempdir().unwrap();
             // Not every file system can be a layer.
-            rustix::mount::mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), None)
+            rustix::mount::mount("tmpfs", directory.path(), "tmpfs", MountFlags::empty(), None)
                 .expect("this test makes mounts: run it as root");
-            let layers = Self(folder);
+            let layers = Self(directory);
             for name in ["lower", "upper", "work", "top"] {
                 fs::create_dir(layers.at(name)).unwrap();
             }
@@ -172,28 +172,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_root_is_held_until_its_container_has_ended_and_a_little_longer() {
+    async fn rootfs_is_closed_shortly_after_exit() {
         let (layers, roots) = (Layers::new(), Roots::default());
         roots.hold("a", layers.root());
-        roots.end("b", &Runtime::current());
-        tokio::time::sleep(GATHERED * 2).await;
+        roots.schedule_close("b", &Runtime::current());
+        tokio::time::sleep(CLOSE_DELAY * 2).await;
         assert!(!layers.are_free(), "nobody held the root of a running container");
-        roots.end("a", &Runtime::current());
+        roots.schedule_close("a", &Runtime::current());
         assert!(!layers.are_free(), "the end waited for the disk");
-        let ended = Instant::now();
+        let exited = Instant::now();
         while !layers.are_free() {
-            assert!(ended.elapsed() < GATHERED * 20, "the root is held for ever");
-            tokio::time::sleep(GATHERED / 20).await;
+            assert!(exited.elapsed() < CLOSE_DELAY * 20, "the root is held for ever");
+            tokio::time::sleep(CLOSE_DELAY / 20).await;
         }
     }
 
     #[tokio::test]
-    async fn a_root_that_is_mounted_again_is_closed_first() {
+    async fn close_releases_rootfs_immediately() {
         let (layers, roots) = (Layers::new(), Roots::default());
-        for end in [false, true] {
+        for has_exited in [false, true] {
             roots.hold("a", layers.root());
-            if end {
-                roots.end("a", &Runtime::current());
+            if has_exited {
+                roots.schedule_close("a", &Runtime::current());
             }
             roots.close("a");
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_exec::ServiceSocket;
 use berth_plan::Protocol;
-use berth_relay::RelayPlaces;
+use berth_relay::RelaySlots;
 use tokio::runtime::Handle as Runtime;
 use tokio::task::AbortHandle;
 
@@ -35,9 +35,9 @@ impl ServiceLinks {
     }
 
     /// Waits until the services are known, but not for long.
-    pub(crate) async fn known(&self) {
+    pub(crate) async fn wait_until_loaded(&self) {
         if let Some(services) = &self.services {
-            services.known().await;
+            services.wait_until_loaded().await;
         }
     }
 
@@ -50,27 +50,27 @@ impl ServiceLinks {
     }
 
     /// Begins to lead a container to its services.
-    pub(crate) fn serve(&self, container: &str, sockets: Vec<ServiceSocket>, places: &RelayPlaces) {
+    pub(crate) fn serve(&self, container: &str, sockets: Vec<ServiceSocket>, slots: &RelaySlots) {
         let Some(services) = self.services.as_ref().filter(|_| !sockets.is_empty()) else {
             return;
         };
         let _entered = self.runtime.enter();
-        let led = sockets.into_iter().map(|(port, socket)| {
-            let places = match port.protocol {
-                Protocol::Tcp => places.tcp.for_port(),
-                Protocol::Udp => places.udp.for_port(),
+        let tasks = sockets.into_iter().map(|(port, socket)| {
+            let slots = match port.protocol {
+                Protocol::Tcp => slots.tcp.for_port(),
+                Protocol::Udp => slots.udp.for_port(),
             };
-            let way = services.lead(port, socket, places);
-            self.runtime.spawn(way).abort_handle()
+            let proxy = services.proxy(port, socket, slots);
+            self.runtime.spawn(proxy).abort_handle()
         });
-        let led = led.collect();
-        let before = self.running().insert(container.to_owned(), led);
-        before.into_iter().flatten().for_each(|way| way.abort());
+        let tasks = tasks.collect();
+        let previous = self.running().insert(container.to_owned(), tasks);
+        previous.into_iter().flatten().for_each(|proxy| proxy.abort());
     }
 
     /// Leads a container no more. Its network is gone only when its sockets are.
-    pub(crate) fn end(&self, container: &str) {
-        let ways = self.running().remove(container);
-        ways.into_iter().flatten().for_each(|way| way.abort());
+    pub(crate) fn stop(&self, container: &str) {
+        let proxies = self.running().remove(container);
+        proxies.into_iter().flatten().for_each(|proxy| proxy.abort());
     }
 }

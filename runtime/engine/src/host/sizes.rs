@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use berth_images::open_below;
+use berth_images::open_dir_beneath;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat};
 
 /// How deep directories are counted; what is in deeper ones is left out.
@@ -19,9 +19,9 @@ pub(crate) fn size(root: &Path) -> u64 {
     };
     let mut total: u64 = 0;
     let mut seen = BTreeSet::new();
-    let mut left = vec![(PathBuf::new(), 0)];
-    while let Some((path, depth)) = left.pop() {
-        let Ok(directory) = open_below(&root, &path) else {
+    let mut pending = vec![(PathBuf::new(), 0)];
+    while let Some((path, depth)) = pending.pop() {
+        let Ok(directory) = open_dir_beneath(&root, &path) else {
             continue;
         };
         for entry in Dir::read_from(&directory).into_iter().flatten().flatten() {
@@ -35,7 +35,7 @@ pub(crate) fn size(root: &Path) -> u64 {
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                 if depth < MAX_DEPTH {
                     let name = std::ffi::OsStr::from_bytes(name.to_bytes());
-                    left.push((path.join(name), depth + 1));
+                    pending.push((path.join(name), depth + 1));
                 }
             } else if stat.st_nlink < 2 || seen.insert((stat.st_dev, stat.st_ino)) {
                 total = total.saturating_add(stat.st_size.try_into().unwrap_or_default());
@@ -50,29 +50,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_counted_once() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| place.path().join(name);
+    fn hard_links_are_counted_once() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| temp_dir.path().join(name);
         std::fs::create_dir(path("a")).expect("made");
         std::fs::write(path("a/file"), [0; 100]).expect("written");
         std::fs::hard_link(path("a/file"), path("same")).expect("linked");
         std::fs::write(path("other"), [0; 10]).expect("written");
         std::os::unix::fs::symlink("/", path("link")).expect("linked");
-        assert_eq!(size(place.path()), 100 + 10 + 1);
+        assert_eq!(size(temp_dir.path()), 100 + 10 + 1);
         assert_eq!(size(&path("nothing")), 0);
     }
 
     /// Somebody puts a link in the place of a directory and back, as fast as it goes.
     #[test]
-    fn a_directory_that_becomes_a_link_leads_nowhere() {
+    fn symlink_swapped_in_during_walk_is_not_followed() {
         const ROUNDS: usize = 2000;
-        let place = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| place.path().join(name);
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| temp_dir.path().join(name);
         std::fs::create_dir_all(path("outside")).expect("made");
         std::fs::write(path("outside/huge"), vec![0; 1 << 20]).expect("written");
         std::fs::create_dir_all(path("root/swapped")).expect("made");
         std::os::unix::fs::symlink(path("outside"), path("root/link")).expect("linked");
-        let own = path("outside").as_os_str().len() as u64;
+        let link_size = path("outside").as_os_str().len() as u64;
         let stop = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -86,7 +86,7 @@ mod tests {
             stop.store(true, std::sync::atomic::Ordering::Relaxed);
             // The link's own length, once or, when it is met under both names, twice.
             assert!(
-                sizes.iter().all(|size| *size <= 2 * own),
+                sizes.iter().all(|size| *size <= 2 * link_size),
                 "{:?}",
                 sizes.iter().max()
             );

@@ -10,7 +10,7 @@ use crate::model::clock;
 use crate::model::container::Container;
 
 /// Nanoseconds in a tick of `/proc/stat`: 100 a second.
-const TICK: u64 = 10_000_000;
+const NANOS_PER_TICK: u64 = 10_000_000;
 
 /// The columns of a CPU in `/proc/stat` that make its time: user, nice, system, idle, iowait, irq, softirq.
 const CPU_COLUMNS: usize = 7;
@@ -59,7 +59,7 @@ fn host_cpu(text: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix("cpu "));
     let columns = line.unwrap_or_default().split_whitespace().take(CPU_COLUMNS);
     let ticks = columns.filter_map(|column| column.parse::<u64>().ok());
-    ticks.fold(0, u64::saturating_add).saturating_mul(TICK)
+    ticks.fold(0, u64::saturating_add).saturating_mul(NANOS_PER_TICK)
 }
 
 /// `/proc/PID/net/dev` without the loopback.
@@ -68,9 +68,9 @@ fn interfaces(text: &str) -> BTreeMap<String, NetworkStats> {
         let (name, numbers) = line.split_once(':')?;
         let numbers: Vec<u64> = numbers
             .split_whitespace()
-            .map_while(|word| word.parse().ok())
+            .map_while(|field| field.parse().ok())
             .collect();
-        let at = |place: usize| numbers.get(place).copied();
+        let at = |index: usize| numbers.get(index).copied();
         let stats = NetworkStats {
             rx_bytes: at(0)?,
             rx_packets: at(1)?,
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_the_kernel() {
+    fn parses_proc_net_dev_and_proc_stat() {
         let dev = "Inter-|   Receive                                                |  Transmit\n \
             face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop\n    \
             lo: 1 1 1 1 0 0 0 0 1 1 1 1 0 0 0 0\n  eth0: 796 10 2 3 0 0 0 0 560 8 4 5 0 0 0 0\n";
@@ -102,7 +102,10 @@ mod tests {
             (eth0.rx_bytes, eth0.rx_dropped, eth0.tx_bytes, eth0.tx_dropped),
             (796, 3, 560, 5)
         );
-        assert_eq!(host_cpu("cpu  1 2 3 4 5 6 7 100 100 100\ncpu0 9\n"), 28 * TICK);
+        assert_eq!(
+            host_cpu("cpu  1 2 3 4 5 6 7 100 100 100\ncpu0 9\n"),
+            28 * NANOS_PER_TICK
+        );
         assert_eq!(host_cpu("nothing"), 0);
         for cut in 0..dev.len() {
             interfaces(&dev[cut..]);

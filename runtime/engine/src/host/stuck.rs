@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 
 /// Bytes of a path; the kernel's limit.
-const LONGEST_PATH: usize = 4096;
+const PATH_MAX: usize = 4096;
 
 /// Calls whose first argument is a descriptor.
-const BY_DESCRIPTOR: [libc::c_long; 16] = [
+const FD_SYSCALLS: [libc::c_long; 16] = [
     libc::SYS_read,
     libc::SYS_write,
     libc::SYS_pread64,
@@ -30,7 +30,7 @@ const BY_DESCRIPTOR: [libc::c_long; 16] = [
 ];
 
 /// Calls whose second argument is a path.
-const BY_PATH_AT: [libc::c_long; 9] = [
+const PATH_AT_SYSCALLS: [libc::c_long; 9] = [
     libc::SYS_openat,
     libc::SYS_mkdirat,
     libc::SYS_unlinkat,
@@ -77,7 +77,7 @@ pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
         threads.find_map(|thread| {
             let stat = fs::read_to_string(thread.join("stat")).ok()?;
             let name = stuck_name(&stat)?.to_owned();
-            let file = awaited_file(&thread);
+            let file = blocking_file(&thread);
             let pid = *pid;
             Some(StuckProcess { pid, name, file })
         })
@@ -92,12 +92,12 @@ fn stuck_name(stat: &str) -> Option<&str> {
     after.trim_start().starts_with('D').then_some(name)
 }
 
-fn awaited_file(thread: &Path) -> Option<PathBuf> {
+fn blocking_file(thread: &Path) -> Option<PathBuf> {
     let call = fs::read_to_string(thread.join("syscall")).ok()?;
-    match parse_call(&call)? {
-        Awaited::Descriptor(number) => fs::read_link(thread.join("fd").join(number.to_string())).ok(),
-        Awaited::Path { directory, address } => {
-            let mut bytes = vec![0; LONGEST_PATH];
+    match parse_syscall(&call)? {
+        SyscallTarget::Descriptor(number) => fs::read_link(thread.join("fd").join(number.to_string())).ok(),
+        SyscallTarget::Path { directory, address } => {
+            let mut bytes = vec![0; PATH_MAX];
             let count = File::open(thread.join("mem"))
                 .ok()?
                 .read_at(&mut bytes, address)
@@ -119,7 +119,7 @@ fn awaited_file(thread: &Path) -> Option<PathBuf> {
 
 /// What a call is about.
 #[derive(Debug, PartialEq, Eq)]
-enum Awaited {
+enum SyscallTarget {
     Descriptor(u64),
     Path {
         /// What it is relative to; none for the working directory.
@@ -130,21 +130,21 @@ enum Awaited {
 }
 
 /// Reads a line of `syscall`: the number of the call, its arguments in hexadecimal, and two places in memory.
-fn parse_call(line: &str) -> Option<Awaited> {
-    let mut words = line.split_whitespace();
-    let call: libc::c_long = words.next()?.parse().ok()?;
-    let mut argument = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
+fn parse_syscall(line: &str) -> Option<SyscallTarget> {
+    let mut fields = line.split_whitespace();
+    let call: libc::c_long = fields.next()?.parse().ok()?;
+    let mut argument = || u64::from_str_radix(fields.next()?.strip_prefix("0x")?, 16).ok();
     let first = argument()?;
-    if BY_DESCRIPTOR.contains(&call) {
-        Some(Awaited::Descriptor(first))
-    } else if BY_PATH_AT.contains(&call) {
+    if FD_SYSCALLS.contains(&call) {
+        Some(SyscallTarget::Descriptor(first))
+    } else if PATH_AT_SYSCALLS.contains(&call) {
         // The working directory is a negative number.
         let directory = Some(first).filter(|number| *number < u64::from(u32::MAX) / 2);
         let address = argument()?;
-        Some(Awaited::Path { directory, address })
+        Some(SyscallTarget::Path { directory, address })
     } else if BY_PATH.contains(&call) {
         let directory = None;
-        Some(Awaited::Path {
+        Some(SyscallTarget::Path {
             directory,
             address: first,
         })
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_and_names_are_told_apart() {
+    fn state_is_not_confused_with_command_name() {
         assert_eq!(stuck_name("7 (a) D b) D 1 7 7 0"), Some("a) D b"));
         assert_eq!(stuck_name("7 (D) S 1 7 7 0"), None);
         assert_eq!(stuck_name(""), None);
@@ -166,24 +166,24 @@ mod tests {
     }
 
     #[test]
-    fn calls_tell_what_they_are_about() {
+    fn parses_syscall_targets() {
         let line =
             |call: libc::c_long, arguments: &str| format!("{call} {arguments} 0x0 0x0 0x0 0x7ffd 0x7f01\n");
-        for (line, wanted) in [
+        for (line, expected) in [
             (
                 line(libc::SYS_write, "0x3 0x5581 0x10"),
-                Some(Awaited::Descriptor(3)),
+                Some(SyscallTarget::Descriptor(3)),
             ),
             (
                 line(libc::SYS_openat, "0xffffff9c 0x5581 0x241"),
-                Some(Awaited::Path {
+                Some(SyscallTarget::Path {
                     directory: None,
                     address: 0x5581,
                 }),
             ),
             (
                 line(libc::SYS_unlinkat, "0x4 0x5581 0x0"),
-                Some(Awaited::Path {
+                Some(SyscallTarget::Path {
                     directory: Some(4),
                     address: 0x5581,
                 }),
@@ -191,7 +191,7 @@ mod tests {
             (line(libc::SYS_exit_group, "0x0 0x5581 0x0"), None),
             ("running\n".to_owned(), None),
         ] {
-            assert_eq!(parse_call(&line), wanted, "{line}");
+            assert_eq!(parse_syscall(&line), expected, "{line}");
         }
     }
 }

@@ -9,31 +9,31 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::host::views::View;
+use crate::host::rootfs_locks::RootfsReadGuard;
 use crate::model::error::Failure;
 
 /// How long a client may move nothing while somebody waits for it: longer than any client that is at work.
-const PAUSE: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often is looked whether somebody waits for one that has paused for longer.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Places for archives.
 #[derive(Debug, Clone)]
-pub struct TransferPlaces(Arc<Places>);
+pub struct TransferSlots(Arc<SlotState>);
 
 #[derive(Debug)]
-struct Places {
+struct SlotState {
     free: Arc<Semaphore>,
     /// Whoever waits for one has a copy.
     waiting: Arc<()>,
 }
 
-impl TransferPlaces {
+impl TransferSlots {
     /// So many; who wants a further one waits.
     #[must_use]
     pub fn new(count: usize) -> Self {
-        Self(Arc::new(Places {
+        Self(Arc::new(SlotState {
             free: Arc::new(Semaphore::new(count)),
             waiting: Arc::default(),
         }))
@@ -43,65 +43,65 @@ impl TransferPlaces {
     ///
     /// # Errors
     /// When the engine ends.
-    pub async fn take(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let free = &self.0.free;
-        if let Ok(place) = Arc::clone(free).try_acquire_owned() {
-            return Ok(place);
+        if let Ok(permit) = Arc::clone(free).try_acquire_owned() {
+            return Ok(permit);
         }
         let _waiting = Arc::clone(&self.0.waiting);
-        let place = Arc::clone(free).acquire_owned().await;
-        place.map_err(|_| Failure::Stopping)
+        let permit = Arc::clone(free).acquire_owned().await;
+        permit.map_err(|_| Failure::Stopping)
     }
 
     /// What clients have whose archives hold nothing but a place.
     #[must_use]
-    pub fn patience(&self) -> Patience {
-        self.patience_with(Weak::new())
+    pub fn stall_policy(&self) -> StallPolicy {
+        self.stall_policy_with(Weak::new())
     }
 
-    pub(crate) fn patience_with(&self, view: Weak<View>) -> Patience {
-        Patience {
-            places: self.clone(),
+    pub(crate) fn stall_policy_with(&self, view: Weak<RootfsReadGuard>) -> StallPolicy {
+        StallPolicy {
+            slots: self.clone(),
             view,
-            pause: PAUSE,
-            look: LOOK,
+            stall_timeout: STALL_TIMEOUT,
+            poll_interval: POLL_INTERVAL,
         }
     }
 }
 
 /// How long a client may pause in the middle of an archive.
 #[derive(Debug, Clone)]
-pub struct Patience {
-    places: TransferPlaces,
+pub struct StallPolicy {
+    slots: TransferSlots,
     /// Of the container whose files they are.
-    view: Weak<View>,
-    pause: Duration,
-    look: Duration,
+    view: Weak<RootfsReadGuard>,
+    stall_timeout: Duration,
+    poll_interval: Duration,
 }
 
-impl Patience {
+impl StallPolicy {
     /// Waits until a client has moved something.
     ///
     /// # Errors
     /// When it has moved nothing for a minute, and somebody else waits for it.
-    pub async fn wait<T>(&self, moving: impl Future<Output = T>) -> io::Result<T> {
-        let mut moving = pin!(moving);
-        let mut time = self.pause;
+    pub async fn wait<T>(&self, transfer: impl Future<Output = T>) -> io::Result<T> {
+        let mut transfer = pin!(transfer);
+        let mut time = self.stall_timeout;
         loop {
-            if let Ok(moved) = timeout(time, &mut moving).await {
-                return Ok(moved);
+            if let Ok(output) = timeout(time, &mut transfer).await {
+                return Ok(output);
             }
-            if self.is_over() {
+            if self.blocks_others() {
                 let reason = "the client moved nothing for a minute, and others waited for it";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
-            time = self.look;
+            time = self.poll_interval;
         }
     }
 
-    fn is_over(&self) -> bool {
-        let place = Arc::strong_count(&self.places.0.waiting) > 1;
-        place || self.view.upgrade().is_some_and(|view| view.is_awaited())
+    fn blocks_others(&self) -> bool {
+        let has_waiters = Arc::strong_count(&self.slots.0.waiting) > 1;
+        has_waiters || self.view.upgrade().is_some_and(|view| view.has_waiting_writer())
     }
 }
 
@@ -110,53 +110,57 @@ mod tests {
     use std::future::pending;
 
     use super::*;
-    use crate::host::views::Views;
+    use crate::host::rootfs_locks::RootfsLocks;
 
-    const SHORT: Duration = Duration::from_millis(10);
+    const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 
-    fn short(patience: Patience) -> Patience {
-        Patience {
-            pause: SHORT,
-            look: SHORT,
-            ..patience
+    fn with_short_timeouts(stall_policy: StallPolicy) -> StallPolicy {
+        StallPolicy {
+            stall_timeout: SHORT_INTERVAL,
+            poll_interval: SHORT_INTERVAL,
+            ..stall_policy
         }
     }
 
     /// Whether a client that moves nothing is cut off.
-    async fn is_cut(patience: &Patience) -> bool {
-        let waited = timeout(10 * SHORT, patience.wait(pending::<()>())).await;
+    async fn times_out(stall_policy: &StallPolicy) -> bool {
+        let waited = timeout(10 * SHORT_INTERVAL, stall_policy.wait(pending::<()>())).await;
         waited.is_ok_and(|waited| waited.is_err())
     }
 
     #[tokio::test]
-    async fn a_pause_lasts_until_somebody_wants_the_place() {
-        let places = TransferPlaces::new(1);
-        let patience = short(places.patience());
-        let place = places.take().await.unwrap();
-        assert!(!is_cut(&patience).await, "nobody waited");
+    async fn stalled_client_times_out_only_when_slot_is_needed() {
+        let slots = TransferSlots::new(1);
+        let stall_policy = with_short_timeouts(slots.stall_policy());
+        let permit = slots.acquire().await.unwrap();
+        assert!(!times_out(&stall_policy).await, "nobody waited");
         let next = tokio::spawn({
-            let places = places.clone();
-            async move { places.take().await.is_ok() }
+            let slots = slots.clone();
+            async move { slots.acquire().await.is_ok() }
         });
-        assert!(is_cut(&patience).await);
-        assert!(patience.wait(async {}).await.is_ok(), "it had moved something");
-        drop(place);
+        assert!(times_out(&stall_policy).await);
+        assert!(
+            stall_policy.wait(async {}).await.is_ok(),
+            "it had moved something"
+        );
+        drop(permit);
         assert!(next.await.unwrap());
-        assert!(!is_cut(&patience).await);
+        assert!(!times_out(&stall_policy).await);
     }
 
     #[tokio::test]
-    async fn a_pause_lasts_until_the_container_is_to_start() {
-        let views = Views::default();
-        let view = Arc::new(views.look("a").await);
-        let patience = short(TransferPlaces::new(1).patience_with(Arc::downgrade(&view)));
-        assert!(!is_cut(&patience).await, "nobody waited");
-        let start = async { drop(views.alone("a").await) };
-        let looking = async {
-            assert!(is_cut(&patience).await);
+    async fn stalled_client_times_out_only_when_start_is_waiting() {
+        let views = RootfsLocks::default();
+        let view = Arc::new(views.lock_shared("a").await);
+        let stall_policy =
+            with_short_timeouts(TransferSlots::new(1).stall_policy_with(Arc::downgrade(&view)));
+        assert!(!times_out(&stall_policy).await, "nobody waited");
+        let start = async { drop(views.lock_exclusive("a").await) };
+        let reader = async {
+            assert!(times_out(&stall_policy).await);
             drop(view);
         };
-        tokio::join!(start, looking);
-        assert!(!is_cut(&patience).await);
+        tokio::join!(start, reader);
+        assert!(!times_out(&stall_policy).await);
     }
 }

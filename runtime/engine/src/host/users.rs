@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_exec::Users;
-use berth_plan::Facts;
+use berth_exec::UserRemap;
+use berth_plan::HostFeatures;
 
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
@@ -31,12 +31,14 @@ pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
 ///
 /// # Errors
 /// When the host cannot do what is needed.
-pub(crate) fn look_at_host(config: &EngineConfig) -> Result<(Arc<Facts>, Option<Users>), EngineError> {
-    let mut facts = berth_exec::facts().map_err(EngineError::Host)?;
-    facts.users = config.users;
+pub(crate) fn probe_host(
+    config: &EngineConfig,
+) -> Result<(Arc<HostFeatures>, Option<UserRemap>), EngineError> {
+    let mut host_info = berth_exec::detect_host_info().map_err(EngineError::Host)?;
+    host_info.users = config.users;
     // Without the links that lead to it: that is where mounts are.
-    facts.data_dir = std::fs::canonicalize(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
-    let open = |map| Users::open(map, &config.data_dir);
+    host_info.data_dir = std::fs::canonicalize(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let open = |map| UserRemap::open(map, &config.data_dir);
     let users = config.users.map(open).transpose().map_err(EngineError::Host)?;
-    Ok((Arc::new(facts), users))
+    Ok((Arc::new(host_info), users))
 }

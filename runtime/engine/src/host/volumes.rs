@@ -4,8 +4,8 @@
 //! and renamed, and goes the same way back: a visible one is complete. What it is to begin with is gathered beside its
 //! data and moved there when it is complete.
 
-mod fill;
 mod mounted;
+mod populate;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -23,11 +23,11 @@ use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
 pub(crate) use mounted::check as check_options;
 
-const DESCRIPTION: &str = "volume.json";
-const DATA: &str = "_data";
+const METADATA_FILE: &str = "volume.json";
+const DATA_DIR: &str = "_data";
 
 /// Only the daemon looks in here: set-user-id files of containers must not be reachable for users of the host.
-const PRIVATE: u32 = 0o701;
+const PRIVATE_MODE: u32 = 0o701;
 
 /// The root of a volume, until an image says otherwise.
 const DATA_MODE: u32 = 0o755;
@@ -52,15 +52,15 @@ pub struct Volume {
 #[derive(Debug)]
 pub(crate) struct Volumes {
     root: PathBuf,
-    known: Mutex<BTreeMap<String, Volume>>,
+    by_name: Mutex<BTreeMap<String, Volume>>,
     /// Numbers what has been taken away and not yet erased.
-    taken: AtomicU64,
+    next_trash_id: AtomicU64,
     /// What another engine has taken away and not erased.
-    left: Mutex<Vec<PathBuf>>,
+    leftovers: Mutex<Vec<PathBuf>>,
     /// Volumes that are being filled, one at a time each.
-    filling: fill::FillLocks,
+    locks: populate::VolumeLocks,
     /// Volumes that come from elsewhere, while somebody has them.
-    held: mounted::MountUsers,
+    mount_users: mounted::MountUsers,
     /// Who has new ones; root without.
     owner: Option<(u32, u32)>,
 }
@@ -72,45 +72,45 @@ impl Volumes {
             let path = root.to_owned();
             move |source| EngineError::Path { path, action, source }
         };
-        make(root, PRIVATE).map_err(failed("making the directory of volumes"))?;
-        let (mut known, mut left, mut taken) = (BTreeMap::new(), Vec::new(), 0);
+        create_dir_with_mode(root, PRIVATE_MODE).map_err(failed("making the directory of volumes"))?;
+        let (mut by_name, mut leftovers, mut next_trash_id) = (BTreeMap::new(), Vec::new(), 0);
         for entry in fs::read_dir(root).map_err(failed("reading the directory of volumes"))? {
             let entry = entry.map_err(failed("reading the directory of volumes"))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if let Some(number) = name.strip_prefix("..") {
                 // However much that is: nobody waits for it.
-                taken = taken.max(number.parse().unwrap_or(0) + 1);
-                left.push(entry.path());
+                next_trash_id = next_trash_id.max(number.parse().unwrap_or(0) + 1);
+                leftovers.push(entry.path());
                 continue;
             }
             if name.starts_with('.') {
                 berth_images::erase(&entry.path()).map_err(failed("removing an unfinished volume from"))?;
                 continue;
             }
-            let description = entry.path().join(DESCRIPTION);
-            let bytes = fs::read(&description);
+            let metadata_path = entry.path().join(METADATA_FILE);
+            let bytes = fs::read(&metadata_path);
             let volume = bytes
                 .ok()
                 .and_then(|bytes| serde_json::from_slice::<Volume>(&bytes).ok());
             match volume.filter(|volume| volume.name == name) {
                 Some(volume) => {
-                    fill::recover(&entry.path());
-                    known.insert(name, volume);
+                    populate::recover(&entry.path());
+                    by_name.insert(name, volume);
                 }
                 // Its data stay where they are, for whoever can make sense of them.
                 None => tracing::error!(
-                    ?description,
+                    ?metadata_path,
                     "a volume without a readable description is left out"
                 ),
             }
         }
         Ok(Self {
             root: root.to_owned(),
-            known: Mutex::new(known),
-            taken: AtomicU64::new(taken),
-            left: Mutex::new(left),
-            filling: fill::FillLocks::default(),
-            held: mounted::MountUsers::default(),
+            by_name: Mutex::new(by_name),
+            next_trash_id: AtomicU64::new(next_trash_id),
+            leftovers: Mutex::new(leftovers),
+            locks: populate::VolumeLocks::default(),
+            mount_users: mounted::MountUsers::default(),
             owner: None,
         })
     }
@@ -128,22 +128,22 @@ impl Volumes {
 
     /// Where the files of a volume are.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
-        self.root.join(name).join(DATA)
+        self.root.join(name).join(DATA_DIR)
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
+    fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
         // The map is changed by whole entries only.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// By name.
     pub(crate) fn get(&self, name: &str) -> Option<Volume> {
-        self.known().get(name).cloned()
+        self.by_name().get(name).cloned()
     }
 
     /// All of them, by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
-        self.known().values().cloned().collect()
+        self.by_name().values().cloned().collect()
     }
 
     /// The volume of this name, made if it is not there; the word is whether it was made. The name must be one that a
@@ -154,8 +154,8 @@ impl Volumes {
         (labels, options): (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let mut known = self.known();
-        if let Some(volume) = known.get(name) {
+        let mut by_name = self.by_name();
+        if let Some(volume) = by_name.get(name) {
             return Ok((volume.clone(), false));
         }
         let volume = Volume {
@@ -170,23 +170,23 @@ impl Volumes {
             doing: "making it",
             source,
         })?;
-        known.insert(name.to_owned(), volume.clone());
+        by_name.insert(name.to_owned(), volume.clone());
         Ok((volume, true))
     }
 
     fn write(&self, volume: &Volume) -> io::Result<()> {
-        let unfinished = self.hidden(&volume.name);
-        berth_images::erase(&unfinished)?;
-        make(&unfinished, PRIVATE)?;
-        make(&unfinished.join(DATA), DATA_MODE)?;
+        let temp_path = self.hidden(&volume.name);
+        berth_images::erase(&temp_path)?;
+        create_dir_with_mode(&temp_path, PRIVATE_MODE)?;
+        create_dir_with_mode(&temp_path.join(DATA_DIR), DATA_MODE)?;
         if let Some((user, group)) = self.owner {
-            std::os::unix::fs::chown(unfinished.join(DATA), Some(user), Some(group))?;
+            std::os::unix::fs::chown(temp_path.join(DATA_DIR), Some(user), Some(group))?;
         }
-        let mut file = File::create(unfinished.join(DESCRIPTION))?;
+        let mut file = File::create(temp_path.join(METADATA_FILE))?;
         file.write_all(&serde_json::to_vec(volume)?)?;
         file.sync_all()?;
-        File::open(&unfinished)?.sync_all()?;
-        fs::rename(&unfinished, self.root.join(&volume.name))?;
+        File::open(&temp_path)?.sync_all()?;
+        fs::rename(&temp_path, self.root.join(&volume.name))?;
         File::open(&self.root)?.sync_all()
     }
 
@@ -195,22 +195,22 @@ impl Volumes {
     }
 
     /// Takes a volume away: its name is free from here on, and its files wait to be erased. Quick, however many those are.
-    pub(crate) fn take(&self, name: &str) -> Result<Taken, Failure> {
-        let taken = self.move_aside(name)?;
+    pub(crate) fn remove(&self, name: &str) -> Result<RemovedVolume, Failure> {
+        let removed = self.move_aside(name)?;
         self.sync();
-        Ok(taken)
+        Ok(removed)
     }
 
     /// Takes all of these away that are there; what cannot be taken stays, and the log says why.
-    pub(crate) fn take_all(&self, volumes: &[Volume]) -> Vec<Taken> {
-        let taken = volumes.iter().map(|volume| self.move_aside(&volume.name));
-        let taken = taken.filter_map(|taken| {
+    pub(crate) fn remove_all(&self, volumes: &[Volume]) -> Vec<RemovedVolume> {
+        let removed = volumes.iter().map(|volume| self.move_aside(&volume.name));
+        let removed = removed.filter_map(|removed| {
             let failed = |error: &Failure| tracing::error!(%error, "a volume stays");
-            taken.inspect_err(failed).ok()
+            removed.inspect_err(failed).ok()
         });
-        let taken = taken.collect();
+        let removed = removed.collect();
         self.sync();
-        taken
+        removed
     }
 
     /// What was taken away stays away.
@@ -222,9 +222,9 @@ impl Volumes {
     }
 
     /// Takes a volume away without a wait for the disk: a crash of the host may bring it back, as nobody's.
-    pub(crate) fn move_aside(&self, name: &str) -> Result<Taken, Failure> {
-        let mut known = self.known();
-        if !known.contains_key(name) {
+    pub(crate) fn move_aside(&self, name: &str) -> Result<RemovedVolume, Failure> {
+        let mut by_name = self.by_name();
+        if !by_name.contains_key(name) {
             return Err(Failure::NoSuchVolume(name.to_owned()));
         }
         let failed = |source| Failure::Volume {
@@ -234,26 +234,26 @@ impl Volumes {
         };
         mounted::detach(&self.data(name)).map_err(failed)?;
         // No volume's name begins with a dot: that of an unfinished one is another.
-        let number = self.taken.fetch_add(1, Ordering::Relaxed);
-        let place = self.root.join(format!("..{number}"));
-        match fs::rename(self.root.join(name), &place) {
+        let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
+        let path = self.root.join(format!("..{number}"));
+        match fs::rename(self.root.join(name), &path) {
             // Somebody has removed it by hand.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
-        known.remove(name);
-        Ok(Taken {
+        by_name.remove(name);
+        Ok(RemovedVolume {
             name: name.to_owned(),
-            place,
+            path,
         })
     }
 
     /// Erases what another engine had no time for.
     pub(crate) fn sweep(&self) {
-        let left = std::mem::take(&mut *self.left.lock().unwrap_or_else(PoisonError::into_inner));
-        for place in left {
-            if let Err(error) = erase(&place) {
-                tracing::error!(?place, %error, "the files of a removed volume stay until the next start of the engine");
+        let leftovers = std::mem::take(&mut *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner));
+        for path in leftovers {
+            if let Err(error) = erase(&path) {
+                tracing::error!(?path, %error, "the files of a removed volume stay until the next start of the engine");
             }
         }
     }
@@ -261,46 +261,50 @@ impl Volumes {
     /// Has an empty volume filled, by `copy` into the directory that it gets. Of several that want it one at a time is
     /// let in, and whoever comes later finds it filled. An end in the middle leaves it empty or lets the next one finish.
     /// `copy` says whether there was anything to take.
-    pub(crate) fn fill(&self, name: &str, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
-        let from_elsewhere = self.get(name).is_some_and(|volume| !volume.options.is_empty());
-        self.filling.alone(name, || {
-            if from_elsewhere {
-                fill::fill_mounted(&self.data(name), copy)
+    pub(crate) fn populate(
+        &self,
+        name: &str,
+        copy: impl FnOnce(OwnedFd) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let has_mount_options = self.get(name).is_some_and(|volume| !volume.options.is_empty());
+        self.locks.with_lock(name, || {
+            if has_mount_options {
+                populate::populate_mounted(&self.data(name), copy)
             } else {
-                fill::fill(&self.root.join(name), copy)
+                populate::populate(&self.root.join(name), copy)
             }
         })
     }
 
     /// Mounts a volume that comes from elsewhere for somebody who has it from now on: a container, or whoever looks.
-    pub(crate) fn hold(&self, name: &str, holder: &str) -> Result<(), Failure> {
+    pub(crate) fn acquire(&self, name: &str, holder: &str) -> Result<(), Failure> {
         let Some(volume) = self.get(name).filter(|volume| !volume.options.is_empty()) else {
             return Ok(());
         };
-        self.filling.alone(name, || {
+        self.locks.with_lock(name, || {
             let mounted = mounted::attach(&self.data(name), &volume.options);
             mounted.map_err(|source| Failure::Volume {
                 name: name.to_owned(),
                 doing: "mounting it",
                 source,
             })?;
-            self.held.add(name, holder);
+            self.mount_users.add(name, holder);
             Ok(())
         })
     }
 
     /// Somebody has had it since an earlier engine mounted it.
-    pub(crate) fn remember(&self, name: &str, holder: &str) {
+    pub(crate) fn adopt_holder(&self, name: &str, holder: &str) {
         if self.get(name).is_some_and(|volume| !volume.options.is_empty()) {
-            self.held.add(name, holder);
+            self.mount_users.add(name, holder);
         }
     }
 
     /// Whoever it was has no volumes any more: what nobody else has is unmounted.
-    pub(crate) fn let_go(&self, holder: &str) {
-        for name in self.held.of(holder) {
-            self.filling.alone(&name, || {
-                if self.held.remove(&name, holder)
+    pub(crate) fn release(&self, holder: &str) {
+        for name in self.mount_users.volumes_of(holder) {
+            self.locks.with_lock(&name, || {
+                if self.mount_users.remove(&name, holder)
                     && let Err(error) = mounted::detach(&self.data(&name))
                 {
                     tracing::error!(volume = name, %error, "an unused volume stays mounted");
@@ -317,12 +321,12 @@ impl Volumes {
 
 /// A volume that is no volume any more.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct RemovedVolume {
     name: String,
-    place: PathBuf,
+    path: PathBuf,
 }
 
-impl Taken {
+impl RemovedVolume {
     /// What it was called.
     pub(crate) fn name(&self) -> &str {
         &self.name
@@ -330,8 +334,8 @@ impl Taken {
 
     /// Removes its files. Gives the number of bytes that they had; what the disk refuses is removed by the next engine.
     pub(crate) fn erase(self) -> u64 {
-        let bytes = size(&self.place.join(DATA));
-        match erase(&self.place) {
+        let bytes = size(&self.path.join(DATA_DIR));
+        match erase(&self.path) {
             Ok(()) => bytes,
             Err(error) => {
                 tracing::error!(volume = self.name, %error, "the files of a removed volume stay until the next start of the engine");
@@ -342,13 +346,13 @@ impl Taken {
 }
 
 /// Erases a volume, and nothing that is mounted in it.
-fn erase(place: &Path) -> io::Result<()> {
-    mounted::detach(&place.join(DATA))?;
-    berth_images::erase(place)
+fn erase(path: &Path) -> io::Result<()> {
+    mounted::detach(&path.join(DATA_DIR))?;
+    berth_images::erase(path)
 }
 
 /// Whatever the mask is.
-fn make(path: &Path, mode: u32) -> io::Result<()> {
+fn create_dir_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
@@ -359,28 +363,28 @@ mod tests {
 
     #[test]
     fn volumes_outlive_the_engine() {
-        let place = tempfile::tempdir().expect("a directory");
-        let volumes = Volumes::open(place.path()).expect("opened");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let volumes = Volumes::open(temp_dir.path()).expect("opened");
         let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
         let none = BTreeMap::new();
-        let (made, new) = volumes.ensure("data", (&labels, &none), false).expect("made");
+        let (created, new) = volumes.ensure("data", (&labels, &none), false).expect("made");
         assert!(new && !volumes.ensure("data", (&none, &none), true).expect("there").1);
         fs::write(volumes.data("data").join("file"), "12345").expect("written");
         assert_eq!(volumes.size("data"), 5);
-        fs::create_dir(place.path().join(".half")).expect("a directory");
+        fs::create_dir(temp_dir.path().join(".half")).expect("a directory");
         drop(volumes);
-        let volumes = Volumes::open(place.path()).expect("opened again");
-        assert_eq!(volumes.list(), [made]);
-        assert!(!place.path().join(".half").exists());
+        let volumes = Volumes::open(temp_dir.path()).expect("opened again");
+        assert_eq!(volumes.list(), [created]);
+        assert!(!temp_dir.path().join(".half").exists());
         // An engine that had no time to erase what it took away.
-        drop(volumes.take("data").expect("taken"));
+        drop(volumes.remove("data").expect("taken"));
         volumes
             .ensure("data", (&labels, &none), false)
             .expect("made again");
         fs::write(volumes.data("data").join("file"), "12345").expect("written");
         drop(volumes);
-        let volumes = Volumes::open(place.path()).expect("opened again");
-        let taken = volumes.take("data").expect("taken beside the other");
+        let volumes = Volumes::open(temp_dir.path()).expect("opened again");
+        let removed = volumes.remove("data").expect("taken beside the other");
         volumes.sweep();
         assert!(
             volumes
@@ -388,11 +392,11 @@ mod tests {
                 .expect("made again")
                 .1
         );
-        assert_eq!(taken.erase(), 5);
-        let all = volumes.take_all(&volumes.list());
+        assert_eq!(removed.erase(), 5);
+        let all = volumes.remove_all(&volumes.list());
         assert!(volumes.list().is_empty());
-        assert_eq!(all.into_iter().map(Taken::erase).collect::<Vec<_>>(), [0]);
-        assert!(matches!(volumes.take("data"), Err(Failure::NoSuchVolume(_))));
-        assert_eq!(fs::read_dir(place.path()).expect("a list").count(), 0);
+        assert_eq!(all.into_iter().map(RemovedVolume::erase).collect::<Vec<_>>(), [0]);
+        assert!(matches!(volumes.remove("data"), Err(Failure::NoSuchVolume(_))));
+        assert_eq!(fs::read_dir(temp_dir.path()).expect("a list").count(), 0);
     }
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 /// Lengths of a subnet's prefix: with room for the gateway and one container at least.
-const LENGTHS: std::ops::RangeInclusive<u8> = 8..=29;
+const PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 8..=29;
 
 /// A block of addresses, cut into subnets of one size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +27,11 @@ impl AddressPool {
     }
 
     /// Its subnets, from the one at `place` on; after the last comes the first.
-    pub(crate) fn subnets(self, place: u64) -> impl Iterator<Item = (Ipv4Addr, u8)> + Clone {
+    pub(crate) fn subnets(self, start: u64) -> impl Iterator<Item = (Ipv4Addr, u8)> + Clone {
         let count = 1_u64 << (self.size - self.length);
         (0..count).map(move |number| {
             // Both are below the count, which is that of the pool's subnets.
-            let number = u32::try_from((place % count + number) % count).unwrap_or(0);
+            let number = u32::try_from((start % count + number) % count).unwrap_or(0);
             let first = u32::from(self.first) + (number << (32 - u32::from(self.size)));
             (Ipv4Addr::from(first), self.size)
         })
@@ -61,8 +61,8 @@ impl TakenSubnets {
     /// Whether one of them shares an address with this subnet.
     pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
         let (first, last) = span(subnet);
-        let begun = self.spans.partition_point(|(other, _)| *other <= last);
-        self.spans[..begun]
+        let count = self.spans.partition_point(|(other, _)| *other <= last);
+        self.spans[..count]
             .last()
             .is_some_and(|(_, highest)| *highest >= first)
     }
@@ -86,8 +86,8 @@ impl FromStr for AddressPool {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (mut base, mut size) = (None, None);
-        for word in text.split(',') {
-            match word.trim().split_once('=') {
+        for field in text.split(',') {
+            match field.trim().split_once('=') {
                 Some(("base", value)) => base = Some(value),
                 Some(("size", value)) => size = Some(value),
                 Some((name, _)) => return Err(format!("there is no {name:?}: base=CIDR,size=LENGTH")),
@@ -101,13 +101,13 @@ impl FromStr for AddressPool {
             .ok_or_else(|| format!("base={base}: it is no IPv4 network such as 10.0.0.0/8"))?;
         let first: Ipv4Addr = first;
         let length: u8 = length;
-        if !LENGTHS.contains(&length) {
+        if !PREFIX_LENGTHS.contains(&length) {
             return Err(format!("base={base}: its prefix is from 8 to 29 bits long"));
         }
         let size = size
             .parse()
             .ok()
-            .filter(|size| (length..=*LENGTHS.end()).contains(size))
+            .filter(|size| (length..=*PREFIX_LENGTHS.end()).contains(size))
             .ok_or_else(|| format!("size={size}: a subnet's prefix is from {length} to 29 bits long here"))?;
         Ok(Self {
             first: Ipv4Addr::from(u32::from(first) & (u32::MAX << (32 - u32::from(length)))),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subnets_overlap_from_inside_and_from_outside() {
+    fn overlap_covers_subnets_and_supernets() {
         let subnet = |a, b, c, d, length| (Ipv4Addr::new(a, b, c, d), length);
         let taken = [
             subnet(10, 9, 0, 7, 32),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_are_written_as_dockerd_reads_them() {
+    fn pools_use_dockerd_syntax() {
         let pool: AddressPool = "base=10.201.7.0/16,size=24".parse().expect("a pool");
         assert_eq!(pool.to_string(), "base=10.201.0.0/16,size=24");
         let subnets: Vec<_> = pool
@@ -154,7 +154,7 @@ mod tests {
             .collect();
         assert_eq!(subnets, ["10.201.254.0", "10.201.255.0", "10.201.0.0"]);
         assert_eq!(pool.subnets(0).count(), 256);
-        for wrong in [
+        for invalid in [
             "",
             "10.0.0.0/8",
             "base=10.0.0.0/8",
@@ -165,7 +165,7 @@ mod tests {
             "base=10.0.0.0/4,size=8",
             "base=10.0.0.0/8,size=24,x=1",
         ] {
-            assert!(wrong.parse::<AddressPool>().is_err(), "{wrong}");
+            assert!(invalid.parse::<AddressPool>().is_err(), "{invalid}");
         }
     }
 }

@@ -75,7 +75,7 @@ impl Attachment {
 
     /// The network is the engine's own.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub fn is_default_bridge(&self) -> bool {
         self.network == BRIDGE_NETWORK_ID
     }
 }

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_plan::{Ipc, Sharing};
+use berth_plan::{Ipc, NamespaceMode};
 
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
 
 /// Labels of compose projects.
-const NEEDS: &str = "com.docker.compose.depends_on";
-const PROJECT: &str = "com.docker.compose.project";
-const SERVICE: &str = "com.docker.compose.service";
+const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 /// What must have happened to another container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,32 +22,33 @@ enum Condition {
 
 /// The others that a container waits for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Needs(Vec<(String, Condition)>);
+pub(crate) struct Dependencies(Vec<(String, Condition)>);
 
-impl Needs {
+impl Dependencies {
     /// Those of a container among `all`.
     pub(crate) fn of<'a>(container: &Container, all: impl Iterator<Item = &'a Container> + Clone) -> Self {
         Self::read(&container.config.labels, |project, service| {
-            let is_meant = |other: &&Container| {
+            let matches = |other: &&Container| {
                 let labels = &other.config.labels;
-                labels.get(PROJECT).is_some_and(|name| name == project)
-                    && labels.get(SERVICE).is_some_and(|name| name == service)
+                labels.get(PROJECT_LABEL).is_some_and(|name| name == project)
+                    && labels.get(SERVICE_LABEL).is_some_and(|name| name == service)
             };
             all.clone()
-                .filter(is_meant)
+                .filter(matches)
                 .map(|other| other.id.clone())
                 .collect()
         })
     }
 
-    /// The label has `SERVICE:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
+    /// The label has `SERVICE_LABEL:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
     fn read(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
-        let (Some(needs), Some(project)) = (labels.get(NEEDS), labels.get(PROJECT)) else {
+        let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL))
+        else {
             return Self::default();
         };
         let mut found = Vec::new();
-        for need in needs.split(',') {
-            let mut parts = need.split(':');
+        for dependency in depends_on.split(',') {
+            let mut parts = dependency.split(':');
             let service = parts.next().unwrap_or_default();
             let condition = match parts.next() {
                 Some("service_healthy") => Condition::Healthy,
@@ -70,15 +71,15 @@ impl Needs {
                 return true;
             };
             let run = &other.run;
-            let runs = run.status == Status::Running;
-            if !runs && !due.contains(id) {
+            let is_running = run.status == Status::Running;
+            if !is_running && !due.contains(id) {
                 return true;
             }
             match condition {
-                Condition::Started => runs,
+                Condition::Started => is_running,
                 Condition::Healthy => {
                     let health = run.health.as_ref().map(|health| health.status);
-                    runs && health.is_none_or(|status| status == HealthStatus::Healthy)
+                    is_running && health.is_none_or(|status| status == HealthStatus::Healthy)
                 }
                 Condition::Completed => run.status == Status::Exited && run.exit_code == 0,
             }
@@ -90,9 +91,12 @@ impl Needs {
 pub(crate) fn uses_others(container: &Container) -> bool {
     let spec = &container.spec;
     !container.links.is_empty()
-        || container.attachments.iter().any(|place| !place.links.is_empty())
+        || container
+            .attachments
+            .iter()
+            .any(|attachment| !attachment.links.is_empty())
         || spec.network_of.is_some()
-        || matches!(spec.processes, Sharing::Container(_))
+        || matches!(spec.processes, NamespaceMode::Container(_))
         || matches!(spec.ipc, Ipc::Container(_))
 }
 
@@ -100,8 +104,8 @@ pub(crate) fn uses_others(container: &Container) -> bool {
 mod tests {
     use super::*;
 
-    fn read(needs: &str) -> String {
-        let labels = [(NEEDS, needs), (PROJECT, "shop")];
+    fn read(depends_on: &str) -> String {
+        let labels = [(DEPENDS_ON_LABEL, depends_on), (PROJECT_LABEL, "shop")];
         let labels = labels
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
@@ -110,14 +114,14 @@ mod tests {
             "db" => vec!["db".to_owned()],
             _ => Vec::new(),
         };
-        let Needs(found) = Needs::read(&labels, ids);
+        let Dependencies(found) = Dependencies::read(&labels, ids);
         let shown = found.iter().map(|(id, condition)| format!("{id} {condition:?}"));
         shown.collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn labels_of_compose_projects() {
-        for (label, wanted) in [
+    fn parses_depends_on_label() {
+        for (label, expected) in [
             ("", ""),
             ("db", "db Started"),
             ("db:service_healthy:false", "db Healthy"),
@@ -127,8 +131,8 @@ mod tests {
             ),
             ("gone:service_healthy:false,:", ""),
         ] {
-            assert_eq!(read(label), wanted, "{label}");
+            assert_eq!(read(label), expected, "{label}");
         }
-        assert!(Needs::read(&BTreeMap::new(), |_, _| vec!["x".to_owned()]).is_empty());
+        assert!(Dependencies::read(&BTreeMap::new(), |_, _| vec!["x".to_owned()]).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! What a build is asked for, what it tells, and in which order the stages of a Dockerfile are made. Pure.
 
 mod contexts;
-mod needs;
+mod requirements;
 mod stages;
 mod variables;
 
@@ -14,9 +14,9 @@ use berth_images::{DockerfileError, IgnoreError, Instruction};
 use berth_registry::Credentials;
 use berth_wire::docker::HostConfig;
 
-pub(crate) use contexts::contexts_of;
-pub use contexts::{CONTEXTS, CONTEXTS_INDEX, NamedContext};
-pub use needs::BuildNeeds;
+pub(crate) use contexts::parse_context_index;
+pub use contexts::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
+pub use requirements::BuildRequirements;
 pub(crate) use stages::{Base, Stages};
 pub(crate) use variables::Variables;
 
@@ -118,7 +118,7 @@ pub enum BuildFailure {
 
 impl BuildFailure {
     /// The failure of an instruction.
-    pub(crate) fn of(file: &str, instruction: &Instruction, reason: impl ToString) -> Self {
+    pub(crate) fn at_instruction(file: &str, instruction: &Instruction, reason: impl ToString) -> Self {
         let (keyword, reason) = (instruction.keyword.as_str(), reason.to_string());
         // Some say it themselves.
         let plain = reason

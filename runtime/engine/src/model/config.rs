@@ -58,7 +58,7 @@ impl EngineConfig {
         if let Some(subnet) = &self.subnet {
             subnet.parse::<Subnet>()?;
         }
-        self.registries.check()?;
+        self.registries.validate()?;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! What is known about one container: the record that survives the daemon.
 
-mod found;
+mod discovery;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,7 +13,7 @@ use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, TargetAlias, own_
 use crate::model::health::Health;
 
 /// The exit code of a run whose end nobody saw; Docker's.
-pub(crate) const UNSEEN: i64 = 255;
+pub(crate) const UNKNOWN_EXIT_CODE: i64 = 255;
 
 /// A container. Times are nanoseconds since 1970, 0 for never.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ pub(crate) struct Damped {
 
 impl Run {
     /// It begins, with a health to be found out or without.
-    pub(crate) fn begin(&mut self, checked: bool, pid: i64, started_at: i64) {
+    pub(crate) fn begin(&mut self, has_health_check: bool, pid: i64, started_at: i64) {
         self.status = Status::Running;
         self.launching = false;
         self.held = false;
@@ -115,7 +115,7 @@ impl Run {
         self.started_at = started_at;
         self.state_since = 0;
         self.draining = false;
-        self.health = checked.then(Health::default);
+        self.health = has_health_check.then(Health::default);
     }
 }
 
@@ -164,7 +164,7 @@ impl Status {
 pub struct NetworkState {
     /// Its first place: published ports lead there. None without a network.
     pub(crate) endpoint: Option<Address>,
-    pub(crate) ports: Vec<PublishedAt>,
+    pub(crate) ports: Vec<PortMapping>,
     /// Its places in other networks.
     #[serde(default)]
     pub(crate) more: Vec<Address>,
@@ -217,7 +217,7 @@ impl NetworkState {
 
 impl Address {
     /// It is in the engine's own network.
-    pub(crate) fn is_own(&self) -> bool {
+    pub(crate) fn is_default_bridge(&self) -> bool {
         self.network == BRIDGE_NETWORK_ID
     }
 
@@ -235,7 +235,7 @@ impl Address {
 
 /// A published port with the host port that it got.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PublishedAt {
+pub struct PortMapping {
     /// The port inside.
     pub container_port: u16,
     /// `tcp`, `udp` or `sctp`.
@@ -254,21 +254,21 @@ fn is_zero(number: &u16) -> bool {
     *number == 0
 }
 
-impl PublishedAt {
+impl PortMapping {
     /// Each port inside, with its place on the host.
     pub(crate) fn each(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
-        (0..=self.more).map(move |step| {
-            let place = SocketAddr::new(self.host_ip, self.host_port.saturating_add(step));
-            (self.container_port.saturating_add(step), place)
+        (0..=self.more).map(move |offset| {
+            let host_address = SocketAddr::new(self.host_ip, self.host_port.saturating_add(offset));
+            (self.container_port.saturating_add(offset), host_address)
         })
     }
 
     /// One port of a row by itself, if it is in it.
-    fn part(&self, port: u16, protocol: &str) -> Option<Self> {
-        let step = port.checked_sub(self.container_port)?;
-        (step <= self.more && self.protocol == protocol).then(|| Self {
+    fn for_port(&self, port: u16, protocol: &str) -> Option<Self> {
+        let offset = port.checked_sub(self.container_port)?;
+        (offset <= self.more && self.protocol == protocol).then(|| Self {
             container_port: port,
-            host_port: self.host_port.saturating_add(step),
+            host_port: self.host_port.saturating_add(offset),
             more: 0,
             ..self.clone()
         })
@@ -294,7 +294,7 @@ pub(crate) fn parse_port(text: &str) -> Option<(u16, &str)> {
 impl Container {
     /// Its state in the words of documents and filters.
     #[must_use]
-    pub fn state_word(&self) -> &'static str {
+    pub fn state_name(&self) -> &'static str {
         if self.run.paused {
             "paused"
         } else {
@@ -304,8 +304,8 @@ impl Container {
 
     /// A run begins: nothing of the last one counts any more.
     pub(crate) fn begin_run(&mut self, pid: i64, started_at: i64) {
-        let checked = self.check().is_some();
-        self.run.begin(checked, pid, started_at);
+        let has_health_check = self.health_check().is_some();
+        self.run.begin(has_health_check, pid, started_at);
     }
 
     /// What events say about it: image, name and all labels.
@@ -347,9 +347,11 @@ impl Container {
 
     /// Where the port is published.
     #[must_use]
-    pub fn published(&self, port: u16, protocol: &str) -> Vec<PublishedAt> {
-        let places = self.run.place.iter().flat_map(|place| &place.ports);
-        places.filter_map(|place| place.part(port, protocol)).collect()
+    pub fn published(&self, port: u16, protocol: &str) -> Vec<PortMapping> {
+        let mappings = self.run.place.iter().flat_map(|item| &item.ports);
+        mappings
+            .filter_map(|item| item.for_port(port, protocol))
+            .collect()
     }
 
     /// The first address, if it runs and has one.

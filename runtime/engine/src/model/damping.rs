@@ -3,25 +3,25 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// So many changes within [`SPAN`] are too many.
-const TOO_MANY: usize = 5;
+/// So many changes within [`FLAP_WINDOW`] are too many.
+const FLAP_THRESHOLD: usize = 5;
 
 /// The time that they are counted in.
-const SPAN: Duration = Duration::from_secs(60);
+const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
 /// How long it stays out at first when its health changes; the next time twice as long.
-const FIRST_REST: Duration = Duration::from_secs(30);
+const INITIAL_HOLD_DOWN: Duration = Duration::from_secs(30);
 
 /// How long it has to run at first when it ended so often. A run that lasts as long ends a series of failures, too.
-const FIRST_RUN: Duration = Duration::from_secs(10);
+const INITIAL_MIN_UPTIME: Duration = Duration::from_secs(10);
 
 /// The longest that it stays out, and how long it has to be quiet for the first time to count again.
-const LONGEST_REST: Duration = Duration::from_secs(600);
+const MAX_HOLD_DOWN: Duration = Duration::from_secs(600);
 
 /// The changes of one container.
 #[derive(Debug)]
 pub(crate) struct Damping {
-    first: Duration,
+    initial: Duration,
     changes: VecDeque<Instant>,
     /// How long it stayed out the last time, and when that is over.
     last: Option<(Duration, Instant)>,
@@ -29,18 +29,18 @@ pub(crate) struct Damping {
 
 impl Damping {
     /// For one that is healthy and ill by turns.
-    pub(crate) fn of_health() -> Self {
-        Self::new(FIRST_REST)
+    pub(crate) fn for_health() -> Self {
+        Self::new(INITIAL_HOLD_DOWN)
     }
 
     /// For one that ends by itself and is started again.
-    pub(crate) fn of_ends() -> Self {
-        Self::new(FIRST_RUN)
+    pub(crate) fn for_exits() -> Self {
+        Self::new(INITIAL_MIN_UPTIME)
     }
 
-    fn new(first: Duration) -> Self {
+    fn new(initial: Duration) -> Self {
         Self {
-            first,
+            initial,
             changes: VecDeque::new(),
             last: None,
         }
@@ -48,26 +48,26 @@ impl Damping {
 
     /// It has changed. Says how long it stays out from now on, if that was once too often.
     pub(crate) fn changed(&mut self, now: Instant) -> Option<Duration> {
-        self.changes.retain(|change| now - *change < SPAN);
+        self.changes.retain(|change| now - *change < FLAP_WINDOW);
         self.changes.push_back(now);
-        if self.changes.len() < TOO_MANY {
+        if self.changes.len() < FLAP_THRESHOLD {
             return None;
         }
         self.changes.clear();
-        let rest = match self.last {
-            Some((rest, until)) if now < until + LONGEST_REST => (rest * 2).min(LONGEST_REST),
-            Some(_) | None => self.first,
+        let hold_down = match self.last {
+            Some((hold_down, until)) if now < until + MAX_HOLD_DOWN => (hold_down * 2).min(MAX_HOLD_DOWN),
+            Some(_) | None => self.initial,
         };
-        self.last = Some((rest, now + rest));
-        Some(rest)
+        self.last = Some((hold_down, now + hold_down));
+        Some(hold_down)
     }
 
     /// The time that it stays out counts from now, if it is not over.
-    pub(crate) fn begin_again(&mut self, now: Instant) -> Option<Duration> {
-        let (rest, until) = self.last.as_mut()?;
+    pub(crate) fn restart_timer(&mut self, now: Instant) -> Option<Duration> {
+        let (hold_down, until) = self.last.as_mut()?;
         (now < *until).then(|| {
-            *until = now + *rest;
-            *rest
+            *until = now + *hold_down;
+            *hold_down
         })
     }
 
@@ -79,13 +79,13 @@ impl Damping {
 
 /// Why it is out.
 pub(crate) fn reason(until: &str) -> String {
-    format!("its health changed {TOO_MANY} times within a minute, it stays out until {until}")
+    format!("its health changed {FLAP_THRESHOLD} times within a minute, it stays out until {until}")
 }
 
 /// Why one that ends again and again is out.
-pub(crate) fn reason_of_ends(rest: Duration) -> String {
-    let seconds = rest.as_secs();
-    format!("it ended {TOO_MANY} times within a minute, it stays out until it has run for {seconds}s")
+pub(crate) fn crash_loop_reason(hold_down: Duration) -> String {
+    let seconds = hold_down.as_secs();
+    format!("it ended {FLAP_THRESHOLD} times within a minute, it stays out until it has run for {seconds}s")
 }
 
 #[cfg(test)]
@@ -93,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rests_grow_and_are_forgotten() {
+    fn hold_down_doubles_and_resets() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut damping = Damping::of_health();
+        let mut damping = Damping::for_health();
         // When its health changed, and the rest in seconds that followed.
-        for (second, wanted) in [
+        for (second, expected) in [
             (0, None),
             (20, None),
             (40, None),
@@ -116,30 +116,34 @@ mod tests {
             (1003, None),
             (1004, Some(30)),
         ] {
-            let rest = damping.changed(at(second));
-            assert_eq!(rest.map(|rest| rest.as_secs()), wanted, "at {second}");
+            let hold_down = damping.changed(at(second));
+            assert_eq!(
+                hold_down.map(|hold_down| hold_down.as_secs()),
+                expected,
+                "at {second}"
+            );
         }
         assert!(!damping.is_over(at(1033)));
         assert!(damping.is_over(at(1034)));
-        let mut damping = Damping::of_health();
-        let rests = (1..200).filter_map(|second| damping.changed(at(second)));
-        assert_eq!(rests.max(), Some(LONGEST_REST));
+        let mut damping = Damping::for_health();
+        let hold_downs = (1..200).filter_map(|second| damping.changed(at(second)));
+        assert_eq!(hold_downs.max(), Some(MAX_HOLD_DOWN));
     }
 
     #[test]
-    fn a_run_has_to_last() {
+    fn crash_looping_container_needs_minimum_uptime() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut damping = Damping::of_ends();
-        assert_eq!(damping.begin_again(at(0)), None);
-        let rests: Vec<_> = (0..5).filter_map(|second| damping.changed(at(second))).collect();
-        assert_eq!(rests, [FIRST_RUN]);
+        let mut damping = Damping::for_exits();
+        assert_eq!(damping.restart_timer(at(0)), None);
+        let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.changed(at(second))).collect();
+        assert_eq!(hold_downs, [INITIAL_MIN_UPTIME]);
         // It ends before the time is over, and later not.
-        for begun in [6, 12] {
-            assert_eq!(damping.begin_again(at(begun)), Some(FIRST_RUN));
-            assert!(!damping.is_over(at(begun + 9)));
+        for started in [6, 12] {
+            assert_eq!(damping.restart_timer(at(started)), Some(INITIAL_MIN_UPTIME));
+            assert!(!damping.is_over(at(started + 9)));
         }
         assert!(damping.is_over(at(22)));
-        assert_eq!(damping.begin_again(at(23)), None);
+        assert_eq!(damping.restart_timer(at(23)), None);
     }
 }

@@ -5,26 +5,28 @@ use std::time::Duration;
 
 use berth_wire::duration::nanoseconds;
 
-use crate::model::error::Wrong;
+use crate::model::error::InvalidRequest;
 
 /// The label that says it.
 const LABEL: &str = "berth.drain";
 
 /// Whoever stops a container waits for it, and many clients give up in the end.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(600);
 
 /// States of a TCP connection in which one side may still wait for the other, as the kernel numbers them: ESTABLISHED,
 /// SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
-const OPEN: [&str; 4] = ["01", "03", "04", "08"];
+const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
 
 /// The time that the labels of a container give; nothing without one.
-pub(crate) fn time(labels: &BTreeMap<String, String>) -> Result<Duration, Wrong> {
+pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, InvalidRequest> {
     let Some(text) = labels.get(LABEL) else {
         return Ok(Duration::ZERO);
     };
     let time = nanoseconds(text).and_then(|nanos| u64::try_from(nanos).ok());
-    let time = time.map(Duration::from_nanos).filter(|time| *time <= LONGEST);
-    time.ok_or_else(|| Wrong::Setting {
+    let time = time
+        .map(Duration::from_nanos)
+        .filter(|time| *time <= MAX_DRAIN_TIME);
+    time.ok_or_else(|| InvalidRequest::Setting {
         name: LABEL.to_owned(),
         value: text.clone(),
         reason: "it is a length of time such as 5s, and at most 10m",
@@ -38,7 +40,8 @@ pub(crate) fn open_connections(table: &str, ports: &[u16]) -> usize {
         let (local, _, state) = (columns.next(), columns.next(), columns.next());
         let port = local.and_then(|local| local.rsplit_once(':'));
         let port = port.and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-        port.is_some_and(|port| ports.contains(&port)) && state.is_some_and(|state| OPEN.contains(&state))
+        port.is_some_and(|port| ports.contains(&port))
+            && state.is_some_and(|state| OPEN_STATES.contains(&state))
     });
     open.count()
 }
@@ -48,23 +51,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_that_are_times() {
-        let time = |text: &str| time(&BTreeMap::from([(LABEL.to_owned(), text.to_owned())]));
+    fn parses_drain_label() {
+        let time = |text: &str| drain_time(&BTreeMap::from([(LABEL.to_owned(), text.to_owned())]));
         assert_eq!(time("1.5s").unwrap(), Duration::from_millis(1500));
-        assert_eq!(time("10m").unwrap(), LONGEST);
+        assert_eq!(time("10m").unwrap(), MAX_DRAIN_TIME);
         assert_eq!(time("0").unwrap(), Duration::ZERO);
-        for wrong in ["", "5", "-1s", "10m1ms", "5 s", "9999999h"] {
-            let refused = time(wrong).unwrap_err().to_string();
+        for invalid in ["", "5", "-1s", "10m1ms", "5 s", "9999999h"] {
+            let error = time(invalid).unwrap_err().to_string();
             assert!(
-                refused.starts_with(&format!("invalid berth.drain: {wrong:?}: ")),
-                "{refused}"
+                error.starts_with(&format!("invalid berth.drain: {invalid:?}: ")),
+                "{error}"
             );
         }
-        assert_eq!(super::time(&BTreeMap::new()).unwrap(), Duration::ZERO);
+        assert_eq!(super::drain_time(&BTreeMap::new()).unwrap(), Duration::ZERO);
     }
 
     #[test]
-    fn connections_of_the_kernels_table() {
+    fn counts_open_inbound_connections() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid\n\
                0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0\n\
                1: 0200000A:0050 0100000A:D5A2 01 00000000:00000000 00:00000000 00000000     0\n\

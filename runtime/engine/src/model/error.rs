@@ -7,10 +7,10 @@ use std::sync::Arc;
 use berth_exec::ExecError;
 use berth_images::ImageError;
 use berth_plan::PlanError;
-use berth_registry::{InsecureError, RegistryError, RegistryErrorKind};
+use berth_registry::{RegistryError, RegistryErrorKind, RegistryOptionsError};
 use berth_wire::failure::chain;
 
-use crate::model::holdings::{OtherEngine, SECOND_ENGINE};
+use crate::model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
 use crate::model::subnet::SubnetError;
 
 /// Why an engine does not start or stop.
@@ -21,7 +21,7 @@ pub enum EngineError {
     Subnet(#[from] SubnetError),
     /// A registry cannot be understood.
     #[error(transparent)]
-    Registry(#[from] InsecureError),
+    Registry(#[from] RegistryOptionsError),
     /// A directory or file cannot be made or read.
     #[error("{path}: {action} failed", path = path.display())]
     Path {
@@ -34,7 +34,7 @@ pub enum EngineError {
     },
     /// Another engine has its data in this directory, or its containers' keeper.
     #[error(
-        "{} is in use by another berth{}: {SECOND_ENGINE}",
+        "{} is in use by another berth{}: {SECOND_ENGINE_HINT}",
         .directory.display(),
         .process.map(|process| format!(" (process {process})")).unwrap_or_default()
     )]
@@ -45,10 +45,10 @@ pub enum EngineError {
         process: Option<u32>,
     },
     /// Another engine has something of the host that this one was told to use.
-    #[error("{thing} belongs to {by}: {advice}")]
-    Held {
+    #[error("{resource} belongs to {by}: {advice}")]
+    ResourceInUse {
         /// What.
-        thing: String,
+        resource: String,
         /// The other engine.
         by: OtherEngine,
         /// What helps.
@@ -59,7 +59,7 @@ pub enum EngineError {
         "container {id} still runs, and belongs to the data directory {path}: start the engine with that one to keep it or to stop it",
         path = path.display()
     )]
-    OthersContainer {
+    ForeignContainer {
         /// The container.
         id: String,
         /// The data directory that it is in.
@@ -139,7 +139,7 @@ pub enum Failure {
     #[error("No such container: {0}")]
     NoSuchContainer(String),
     #[error("Cannot kill container: {0}: No such container: {0}")]
-    KillNobody(String),
+    KillNoSuchContainer(String),
     #[error("Multiple IDs found with provided prefix: {prefix}")]
     AmbiguousContainer { prefix: String, count: usize },
     #[error("Invalid container name ({0}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed")]
@@ -177,7 +177,7 @@ pub enum Failure {
     #[error("container {id}: its files could not be removed, see the log of the engine")]
     EraseFailed { id: String },
     #[error("No such container: {0}")]
-    NoSuchOther(String),
+    NoSuchReferencedContainer(String),
     #[error(transparent)]
     Network(#[from] crate::model::network_failure::NetworkFailure),
     #[error("get {0}: no such volume")]
@@ -197,11 +197,11 @@ pub enum Failure {
     #[error("extraction point is not a directory")]
     NotADirectory,
     #[error(transparent)]
-    Wrong(#[from] Wrong),
+    InvalidRequest(#[from] InvalidRequest),
     #[error("cannot start a paused container, try unpause instead")]
     StartPaused,
     #[error(transparent)]
-    View(#[from] crate::model::processes::ViewError),
+    View(#[from] crate::model::processes::PsFormatError),
     #[error("malformed JSON in the request: {0}")]
     Json(#[from] serde_json::Error),
     #[error("{0}")]
@@ -213,7 +213,7 @@ pub enum Failure {
     #[error("No such exec instance: {0}")]
     NoSuchExec(String),
     #[error("Error: Exec command {id} {state}", state = if *running { "is already running" } else { "has already run" })]
-    ExecBegun { id: String, running: bool },
+    ExecAlreadyStarted { id: String, running: bool },
     #[error("Exec command {0} is not running")]
     ExecNotRunning(String),
     #[error("too many processes have been added to containers, the limit is {0}")]
@@ -245,7 +245,7 @@ pub enum Failure {
 /// What is wrong with what was asked for, in Docker's words.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what it stands for")]
-pub enum Wrong {
+pub enum InvalidRequest {
     #[error("create {name}: invalid option: {option:?}")]
     VolumeOption { name: String, option: String },
     #[error("create {name}: missing required option: {option:?}")]

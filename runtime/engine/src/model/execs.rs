@@ -25,7 +25,7 @@ pub struct Exec {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecState {
     /// It has been started once, which is all that can be done with it.
-    pub(crate) begun: bool,
+    pub(crate) was_started: bool,
     /// Its process runs, or is about to.
     pub running: bool,
     /// Its process, as the host numbers it; 0 while there is none.
@@ -36,7 +36,7 @@ pub struct ExecState {
 
 /// An exec, and its state as it changes.
 #[derive(Debug, Clone)]
-pub struct FoundExec {
+pub struct ExecHandle {
     /// What was asked for.
     pub exec: Arc<Exec>,
     /// What became of it.
@@ -56,10 +56,10 @@ impl Execs {
     pub(crate) fn insert(&mut self, exec: Exec) -> bool {
         if self.by_id.len() >= MAX_EXECS {
             let idle = |id: &String| !self.by_id[id].1.borrow().running;
-            let Some(place) = self.order.iter().position(idle) else {
+            let Some(index) = self.order.iter().position(idle) else {
                 return false;
             };
-            if let Some(id) = self.order.remove(place) {
+            if let Some(id) = self.order.remove(index) {
                 self.by_id.remove(&id);
             }
         }
@@ -70,9 +70,9 @@ impl Execs {
         true
     }
 
-    pub(crate) fn find(&self, id: &str) -> Option<FoundExec> {
+    pub(crate) fn find(&self, id: &str) -> Option<ExecHandle> {
         let (exec, state) = self.by_id.get(id)?;
-        Some(FoundExec {
+        Some(ExecHandle {
             exec: Arc::clone(exec),
             state: state.subscribe(),
         })
@@ -82,9 +82,9 @@ impl Execs {
     pub(crate) fn begin(&self, id: &str) -> bool {
         self.by_id.get(id).is_some_and(|(_, state)| {
             state.send_if_modified(|state| {
-                let first = !state.begun;
+                let first = !state.was_started;
                 if first {
-                    state.begun = true;
+                    state.was_started = true;
                     state.running = true;
                 }
                 first
@@ -104,12 +104,12 @@ impl Execs {
     }
 
     /// It has ended. None when it is not known, or had ended before.
-    pub(crate) fn ended(&self, id: &str, exit_code: i64) -> Option<Arc<Exec>> {
+    pub(crate) fn record_exit(&self, id: &str, exit_code: i64) -> Option<Arc<Exec>> {
         let (exec, state) = self.by_id.get(id)?;
         let first = state.send_if_modified(|state| {
             let first = state.exit_code.is_none();
             if first {
-                state.begun = true;
+                state.was_started = true;
                 state.running = false;
                 state.pid = 0;
                 state.exit_code = Some(exit_code);
@@ -154,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn one_life() {
+    fn exec_starts_and_exits_once() {
         let mut execs = Execs::default();
         assert!(execs.insert(exec(1, "a")));
         assert!(execs.begin("1") && !execs.begin("1") && !execs.begin("2"));
         execs.started("1", 7);
         assert_eq!(execs.running_in("a"), ["1"]);
         assert_eq!(execs.find("1").expect("known").state.borrow().pid, 7);
-        assert!(execs.ended("1", 3).is_some() && execs.ended("1", 4).is_none());
+        assert!(execs.record_exit("1", 3).is_some() && execs.record_exit("1", 4).is_none());
         // The news of the start may be late.
         execs.started("1", 7);
         let known = execs.find("1").expect("known");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_idle_one_makes_room() {
+    fn oldest_idle_exec_is_evicted() {
         let mut execs = Execs::default();
         for id in 0..MAX_EXECS {
             assert!(execs.insert(exec(id, "a")));

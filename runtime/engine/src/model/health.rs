@@ -3,42 +3,42 @@
 use berth_wire::docker::{HealthConfig, HealthLogEntry, HealthState};
 use serde::{Deserialize, Serialize};
 
-use crate::model::checks::{OwnChecks, Probe, by_shell};
+use crate::model::checks::{LabelChecks, Probe, shell_command};
 use crate::model::clock;
 
 /// Between two probes, in nanoseconds, unless the container says otherwise; Docker's.
-const INTERVAL: i64 = 30_000_000_000;
+const DEFAULT_INTERVAL: i64 = 30_000_000_000;
 
 /// How long a probe may take; Docker's.
-const TIMEOUT: i64 = 30_000_000_000;
+const DEFAULT_TIMEOUT: i64 = 30_000_000_000;
 
 /// Failures in a row that make a container unhealthy; Docker's.
-const RETRIES: i64 = 3;
+const DEFAULT_RETRIES: i64 = 3;
 
 /// Results that are kept; Docker's number. The oldest goes first.
-const KEPT: usize = 5;
+const MAX_LOG_ENTRIES: usize = 5;
 
 /// What is kept of a probe's output, in bytes; Docker's. The rest is thrown away.
 pub(crate) const MAX_OUTPUT: usize = 4096;
 
 /// What a reason has of a probe's output, in characters.
-const LONGEST_REASON: usize = 200;
+const MAX_REASON_CHARS: usize = 200;
 
 /// The exit code of a probe that did not come to an end.
-pub(crate) const NO_CODE: i64 = -1;
+pub(crate) const NO_EXIT_CODE: i64 = -1;
 
 /// Between two probes of a check that labels or variables ask for; registrator's.
-const OWN_INTERVAL: i64 = 10_000_000_000;
+const LABEL_CHECK_INTERVAL: i64 = 10_000_000_000;
 
 /// How long such a probe may take.
-const OWN_TIMEOUT: i64 = 5_000_000_000;
+const LABEL_CHECK_TIMEOUT: i64 = 5_000_000_000;
 
 /// Failures in a row of such probes: one connection may get lost.
-const OWN_RETRIES: i64 = 2;
+const LABEL_CHECK_RETRIES: i64 = 2;
 
 /// The first look at a new container comes after so many nanoseconds, the next ones each after half of its age: it is found
 /// soon after it is ready.
-const FIRST_LOOK: i64 = 250_000_000;
+const FIRST_PROBE_DELAY: i64 = 250_000_000;
 
 /// A check, completed. Times in nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,36 +54,38 @@ pub(crate) struct Check {
 
 impl Check {
     /// The image's or the client's, and those of labels and variables. None when there is nothing to check.
-    pub(crate) fn of(
+    pub(crate) fn resolve(
         config: Option<&HealthConfig>,
         shell: Option<&[String]>,
-        own: OwnChecks,
+        from_labels: LabelChecks,
     ) -> Option<Self> {
         let command = config.and_then(|config| command(config, shell));
         let config = config.filter(|_| command.is_some());
-        let usual = if own.probes.is_empty() {
-            (INTERVAL, TIMEOUT, RETRIES)
-        } else if command.is_none() && own.only_reports() {
-            (OWN_INTERVAL, OWN_TIMEOUT, 1)
+        let defaults = if from_labels.probes.is_empty() {
+            (DEFAULT_INTERVAL, DEFAULT_TIMEOUT, DEFAULT_RETRIES)
+        } else if command.is_none() && from_labels.only_heartbeats() {
+            (LABEL_CHECK_INTERVAL, LABEL_CHECK_TIMEOUT, 1)
         } else {
-            (OWN_INTERVAL, OWN_TIMEOUT, OWN_RETRIES)
+            (LABEL_CHECK_INTERVAL, LABEL_CHECK_TIMEOUT, LABEL_CHECK_RETRIES)
         };
         let command = command.map(|command| Probe::Run { command, port: None });
-        let probes: Vec<Probe> = command.into_iter().chain(own.probes).collect();
+        let probes: Vec<Probe> = command.into_iter().chain(from_labels.probes).collect();
         if probes.is_empty() {
             return None;
         }
         let config = config.cloned().unwrap_or_default();
-        let asked = |asked: i64| Some(asked).filter(|asked| *asked > 0);
-        let or = |own: Option<i64>, of_config: i64, usual: i64| own.or(asked(of_config)).unwrap_or(usual);
-        let interval = or(own.interval, config.interval, usual.0);
+        let positive = |positive: i64| Some(positive).filter(|positive| *positive > 0);
+        let or = |from_labels: Option<i64>, from_config: i64, defaults: i64| {
+            from_labels.or(positive(from_config)).unwrap_or(defaults)
+        };
+        let interval = or(from_labels.interval, config.interval, defaults.0);
         Some(Self {
             probes,
-            timeout: or(own.timeout, config.timeout, usual.1),
+            timeout: or(from_labels.timeout, config.timeout, defaults.1),
             interval,
             start_period: config.start_period.max(0),
-            start_interval: asked(config.start_interval).unwrap_or(interval),
-            retries: or(own.retries, config.retries, usual.2),
+            start_interval: positive(config.start_interval).unwrap_or(interval),
+            retries: or(from_labels.retries, config.retries, defaults.2),
         })
     }
 
@@ -98,22 +100,22 @@ impl Check {
             self.interval
         };
         // Until the first regular probe; that is where failures begin to count.
-        let soon = (self.interval - age).min(FIRST_LOOK.max(age / 2));
+        let soon = (self.interval - age).min(FIRST_PROBE_DELAY.max(age / 2));
         if soon > 0 { next.min(soon) } else { next }
     }
 
     /// A failure at this age says only that the container is not ready.
-    fn forgives(&self, age: i64) -> bool {
+    fn is_in_grace_period(&self, age: i64) -> bool {
         age < self.start_period.max(self.interval)
     }
 }
 
 /// What a health check of Docker's runs.
 fn command(config: &HealthConfig, shell: Option<&[String]>) -> Option<Vec<String>> {
-    let (kind, words) = config.test.split_first()?;
+    let (kind, args) = config.test.split_first()?;
     let command = match kind.as_str() {
-        "CMD" => words.to_vec(),
-        "CMD-SHELL" => by_shell(shell, words.first()),
+        "CMD" => args.to_vec(),
+        "CMD-SHELL" => shell_command(shell, args.first()),
         _ => return None,
     };
     Some(command).filter(|command| !command.is_empty())
@@ -174,49 +176,49 @@ pub struct Health {
 
 impl Health {
     /// Takes the result of a probe that began when the container had run for so many nanoseconds; true when the status is another one now.
-    pub(crate) fn take(&mut self, check: &Check, probed: ProbeResult, age: i64) -> bool {
+    pub(crate) fn record(&mut self, check: &Check, result: ProbeResult, age: i64) -> bool {
         let before = self.status;
-        let forgiven = before == HealthStatus::Starting && check.forgives(age);
-        if probed.exit_code == 0 {
+        let is_ignored = before == HealthStatus::Starting && check.is_in_grace_period(age);
+        if result.exit_code == 0 {
             self.failing_streak = 0;
             self.status = HealthStatus::Healthy;
-        } else if !forgiven {
+        } else if !is_ignored {
             self.failing_streak += 1;
             if self.failing_streak >= check.retries {
                 self.status = HealthStatus::Unhealthy;
             }
         }
-        if self.log.len() == KEPT {
+        if self.log.len() == MAX_LOG_ENTRIES {
             self.log.remove(0);
         }
-        self.log.push(probed);
+        self.log.push(result);
         self.status != before
     }
 
     /// Nothing is checked any more. Docker calls that unhealthy.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.status = HealthStatus::Unhealthy;
     }
 
     /// How the last probe failed, in one line; none if it did not.
     pub(crate) fn last_failure(&self) -> Option<String> {
-        let last = self.log.last().filter(|probed| probed.exit_code != 0)?;
+        let last = self.log.last().filter(|result| result.exit_code != 0)?;
         let line = last.output.lines().map(str::trim).find(|line| !line.is_empty());
         let Some(line) = line else {
             return Some(format!("exit code {}", last.exit_code));
         };
-        let letters = line.chars().filter(|letter| !letter.is_control());
-        Some(letters.take(LONGEST_REASON).collect())
+        let chars = line.chars().filter(|ch| !ch.is_control());
+        Some(chars.take(MAX_REASON_CHARS).collect())
     }
 
     /// `State.Health` of an inspect.
     #[must_use]
     pub fn document(&self) -> HealthState {
-        let entry = |probed: &ProbeResult| HealthLogEntry {
-            start: clock::render(probed.start),
-            end: clock::render(probed.end),
-            exit_code: probed.exit_code,
-            output: probed.output.clone(),
+        let entry = |result: &ProbeResult| HealthLogEntry {
+            start: clock::render(result.start),
+            end: clock::render(result.end),
+            exit_code: result.exit_code,
+            output: result.output.clone(),
         };
         HealthState {
             status: self.status.as_str().to_owned(),
@@ -227,17 +229,17 @@ impl Health {
 }
 
 /// What is said of a probe that took too long.
-pub(crate) fn too_long(timeout: i64, output: &str) -> String {
-    let words = format!("Health check exceeded timeout ({})", span(timeout));
+pub(crate) fn timeout_message(timeout: i64, output: &str) -> String {
+    let message = format!("Health check exceeded timeout ({})", format_duration(timeout));
     if output.is_empty() {
-        words
+        message
     } else {
-        format!("{words}: {output}")
+        format!("{message}: {output}")
     }
 }
 
 /// A span of time as Go writes it, in seconds or milliseconds.
-pub(crate) fn span(nanos: i64) -> String {
+pub(crate) fn format_duration(nanos: i64) -> String {
     let millis = nanos / 1_000_000;
     let (seconds, millis) = (millis / 1000, millis % 1000);
     let fraction = if millis == 0 {
@@ -261,7 +263,7 @@ mod tests {
 
     fn check(text: &str) -> Option<Check> {
         let config = serde_json::from_str(text).expect("a check");
-        Check::of(Some(&config), None, OwnChecks::default())
+        Check::resolve(Some(&config), None, LabelChecks::default())
     }
 
     #[test]
@@ -283,21 +285,21 @@ mod tests {
         ] {
             assert_eq!(command(nothing), None, "{nothing}");
         }
-        let usual = check(r#"{"Test":["CMD","a"]}"#).expect("a check");
+        let defaults = check(r#"{"Test":["CMD","a"]}"#).expect("a check");
         assert_eq!(
-            (usual.interval, usual.timeout, usual.retries),
-            (INTERVAL, TIMEOUT, 3)
+            (defaults.interval, defaults.timeout, defaults.retries),
+            (DEFAULT_INTERVAL, DEFAULT_TIMEOUT, 3)
         );
         let mut health = Health::default();
         let mut ages = vec![0];
-        while ages.last().is_some_and(|age| *age < INTERVAL) {
-            ages.extend(ages.last().map(|age| age + usual.delay(&health, *age)));
+        while ages.last().is_some_and(|age| *age < DEFAULT_INTERVAL) {
+            ages.extend(ages.last().map(|age| age + defaults.delay(&health, *age)));
         }
-        assert_eq!(ages.last(), Some(&INTERVAL), "the first one that counts");
+        assert_eq!(ages.last(), Some(&DEFAULT_INTERVAL), "the first one that counts");
         assert!(ages.len() < 16, "{ages:?}");
-        assert_eq!(usual.delay(&health, INTERVAL), INTERVAL);
+        assert_eq!(defaults.delay(&health, DEFAULT_INTERVAL), DEFAULT_INTERVAL);
         health.status = HealthStatus::Unhealthy;
-        assert_eq!(usual.delay(&health, 0), INTERVAL);
+        assert_eq!(defaults.delay(&health, 0), DEFAULT_INTERVAL);
         let slow = check(r#"{"Test":["CMD","a"],"StartPeriod":9,"StartInterval":2,"Interval":5}"#);
         let slow = slow.expect("a check");
         let mut health = Health::default();
@@ -308,16 +310,16 @@ mod tests {
 
     #[test]
     fn labels_add_to_the_images_check() {
-        let own = |labels: &[(&str, &str)]| {
+        let from_labels = |labels: &[(&str, &str)]| {
             let labels = labels
                 .iter()
                 .map(|(name, value)| (format!("berth.check.{name}"), (*value).to_owned()));
-            OwnChecks::of_labels(&labels.collect(), None).expect("checks")
+            LabelChecks::from_labels(&labels.collect(), None).expect("checks")
         };
         let config = r#"{"Test":["CMD","a"],"Interval":7,"Retries":9}"#;
         let config = serde_json::from_str(config).expect("a check");
         let plain = serde_json::from_str(r#"{"Test":["CMD","a"]}"#).expect("a check");
-        for (config, labels, wanted) in [
+        for (config, labels, expected) in [
             (Some(&config), &[][..], Some((1, 7, 9))),
             (Some(&config), &[("tcp", "80")], Some((2, 7, 9))),
             (
@@ -325,18 +327,22 @@ mod tests {
                 &[("tcp", "80"), ("interval", "1s"), ("retries", "1")],
                 Some((2, SECOND, 1)),
             ),
-            (None, &[("tcp", "80")], Some((1, OWN_INTERVAL, OWN_RETRIES))),
-            (None, &[("ttl", "30s")], Some((1, OWN_INTERVAL, 1))),
+            (
+                None,
+                &[("tcp", "80")],
+                Some((1, LABEL_CHECK_INTERVAL, LABEL_CHECK_RETRIES)),
+            ),
+            (None, &[("ttl", "30s")], Some((1, LABEL_CHECK_INTERVAL, 1))),
             (
                 Some(&plain),
                 &[("ttl", "30s")],
-                Some((2, OWN_INTERVAL, OWN_RETRIES)),
+                Some((2, LABEL_CHECK_INTERVAL, LABEL_CHECK_RETRIES)),
             ),
             (None, &[("interval", "1s")], None),
         ] {
-            let check = Check::of(config, None, own(labels));
-            let seen = check.map(|check| (check.probes.len(), check.interval, check.retries));
-            assert_eq!(seen, wanted, "{labels:?}");
+            let check = Check::resolve(config, None, from_labels(labels));
+            let actual = check.map(|check| (check.probes.len(), check.interval, check.retries));
+            assert_eq!(actual, expected, "{labels:?}");
         }
     }
 
@@ -346,7 +352,7 @@ mod tests {
             check(r#"{"Test":["CMD","a"],"Retries":2,"StartPeriod":10,"Interval":5}"#).expect("a check");
         let mut health = Health::default();
         let mut step = |age: i64, exit_code: i64| {
-            let changed = health.take(
+            let changed = health.record(
                 &check,
                 ProbeResult {
                     exit_code,
@@ -360,23 +366,26 @@ mod tests {
         assert_eq!(step(15, 1), "starting 1 false");
         assert_eq!(step(16, 0), "healthy 0 true");
         assert_eq!(step(17, 1), "healthy 1 false");
-        assert_eq!(step(18, NO_CODE), "unhealthy 2 true");
+        assert_eq!(step(18, NO_EXIT_CODE), "unhealthy 2 true");
         assert_eq!(step(19, 1), "unhealthy 3 false");
         assert_eq!(step(20, 0), "healthy 0 true");
         let document = health.document();
-        assert_eq!(document.log.len(), KEPT);
+        assert_eq!(document.log.len(), MAX_LOG_ENTRIES);
         assert_eq!(document.log[0].exit_code, 0, "the oldest are gone");
     }
 
     #[test]
-    fn words_of_a_timeout() {
-        assert_eq!(too_long(3 * SECOND, ""), "Health check exceeded timeout (3s)");
+    fn timeout_message_uses_go_durations() {
         assert_eq!(
-            too_long(SECOND / 2, "x"),
+            timeout_message(3 * SECOND, ""),
+            "Health check exceeded timeout (3s)"
+        );
+        assert_eq!(
+            timeout_message(SECOND / 2, "x"),
             "Health check exceeded timeout (500ms): x"
         );
-        assert_eq!(span(90 * SECOND), "1m30s");
-        assert_eq!(span(3_600 * SECOND), "1h0m0s");
-        assert_eq!(span(SECOND * 5 / 2), "2.5s");
+        assert_eq!(format_duration(90 * SECOND), "1m30s");
+        assert_eq!(format_duration(3_600 * SECOND), "1h0m0s");
+        assert_eq!(format_duration(SECOND * 5 / 2), "2.5s");
     }
 }

@@ -12,7 +12,7 @@ pub struct ImageNames {
 impl ImageNames {
     /// The name to show for a container's image: its id once the name means another one.
     #[must_use]
-    pub fn shown(&self, container: &Container) -> String {
+    pub fn display_name(&self, container: &Container) -> String {
         match self.by_name.get(&with_tag(&container.image)) {
             Some(id) if *id != container.image_id => container.image_id.clone(),
             _ => container.image.clone(),
@@ -21,15 +21,15 @@ impl ImageNames {
 
     /// Whether a reference means the image of a container: by name, by id or by its beginning.
     #[must_use]
-    pub fn means(&self, reference: &str, container: &Container) -> bool {
+    pub fn matches(&self, reference: &str, container: &Container) -> bool {
         let hex = container
             .image_id
             .strip_prefix("sha256:")
             .unwrap_or(&container.image_id);
-        let wanted = reference.strip_prefix("sha256:").unwrap_or(reference);
+        let prefix = reference.strip_prefix("sha256:").unwrap_or(reference);
         container.image == reference
             || self.by_name.get(&with_tag(reference)) == Some(&container.image_id)
-            || (!wanted.is_empty() && hex.starts_with(wanted))
+            || (!prefix.is_empty() && hex.starts_with(prefix))
     }
 }
 

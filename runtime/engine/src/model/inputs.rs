@@ -9,9 +9,9 @@ use berth_plan::{ExecSpec, Plan};
 use berth_wire::docker::{CreateRequest, ExecConfig, ExecStart, HostConfig, ImageConfig};
 use tokio::sync::{oneshot, watch};
 
-use crate::model::container::{Address, Container, PublishedAt, RunState};
+use crate::model::container::{Address, Container, PortMapping, RunState};
 use crate::model::error::{Failure, LaunchFailure, RecordError};
-use crate::model::execs::FoundExec;
+use crate::model::execs::ExecHandle;
 use crate::model::health::ProbeResult;
 use crate::model::lifecycle::{Grace, Outcome, Ticket};
 use crate::model::networks::Network;
@@ -56,7 +56,10 @@ pub(crate) enum Command {
         reply: Reply<()>,
     },
     /// Look at a container, and at its run as it changes.
-    Find { reference: String, reply: Reply<Found> },
+    Find {
+        reference: String,
+        reply: Reply<ContainerSnapshot>,
+    },
     /// Look at all containers, newest first.
     List { reply: Reply<Vec<Arc<Container>>> },
     /// About further processes in containers.
@@ -77,20 +80,20 @@ pub(crate) enum ExecCommand {
         reply: Reply<String>,
     },
     /// Start it, which can be done once.
-    Begin {
+    Start {
         id: String,
         start: ExecStart,
-        reply: Reply<Begun>,
+        reply: Reply<PendingExec>,
     },
     /// Look at it.
-    Find { id: String, reply: Reply<FoundExec> },
+    Find { id: String, reply: Reply<ExecHandle> },
 }
 
 /// An exec that is to be launched now.
 #[derive(Debug)]
-pub(crate) struct Begun {
+pub(crate) struct PendingExec {
     pub(crate) container: Arc<Container>,
-    pub(crate) found: FoundExec,
+    pub(crate) handle: ExecHandle,
     pub(crate) spec: ExecSpec,
 }
 
@@ -126,7 +129,7 @@ pub struct Created {
 
 /// A found container.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct ContainerSnapshot {
     /// As it is now.
     pub container: Arc<Container>,
     pub(crate) run: watch::Receiver<RunState>,
@@ -179,12 +182,12 @@ pub(crate) enum Input {
     /// From a client.
     Command(Command),
     /// From the keeper.
-    Exited { id: String, exit: Ended },
+    Exited { id: String, exit: ProcessExit },
     /// A launch knows what it will do to the host; it goes on when this is on record.
     Planned {
         id: String,
         plan: Box<Plan>,
-        ports: Vec<PublishedAt>,
+        ports: Vec<PortMapping>,
         recorded: std::sync::mpsc::SyncSender<Result<Recorded, RecordError>>,
     },
     /// A launch is over.
@@ -256,7 +259,7 @@ pub(crate) struct Launched {
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ended {
+pub(crate) struct ProcessExit {
     pub(crate) code: i64,
     pub(crate) oom_killed: bool,
     pub(crate) finished_at: i64,

@@ -20,10 +20,10 @@
 //! for each timer would have to be reset on every way out of a phase, and one forgotten way would kill the next run.
 
 mod drain;
-mod overdue;
 mod pause;
+mod stuck;
 
-use crate::model::restart::{Policy, Restarts};
+use crate::model::restart::{Policy, RestartState};
 use pause::PauseState;
 
 /// Names one waiting request; the event loop knows whom it belongs to.
@@ -132,7 +132,7 @@ pub(crate) enum Effect {
     /// Call `RestartDue(number)` after so many milliseconds.
     ArmRestart { number: u64, milliseconds: u64 },
     /// It is not started again after all.
-    Settle,
+    CancelRestart,
     /// Undo what the host holds of the run; `Cleaned` comes back.
     Clean,
     /// Remove files and records; `Erased` or `EraseFailed` comes back.
@@ -140,12 +140,12 @@ pub(crate) enum Effect {
     /// Answer a request.
     Outcome(Ticket, Outcome),
     /// Tell the world that a stop or restart is complete.
-    Emit(LifeEvent),
+    Emit(LifecycleEvent),
 }
 
 /// Events that only the life cycle knows about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LifeEvent {
+pub(crate) enum LifecycleEvent {
     /// The process runs.
     Started,
     /// A request to stop has been fulfilled.
@@ -164,7 +164,7 @@ pub(crate) enum Outcome {
     /// As asked.
     Done,
     /// It was so already.
-    AlreadyThere,
+    NotModified,
     /// The launch failed; the reason is with the container.
     LaunchFailed,
     /// It needs a running container.
@@ -197,20 +197,20 @@ pub(crate) struct Lifecycle {
     /// Numbers the runs, so that a late `GraceOver` of an earlier one does no harm.
     run_number: u64,
     /// The launch under way is (also) the second half of a restart.
-    launch_restarts: bool,
-    restarts: Restarts,
+    launch_is_restart: bool,
+    restarts: RestartState,
     /// The launch under way is the policy's, or follows the end of a run: after a failure it is for the policy to go on.
     automatic: bool,
     /// It is to be started when its run ends at last. Nobody waits for that any more.
-    returns: bool,
+    restart_after_exit: bool,
     /// Numbers the waits for the next start.
     wait_number: u64,
-    starters: Vec<Ticket>,
-    stoppers: Vec<Ticket>,
-    restarters: Vec<Ticket>,
-    removers: Vec<Ticket>,
+    pending_starts: Vec<Ticket>,
+    pending_stops: Vec<Ticket>,
+    pending_restarts: Vec<Ticket>,
+    pending_removals: Vec<Ticket>,
     /// They have killed it between two runs.
-    killers: Vec<Ticket>,
+    pending_kills: Vec<Ticket>,
     /// A signal for a process whose launch is still under way, or that still has connections.
     pending_signals: Vec<(i32, Option<u64>)>,
     /// `Drained` is on its way.
@@ -238,16 +238,16 @@ impl Lifecycle {
             phase,
             auto_remove,
             run_number: 0,
-            launch_restarts: false,
-            restarts: Restarts::new(Policy::Never),
+            launch_is_restart: false,
+            restarts: RestartState::new(Policy::Never),
             automatic: false,
-            returns: false,
+            restart_after_exit: false,
             wait_number: 0,
-            starters: Vec::new(),
-            stoppers: Vec::new(),
-            restarters: Vec::new(),
-            removers: Vec::new(),
-            killers: Vec::new(),
+            pending_starts: Vec::new(),
+            pending_stops: Vec::new(),
+            pending_restarts: Vec::new(),
+            pending_removals: Vec::new(),
+            pending_kills: Vec::new(),
             pending_signals: Vec::new(),
             draining: false,
             drains_first: false,
@@ -263,25 +263,26 @@ impl Lifecycle {
 
     /// The same container with a policy, by which it has been started again so often.
     pub(crate) fn with_policy(mut self, policy: Policy, restarted: u64) -> Self {
-        self.restarts = Restarts::resumed(policy, restarted);
+        self.restarts = RestartState::resumed(policy, restarted);
         self
     }
 
     /// The series of its starts.
-    pub(crate) fn restarts(&mut self) -> &mut Restarts {
+    pub(crate) fn restarts(&mut self) -> &mut RestartState {
         &mut self.restarts
     }
 
     /// Whether it is started again when its present run has ended.
-    pub(crate) fn comes_back(&self) -> bool {
-        let asked = !self.starters.is_empty() || !self.restarters.is_empty() || self.returns;
-        let wanted = asked || self.restarts.goes_on();
-        wanted && self.removers.is_empty()
+    pub(crate) fn will_restart(&self) -> bool {
+        let requested =
+            !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit;
+        let wanted = requested || self.restarts.should_restart();
+        wanted && self.pending_removals.is_empty()
     }
 
     /// This request waits for the removal.
-    pub(crate) fn is_removed_for(&self, ticket: Ticket) -> bool {
-        self.removers.contains(&ticket)
+    pub(crate) fn is_pending_removal(&self, ticket: Ticket) -> bool {
+        self.pending_removals.contains(&ticket)
     }
 
     /// Where it is.
@@ -341,12 +342,14 @@ impl Lifecycle {
     fn start(&mut self, ticket: Ticket, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
-                self.starters.push(ticket);
-                self.restarts.begin();
+                self.pending_starts.push(ticket);
+                self.restarts.reset();
                 self.launch(effects);
             }
-            Phase::Starting | Phase::Cleaning if self.removers.is_empty() => self.starters.push(ticket),
-            Phase::Running => effects.push(Effect::Outcome(ticket, Outcome::AlreadyThere)),
+            Phase::Starting | Phase::Cleaning if self.pending_removals.is_empty() => {
+                self.pending_starts.push(ticket)
+            }
+            Phase::Running => effects.push(Effect::Outcome(ticket, Outcome::NotModified)),
             Phase::Starting | Phase::Cleaning | Phase::Erasing | Phase::Gone => {
                 effects.push(Effect::Outcome(ticket, Outcome::BeingRemoved));
             }
@@ -361,33 +364,33 @@ impl Lifecycle {
 
     /// A launch that fulfils the waiting restarts; one asked for from now on gets a launch of its own.
     fn relaunch(&mut self, effects: &mut Vec<Effect>) {
-        self.launch_restarts = !self.restarters.is_empty();
-        self.starters.append(&mut self.restarters);
-        self.restarts.begin();
+        self.launch_is_restart = !self.pending_restarts.is_empty();
+        self.pending_starts.append(&mut self.pending_restarts);
+        self.restarts.reset();
         self.launch(effects);
     }
 
     fn stop(&mut self, ticket: Ticket, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Starting | Phase::Running => {
-                self.stoppers.push(ticket);
+                self.pending_stops.push(ticket);
                 self.begin_stop(signal, grace, effects);
             }
             Phase::Cleaning => {
-                self.restarts.hold();
-                self.stoppers.push(ticket);
-                effects.push(Effect::Settle);
+                self.restarts.mark_manually_stopped();
+                self.pending_stops.push(ticket);
+                effects.push(Effect::CancelRestart);
             }
             Phase::Waiting => {
-                self.restarts.hold();
+                self.restarts.mark_manually_stopped();
                 self.phase = Phase::Idle;
                 effects.extend([
-                    Effect::Settle,
-                    Effect::Emit(LifeEvent::Stopped),
+                    Effect::CancelRestart,
+                    Effect::Emit(LifecycleEvent::Stopped),
                     Effect::Outcome(ticket, Outcome::Done),
                 ]);
             }
-            Phase::Idle => effects.push(Effect::Outcome(ticket, Outcome::AlreadyThere)),
+            Phase::Idle => effects.push(Effect::Outcome(ticket, Outcome::NotModified)),
             Phase::Erasing | Phase::Gone => effects.push(Effect::Outcome(ticket, Outcome::BeingRemoved)),
         }
     }
@@ -395,14 +398,14 @@ impl Lifecycle {
     fn restart(&mut self, ticket: Ticket, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
-                self.restarters.push(ticket);
+                self.pending_restarts.push(ticket);
                 self.relaunch(effects);
             }
-            Phase::Starting | Phase::Running if self.removers.is_empty() => {
-                self.restarters.push(ticket);
+            Phase::Starting | Phase::Running if self.pending_removals.is_empty() => {
+                self.pending_restarts.push(ticket);
                 self.begin_stop(signal, grace, effects);
             }
-            Phase::Cleaning if self.removers.is_empty() => self.restarters.push(ticket),
+            Phase::Cleaning if self.pending_removals.is_empty() => self.pending_restarts.push(ticket),
             Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Erasing | Phase::Gone => {
                 effects.push(Effect::Outcome(ticket, Outcome::BeingRemoved));
             }
@@ -410,8 +413,8 @@ impl Lifecycle {
     }
 
     fn begin_stop(&mut self, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
-        self.restarts.hold();
-        self.returns = false;
+        self.restarts.mark_manually_stopped();
+        self.restart_after_exit = false;
         let seconds = match grace {
             Grace::Seconds(seconds) => Some(seconds),
             Grace::Endless => None,
@@ -438,51 +441,51 @@ impl Lifecycle {
     }
 
     fn kill(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
-        let is_ending = ENDING.contains(&signal);
+        let is_terminating = TERMINATING_SIGNALS.contains(&signal);
         // Clients see a container that is started again and again as one that runs.
         let is_between_runs = match self.phase {
             Phase::Waiting => true,
             Phase::Starting => self.automatic,
-            Phase::Cleaning => self.restarts.goes_on() || self.returns,
+            Phase::Cleaning => self.restarts.should_restart() || self.restart_after_exit,
             Phase::Idle | Phase::Running | Phase::Erasing | Phase::Gone => false,
         };
         if self.phase == Phase::Running {
-            if is_ending {
-                self.restarts.hold();
-                self.returns = false;
+            if is_terminating {
+                self.restarts.mark_manually_stopped();
+                self.restart_after_exit = false;
             }
             effects.push(Effect::Deliver { ticket, signal });
-            if is_ending {
+            if is_terminating {
                 self.thaw(effects);
             }
         } else if is_between_runs {
-            self.end_restarts(ticket, signal, effects);
+            self.kill_between_runs(ticket, signal, effects);
         } else {
             effects.push(Effect::Outcome(ticket, Outcome::NotRunning));
         }
     }
 
     /// There is no process to send a signal to: whichever it is, the next process does not come, or gets it when it is there.
-    fn end_restarts(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
-        if self.phase != Phase::Starting || ENDING.contains(&signal) {
-            self.restarts.hold();
-            self.returns = false;
+    fn kill_between_runs(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
+        if self.phase != Phase::Starting || TERMINATING_SIGNALS.contains(&signal) {
+            self.restarts.mark_manually_stopped();
+            self.restart_after_exit = false;
         }
         match self.phase {
             Phase::Starting => {
                 self.pending_signals.push((signal, None));
                 if signal == SIGKILL {
                     // Whoever removes it next must not find it running.
-                    return self.killers.push(ticket);
+                    return self.pending_kills.push(ticket);
                 }
             }
             Phase::Cleaning => {
-                effects.push(Effect::Settle);
-                return self.killers.push(ticket);
+                effects.push(Effect::CancelRestart);
+                return self.pending_kills.push(ticket);
             }
             Phase::Waiting => {
                 self.phase = Phase::Idle;
-                effects.push(Effect::Settle);
+                effects.push(Effect::CancelRestart);
             }
             Phase::Idle | Phase::Running | Phase::Erasing | Phase::Gone => {}
         }
@@ -492,11 +495,11 @@ impl Lifecycle {
     fn remove(&mut self, ticket: Ticket, force: bool, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Idle => {
-                self.removers.push(ticket);
+                self.pending_removals.push(ticket);
                 self.erase(effects);
             }
             Phase::Waiting if force => {
-                self.removers.push(ticket);
+                self.pending_removals.push(ticket);
                 self.erase(effects);
             }
             Phase::Running if !force && self.is_frozen() => {
@@ -506,10 +509,10 @@ impl Lifecycle {
                 effects.push(Effect::Outcome(ticket, Outcome::StillRunning));
             }
             Phase::Starting | Phase::Running | Phase::Waiting => {
-                self.removers.push(ticket);
+                self.pending_removals.push(ticket);
                 self.begin_stop(SIGKILL, Grace::Endless, effects);
             }
-            Phase::Cleaning | Phase::Erasing => self.removers.push(ticket),
+            Phase::Cleaning | Phase::Erasing => self.pending_removals.push(ticket),
             Phase::Gone => effects.push(Effect::Outcome(ticket, Outcome::Done)),
         }
     }
@@ -520,11 +523,11 @@ impl Lifecycle {
         }
         self.phase = Phase::Running;
         self.automatic = false;
-        effects.push(Effect::Emit(LifeEvent::Started));
-        if std::mem::take(&mut self.launch_restarts) {
-            effects.push(Effect::Emit(LifeEvent::Restarted));
+        effects.push(Effect::Emit(LifecycleEvent::Started));
+        if std::mem::take(&mut self.launch_is_restart) {
+            effects.push(Effect::Emit(LifecycleEvent::Restarted));
         }
-        answer_all(&mut self.starters, Outcome::Done, effects);
+        complete_all(&mut self.pending_starts, Outcome::Done, effects);
         for (signal, grace) in std::mem::take(&mut self.pending_signals) {
             self.signal(signal, grace, effects);
         }
@@ -536,26 +539,26 @@ impl Lifecycle {
         }
         self.phase = Phase::Idle;
         self.pending_signals.clear();
-        self.launch_restarts = false;
-        let goes = self.auto_remove || !self.removers.is_empty();
-        if std::mem::take(&mut self.automatic) && (goes || !self.wait(effects)) {
-            effects.push(Effect::Settle);
+        self.launch_is_restart = false;
+        let will_be_removed = self.auto_remove || !self.pending_removals.is_empty();
+        if std::mem::take(&mut self.automatic) && (will_be_removed || !self.schedule_restart(effects)) {
+            effects.push(Effect::CancelRestart);
         }
-        answer_all(&mut self.stoppers, Outcome::Done, effects);
-        answer_all(&mut self.killers, Outcome::Done, effects);
-        if goes {
+        complete_all(&mut self.pending_stops, Outcome::Done, effects);
+        complete_all(&mut self.pending_kills, Outcome::Done, effects);
+        if will_be_removed {
             // Whoever hears of it finds it removed already.
             return self.erase(effects);
         }
-        self.answer_starters(effects);
+        self.fail_pending_starts(effects);
     }
 
     fn exited(&mut self, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Running => {
                 self.phase = Phase::Cleaning;
-                self.end_drain();
-                self.melt(effects);
+                self.cancel_drain();
+                self.reset_pause_state(effects);
                 effects.push(Effect::Clean);
             }
             // The owner holds back an exit that overtakes the news of its launch.
@@ -573,27 +576,30 @@ impl Lifecycle {
             return;
         }
         self.phase = Phase::Idle;
-        if !self.stoppers.is_empty() || !self.restarters.is_empty() {
-            effects.push(Effect::Emit(LifeEvent::Stopped));
+        if !self.pending_stops.is_empty() || !self.pending_restarts.is_empty() {
+            effects.push(Effect::Emit(LifecycleEvent::Stopped));
         }
-        answer_all(&mut self.stoppers, Outcome::Done, effects);
-        answer_all(&mut self.killers, Outcome::Done, effects);
-        if !self.removers.is_empty() || (self.auto_remove && self.restarters.is_empty()) {
-            answer_all(&mut self.starters, Outcome::BeingRemoved, effects);
-            answer_all(&mut self.restarters, Outcome::BeingRemoved, effects);
+        complete_all(&mut self.pending_stops, Outcome::Done, effects);
+        complete_all(&mut self.pending_kills, Outcome::Done, effects);
+        if !self.pending_removals.is_empty() || (self.auto_remove && self.pending_restarts.is_empty()) {
+            complete_all(&mut self.pending_starts, Outcome::BeingRemoved, effects);
+            complete_all(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
             self.erase(effects);
-        } else if !self.starters.is_empty() || !self.restarters.is_empty() || self.returns {
+        } else if !self.pending_starts.is_empty()
+            || !self.pending_restarts.is_empty()
+            || self.restart_after_exit
+        {
             // It ran, and whoever has it restarted wants it to run.
-            self.automatic = self.returns || !self.restarters.is_empty();
-            self.returns = false;
+            self.automatic = self.restart_after_exit || !self.pending_restarts.is_empty();
+            self.restart_after_exit = false;
             self.relaunch(effects);
         } else {
-            self.wait(effects);
+            self.schedule_restart(effects);
         }
     }
 
     /// Waits for the next start, if the policy wants one.
-    fn wait(&mut self, effects: &mut Vec<Effect>) -> bool {
+    fn schedule_restart(&mut self, effects: &mut Vec<Effect>) -> bool {
         let Some(milliseconds) = self.restarts.next() else {
             return false;
         };
@@ -611,33 +617,33 @@ impl Lifecycle {
         effects.push(Effect::Erase);
     }
 
-    fn erased(&mut self, answer: Outcome, effects: &mut Vec<Effect>) {
+    fn erased(&mut self, outcome: Outcome, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Erasing {
             return;
         }
-        self.phase = if answer == Outcome::Done {
+        self.phase = if outcome == Outcome::Done {
             Phase::Gone
         } else {
             Phase::Idle
         };
-        self.answer_starters(effects);
-        answer_all(&mut self.removers, answer, effects);
+        self.fail_pending_starts(effects);
+        complete_all(&mut self.pending_removals, outcome, effects);
     }
 
     /// Those that wait for a launch that has failed.
-    fn answer_starters(&mut self, effects: &mut Vec<Effect>) {
-        answer_all(&mut self.starters, Outcome::LaunchFailed, effects);
-        answer_all(&mut self.restarters, Outcome::LaunchFailed, effects);
+    fn fail_pending_starts(&mut self, effects: &mut Vec<Effect>) {
+        complete_all(&mut self.pending_starts, Outcome::LaunchFailed, effects);
+        complete_all(&mut self.pending_restarts, Outcome::LaunchFailed, effects);
     }
 }
 
 const SIGKILL: i32 = 9;
 
 /// INT, QUIT, KILL and TERM: whoever sends one wants the container to end, not to be started again.
-const ENDING: [i32; 4] = [2, 3, SIGKILL, 15];
+const TERMINATING_SIGNALS: [i32; 4] = [2, 3, SIGKILL, 15];
 
-fn answer_all(tickets: &mut Vec<Ticket>, answer: Outcome, effects: &mut Vec<Effect>) {
-    effects.extend(tickets.drain(..).map(|ticket| Effect::Outcome(ticket, answer)));
+fn complete_all(tickets: &mut Vec<Ticket>, outcome: Outcome, effects: &mut Vec<Effect>) {
+    effects.extend(tickets.drain(..).map(|ticket| Effect::Outcome(ticket, outcome)));
 }
 
 #[cfg(test)]

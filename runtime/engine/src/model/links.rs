@@ -9,14 +9,14 @@ use crate::model::container::Container;
 use crate::model::services::LinkedService;
 
 /// Variables of the other container that are no news.
-const NO_NEWS: [&str; 2] = ["HOME", "PATH"];
+const EXCLUDED_VARIABLES: [&str; 2] = ["HOME", "PATH"];
 
 /// Ports that have variables of their own; where there are more, their rows have: the kernel takes some 2 MiB of variables.
-const MOST_SINGLES: usize = 4096;
+const MAX_INDIVIDUAL_PORTS: usize = 4096;
 
 /// What a link looks like in an inspect: `/db:/web/database`.
-pub(crate) fn document(target: &str, own: &str, link: &TargetAlias) -> String {
-    format!("/{target}:/{own}/{}", link.alias)
+pub(crate) fn inspect_format(target: &str, container_name: &str, link: &TargetAlias) -> String {
+    format!("/{target}:/{container_name}/{}", link.alias)
 }
 
 /// The same for a service that runs elsewhere: the alias, and the name unless it is the alias.
@@ -42,7 +42,7 @@ pub(crate) fn host(link: &TargetAlias, target: &Container, address: Ipv4Addr) ->
 
 /// The variables that tell of a link, in Docker's form and order. The other one has these variables of its own.
 pub(crate) fn environment(
-    own: &str,
+    container_name: &str,
     link: &TargetAlias,
     ports: &[Port],
     address: Ipv4Addr,
@@ -53,7 +53,7 @@ pub(crate) fn environment(
     if let Some((port, protocol)) = ports.first() {
         variables.push(format!("{prefix}_PORT={protocol}://{address}:{port}"));
     }
-    for (first, last) in runs(ports) {
+    for (first, last) in port_ranges(ports) {
         let protocol = &first.1;
         let stem = format!("{prefix}_PORT_{}_{}", first.0, protocol.to_uppercase());
         variables.extend([
@@ -65,7 +65,11 @@ pub(crate) fn environment(
             format!("{stem}_PORT_END={}", last.0),
         ]);
     }
-    let singles: &[Port] = if ports.len() > MOST_SINGLES { &[] } else { ports };
+    let singles: &[Port] = if ports.len() > MAX_INDIVIDUAL_PORTS {
+        &[]
+    } else {
+        ports
+    };
     for (port, protocol) in singles {
         let stem = format!("{prefix}_PORT_{port}_{}", protocol.to_uppercase());
         variables.extend([
@@ -75,12 +79,12 @@ pub(crate) fn environment(
             format!("{stem}_PROTO={protocol}"),
         ]);
     }
-    variables.push(format!("{prefix}_NAME=/{own}/{}", link.alias));
-    let news = env.iter().filter_map(|variable| {
+    variables.push(format!("{prefix}_NAME=/{container_name}/{}", link.alias));
+    let inherited = env.iter().filter_map(|variable| {
         let (name, value) = variable.split_once('=')?;
-        (!NO_NEWS.contains(&name)).then(|| format!("{prefix}_ENV_{name}={value}"))
+        (!EXCLUDED_VARIABLES.contains(&name)).then(|| format!("{prefix}_ENV_{name}={value}"))
     });
-    variables.extend(news);
+    variables.extend(inherited);
     variables
 }
 
@@ -88,7 +92,7 @@ pub(crate) fn environment(
 type Port = (u16, String);
 
 /// Three and more ports of one protocol in a row: the first and the last of each.
-fn runs(ports: &[Port]) -> Vec<(&Port, &Port)> {
+fn port_ranges(ports: &[Port]) -> Vec<(&Port, &Port)> {
     let mut found = Vec::new();
     let mut at = 0;
     while at < ports.len() {
@@ -112,14 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_in_a_row() {
+    fn finds_consecutive_port_ranges() {
         let ports: Vec<Port> = [80, 90, 91, 92, 100, 101]
             .into_iter()
             .map(|port| (port, "tcp".to_owned()))
             .collect();
-        let found = runs(&ports);
+        let found = port_ranges(&ports);
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].0.0, found[0].1.0), (90, 92));
-        assert!(runs(&[]).is_empty());
+        assert!(port_ranges(&[]).is_empty());
     }
 }

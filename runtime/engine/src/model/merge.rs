@@ -12,7 +12,7 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
     take_if_empty(&mut config.user, &image.user);
     take_if_empty(&mut config.working_dir, &image.working_dir);
     take_if_empty(&mut config.stop_signal, &image.stop_signal);
-    let empty = |words: &Option<Words>| words.as_ref().is_none_or(|words| words.0.is_empty());
+    let empty = |args: &Option<Words>| args.as_ref().is_none_or(|args| args.0.is_empty());
     if empty(&config.entrypoint) {
         if empty(&config.cmd) {
             config.cmd.clone_from(&image.cmd);
@@ -24,7 +24,11 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
     config.healthcheck = healthcheck(config.healthcheck.take(), image.healthcheck.as_ref());
     for variable in &image.env {
         let key = variable.split('=').next().unwrap_or(variable);
-        if !config.env.iter().any(|own| own.split('=').next() == Some(key)) {
+        if !config
+            .env
+            .iter()
+            .any(|requested| requested.split('=').next() == Some(key))
+        {
             config.env.push(variable.clone());
         }
     }
@@ -47,30 +51,30 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
 }
 
 /// What the request leaves out of its health check is the image's.
-fn healthcheck(own: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
-    let (Some(mut own), Some(image)) = (own.clone(), image) else {
-        return own.or_else(|| image.cloned());
+fn healthcheck(requested: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
+    let (Some(mut requested), Some(image)) = (requested.clone(), image) else {
+        return requested.or_else(|| image.cloned());
     };
-    if own.test.is_empty() {
-        own.test.clone_from(&image.test);
+    if requested.test.is_empty() {
+        requested.test.clone_from(&image.test);
     }
-    for (own, image) in [
-        (&mut own.interval, image.interval),
-        (&mut own.timeout, image.timeout),
-        (&mut own.start_period, image.start_period),
-        (&mut own.start_interval, image.start_interval),
-        (&mut own.retries, image.retries),
+    for (requested, image) in [
+        (&mut requested.interval, image.interval),
+        (&mut requested.timeout, image.timeout),
+        (&mut requested.start_period, image.start_period),
+        (&mut requested.start_interval, image.start_interval),
+        (&mut requested.retries, image.retries),
     ] {
-        if *own == 0 {
-            *own = image;
+        if *requested == 0 {
+            *requested = image;
         }
     }
-    Some(own)
+    Some(requested)
 }
 
-fn take_if_empty(own: &mut String, image: &str) {
-    if own.is_empty() {
-        image.clone_into(own);
+fn take_if_empty(requested: &mut String, image: &str) {
+    if requested.is_empty() {
+        image.clone_into(requested);
     }
 }
 
@@ -96,12 +100,13 @@ pub(crate) fn host_config(request: &CreateRequest) -> HostConfig {
     }
     host.memory_swappiness = host.memory_swappiness.filter(|swappiness| *swappiness >= 0);
     host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
-    let fill = |own: Option<Vec<String>>, default: &[&str]| {
+    let fill = |requested: Option<Vec<String>>, default: &[&str]| {
         let default = || default.iter().map(|path| (*path).to_owned()).collect();
-        Some(own.unwrap_or_else(default)).filter(|_| !host.privileged)
+        Some(requested.unwrap_or_else(default)).filter(|_| !host.privileged)
     };
-    let all = |mode: &str| mode == "host";
-    if host.security_opt.is_none() && (host.privileged || all(&host.pid_mode) || all(&host.ipc_mode)) {
+    let is_host = |mode: &str| mode == "host";
+    if host.security_opt.is_none() && (host.privileged || is_host(&host.pid_mode) || is_host(&host.ipc_mode))
+    {
         host.security_opt = Some(vec!["label=disable".to_owned()]);
     }
     host.masked_paths = fill(host.masked_paths.take(), &MASKED_PATHS);
@@ -122,8 +127,8 @@ mod tests {
         )
     }
 
-    fn words(words: Option<Words>) -> Vec<String> {
-        words.unwrap_or_default().0
+    fn args(args: Option<Words>) -> Vec<String> {
+        args.unwrap_or_default().0
     }
 
     #[test]
@@ -131,7 +136,7 @@ mod tests {
         let image = r#"{"Entrypoint":["/e"],"Cmd":["a","b"],"Env":["PATH=/x","A=image"],"Labels":{"k":"image","i":"1"}}"#;
         let config = merged(r#"{"Env":["A=own"],"Labels":{"k":"own"}}"#, image);
         assert_eq!(
-            (words(config.entrypoint), words(config.cmd)),
+            (args(config.entrypoint), args(config.cmd)),
             (vec!["/e".into()], vec!["a".into(), "b".into()])
         );
         assert_eq!(config.env, ["A=own", "PATH=/x"]);
@@ -142,12 +147,12 @@ mod tests {
         assert_eq!(config.hostname, "0123456789ab");
         let config = merged(r#"{"Cmd":["c"]}"#, image);
         assert_eq!(
-            (words(config.entrypoint), words(config.cmd)),
+            (args(config.entrypoint), args(config.cmd)),
             (vec!["/e".into()], vec!["c".into()])
         );
         let config = merged(r#"{"Entrypoint":["/own"]}"#, image);
         assert_eq!(
-            (words(config.entrypoint), words(config.cmd)),
+            (args(config.entrypoint), args(config.cmd)),
             (vec!["/own".into()], vec![])
         );
     }
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_of_the_host() {
+    fn host_config_gets_defaults() {
         let request =
             serde_json::from_str(r#"{"HostConfig":{"Memory":10,"MemorySwappiness":-1,"PidsLimit":0}}"#);
         let host = host_config(&request.expect("a request"));

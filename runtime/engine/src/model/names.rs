@@ -12,7 +12,7 @@ pub(crate) enum LookupError {
 }
 
 /// Digits of an id that stand for it.
-pub const SHORT_ID: usize = 12;
+pub const SHORT_ID_LEN: usize = 12;
 
 /// Names in use, each with the id of its container.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Names {
     }
 
     /// Takes a name; the caller has seen that nobody holds it.
-    pub(crate) fn take(&mut self, name: &str, id: &str) {
+    pub(crate) fn reserve(&mut self, name: &str, id: &str) {
         self.by_name.insert(name.to_owned(), id.to_owned());
     }
 
@@ -37,9 +37,9 @@ impl Names {
     }
 
     /// A free name of two words, made from random bits; a digit is added when the words are taken.
-    pub(crate) fn choose(&self, random: u64) -> String {
-        let words = u64::try_from(ADJECTIVES.len() * NOUNS.len()).unwrap_or(1);
-        let pick = usize::try_from(random % words).unwrap_or(0);
+    pub(crate) fn generate(&self, random: u64) -> String {
+        let combinations = u64::try_from(ADJECTIVES.len() * NOUNS.len()).unwrap_or(1);
+        let pick = usize::try_from(random % combinations).unwrap_or(0);
         let name = format!(
             "{}_{}",
             ADJECTIVES[pick % ADJECTIVES.len()],
@@ -131,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn references() {
+    fn resolves_names_ids_and_prefixes() {
         let ids = [id_from(&[0xaa; 32]), id_from(&[0xab; 32]), id_from(&[0xcc; 32])];
         let mut names = Names::default();
-        names.take("web", &ids[0]);
-        names.take("cc", &ids[1]);
+        names.reserve("web", &ids[0]);
+        names.reserve("cc", &ids[1]);
         let find = |reference: &str| names.find(reference, ids.iter()).map(ToOwned::to_owned);
         assert_eq!(find("web"), Ok(ids[0].clone()));
         assert_eq!(find("/web"), Ok(ids[0].clone()));
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn chosen_names_are_valid_and_free() {
+    fn generated_names_are_valid_and_unique() {
         let mut names = Names::default();
         for _ in 0..3 {
-            let name = names.choose(5);
+            let name = names.generate(5);
             assert!(is_valid(&name));
             assert_eq!(names.holder(&name), None);
-            names.take(&name, "x");
+            names.reserve(&name, "x");
         }
     }
 }

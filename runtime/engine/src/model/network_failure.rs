@@ -30,7 +30,7 @@ pub enum NetworkFailure {
     #[error("operation is not permitted on predefined {0} network")]
     PredefinedName(String),
     #[error("endpoint with name {container} already exists in network {network}")]
-    AlreadyThere { container: String, network: String },
+    AlreadyConnected { container: String, network: String },
     #[error("container {container} is not connected to network {network}")]
     NotConnected { container: String, network: String },
     #[error("container cannot be disconnected from host network or connected to host network")]
@@ -59,6 +59,6 @@ pub enum NetworkFailure {
     NotInSubnet(String),
     #[error("no available IPv4 addresses on this network's address pools: {name} ({id})")]
     Exhausted { name: String, id: String },
-    #[error("could not get container for {word}: No such container: {word}")]
-    NoLinked { word: String },
+    #[error("could not get container for {reference}: No such container: {reference}")]
+    NoSuchLinkTarget { reference: String },
 }

@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use crate::model::address_pool::{AddressPool, TakenSubnets};
 use crate::model::attachments::{Attachment, BRIDGE, BRIDGE_NETWORK_ID};
 use crate::model::container::Address;
-use crate::model::names::SHORT_ID;
+use crate::model::names::SHORT_ID_LEN;
 use crate::model::network_failure::{MAX_NETWORKS, NetworkFailure};
 use crate::model::subnet::Subnet;
 
-pub(crate) use attachment::{attachments, name_predefined};
-pub(crate) use spec::{NetworkSpec, understand};
+pub(crate) use attachment::{attachments, normalize_pseudo_networks};
+pub(crate) use spec::{NetworkSpec, resolve_network};
 
 /// The network of a container without one, and that of the host, as lists show them.
-pub const PSEUDO: [(&str, &str); 2] = [
+pub const PSEUDO_NETWORKS: [(&str, &str); 2] = [
     (
         "host",
         "686f737400000000000000000000000000000000000000000000000000000001",
@@ -35,14 +35,14 @@ pub const PSEUDO: [(&str, &str); 2] = [
 /// The name and the id of the predefined network without a bridge that a reference means: its name, or its id as lists
 /// print it, short or whole.
 #[must_use]
-pub fn pseudo(reference: &str) -> Option<(&'static str, &'static str)> {
-    PSEUDO
+pub fn find_pseudo_network(reference: &str) -> Option<(&'static str, &'static str)> {
+    PSEUDO_NETWORKS
         .into_iter()
-        .find(|(name, id)| reference == *name || reference.len() >= SHORT_ID && id.starts_with(reference))
+        .find(|(name, id)| reference == *name || reference.len() >= SHORT_ID_LEN && id.starts_with(reference))
 }
 
 /// Where subnets are taken from when nobody chooses one: Docker's pools, without the beginning, which is left to a dockerd beside.
-const POOLS: [AddressPool; 4] = [
+const DEFAULT_POOLS: [AddressPool; 4] = [
     AddressPool::new([172, 18, 0, 0], 15, 16),
     AddressPool::new([172, 20, 0, 0], 14, 16),
     AddressPool::new([172, 24, 0, 0], 13, 16),
@@ -50,20 +50,20 @@ const POOLS: [AddressPool; 4] = [
 ];
 
 /// The option with the longest packet of a network, in bytes, and what the kernel takes for a bridge.
-const MTU: &str = "com.docker.network.driver.mtu";
-pub(crate) const MTUS: std::ops::RangeInclusive<u32> = 68..=65535;
+const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+pub(crate) const MTU_RANGE: std::ops::RangeInclusive<u32> = 68..=65535;
 
 /// The option with the address of the host that ports are published at.
-const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 /// Characters of an interface's name; the kernel's limit.
-const INTERFACE_NAME: usize = 15;
+const MAX_INTERFACE_NAME_LEN: usize = 15;
 
 /// The smallest subnet of the engine's own network that has an address for its name server: 254 addresses.
-const LONGEST_PREFIX_WITH_NAMES: u8 = 24;
+const MAX_PREFIX_LEN_FOR_DNS: u8 = 24;
 
 /// What the name of an interface keeps of the engine's bridge, so that it is seen whose it is.
-const INTERFACE_PREFIX: usize = 12;
+const INTERFACE_PREFIX_LEN: usize = 12;
 
 /// A network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,12 +105,12 @@ pub struct Network {
 impl Network {
     /// The longest packet that was asked for, in bytes.
     pub(crate) fn mtu(&self) -> Option<u32> {
-        self.options.get(MTU)?.parse().ok()
+        self.options.get(MTU_OPTION)?.parse().ok()
     }
 
     /// The address of the host that ports are published at when nobody says where; none for all of them.
     pub(crate) fn host_binding(&self) -> Option<Ipv4Addr> {
-        let address: Ipv4Addr = self.options.get(HOST_BINDING)?.parse().ok()?;
+        let address: Ipv4Addr = self.options.get(HOST_BINDING_OPTION)?.parse().ok()?;
         (!address.is_unspecified()).then_some(address)
     }
 }
@@ -131,13 +131,13 @@ pub struct Network6 {
 }
 
 /// Places of a range that are looked at for a free one.
-const MOST_PLACES6: u32 = 1 << 16;
+const MAX_IPV6_CANDIDATES: u32 = 1 << 16;
 
 /// What happens with a network just now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum NetworkPhase {
     /// Its bridge is being made.
-    Making,
+    Creating,
     /// It can be used.
     Ready,
     /// Its bridge is being removed.
@@ -151,7 +151,7 @@ struct Entry {
     pool: Pool,
     /// The container and the place of each address that is in use.
     owners: BTreeMap<IpAddr, Owner>,
-    stage: Stage,
+    phase: NetworkPhase,
 }
 
 #[derive(Debug, Clone)]
@@ -170,19 +170,19 @@ pub(crate) struct Networks {
 
 impl Entry {
     /// A place of this container has the address: its last run may have it still, which is going away.
-    fn is_of(&self, address: IpAddr, container: &str) -> bool {
+    fn is_held_by(&self, address: IpAddr, container: &str) -> bool {
         let owner = self.owners.get(&address);
         owner.is_some_and(|owner| owner.container == container)
     }
 
     fn is_free(&self, address: IpAddr, container: &str) -> bool {
-        !self.owners.contains_key(&address) || self.is_of(address, container)
+        !self.owners.contains_key(&address) || self.is_held_by(address, container)
     }
 }
 
 impl Network6 {
     /// Whether a container may have this address.
-    fn gives(&self, address: Ipv6Addr) -> bool {
+    fn is_assignable(&self, address: Ipv6Addr) -> bool {
         masked6(address, self.subnet.1) == self.subnet.0
             && address != self.subnet.0
             && address != self.gateway
@@ -196,13 +196,13 @@ impl Network6 {
         address: Ipv4Addr,
         is_free: impl Fn(Ipv6Addr) -> bool,
     ) -> Option<Ipv6Addr> {
-        let fits = |found: &Ipv6Addr| self.gives(*found) && is_free(*found);
+        let fits = |candidate: &Ipv6Addr| self.is_assignable(*candidate) && is_free(*candidate);
         let Some((first, length)) = self.range else {
-            return Some(beside(self, subnet, address)).filter(fits);
+            return Some(ipv6_at_same_offset(self, subnet, address)).filter(fits);
         };
-        let places = 1_u128.checked_shl(128 - u32::from(length)).unwrap_or(u128::MAX);
-        let all =
-            (0..u128::from(MOST_PLACES6).min(places)).map(|place| u128::from(first).wrapping_add(place));
+        let size = 1_u128.checked_shl(128 - u32::from(length)).unwrap_or(u128::MAX);
+        let all = (0..u128::from(MAX_IPV6_CANDIDATES).min(size))
+            .map(|offset| u128::from(first).wrapping_add(offset));
         all.map(Ipv6Addr::from).find(fits)
     }
 }
@@ -211,11 +211,11 @@ impl Network {
     fn pool(&self) -> Pool {
         let kept = self.kept.values().copied().chain([self.gateway]);
         let kept = kept.chain(self.name_server());
-        Pool::of_network(self.subnet, self.range, kept)
+        Pool::with_range(self.subnet, self.range, kept)
     }
 
     /// The engine's own network.
-    pub(crate) fn own(subnet: Subnet, bridge: &str) -> Self {
+    pub(crate) fn default_bridge(subnet: Subnet, bridge: &str) -> Self {
         Self {
             id: BRIDGE_NETWORK_ID.to_owned(),
             name: BRIDGE.to_owned(),
@@ -247,13 +247,13 @@ impl Network {
     pub(crate) fn name_server(&self) -> Option<Ipv4Addr> {
         let (network, prefix_len) = self.subnet;
         let broadcast = u32::from(network) | u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
-        let spare = self.is_own() && prefix_len <= LONGEST_PREFIX_WITH_NAMES;
+        let spare = self.is_default_bridge() && prefix_len <= MAX_PREFIX_LEN_FOR_DNS;
         spare.then(|| Ipv4Addr::from(broadcast - 1))
     }
 
     /// Whether an address is one of its subnets'.
     #[must_use]
-    pub fn has(&self, address: IpAddr) -> bool {
+    pub fn contains(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(address) => overlap(self.subnet, (address, 32)),
             IpAddr::V6(address) => {
@@ -265,21 +265,21 @@ impl Network {
 
     /// It is the engine's own.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub fn is_default_bridge(&self) -> bool {
         self.id == BRIDGE_NETWORK_ID
     }
 }
 
 impl Networks {
     /// The engine's own network and those that are on record.
-    pub(crate) fn new(own: Network, recorded: Vec<Network>) -> Self {
+    pub(crate) fn new(default_bridge: Network, recorded: Vec<Network>) -> Self {
         let mut networks = Self {
             by_id: BTreeMap::new(),
-            pools: POOLS.to_vec(),
+            pools: DEFAULT_POOLS.to_vec(),
             changes: 0,
         };
-        for network in std::iter::once(own).chain(recorded) {
-            networks.insert(network, Stage::Ready);
+        for network in std::iter::once(default_bridge).chain(recorded) {
+            networks.insert(network, NetworkPhase::Ready);
         }
         networks
     }
@@ -293,11 +293,11 @@ impl Networks {
     }
 
     /// Adds a network.
-    pub(crate) fn insert(&mut self, network: Network, stage: Stage) {
+    pub(crate) fn insert(&mut self, network: Network, phase: NetworkPhase) {
         let entry = Entry {
             pool: network.pool(),
             owners: BTreeMap::new(),
-            stage,
+            phase,
             network,
         };
         self.by_id.insert(entry.network.id.clone(), entry);
@@ -316,15 +316,15 @@ impl Networks {
     }
 
     /// Says what happens with a network.
-    pub(crate) fn set_stage(&mut self, id: &str, stage: Stage) {
+    pub(crate) fn set_phase(&mut self, id: &str, phase: NetworkPhase) {
         self.changes += 1;
         if let Some(entry) = self.by_id.get_mut(id) {
-            entry.stage = stage;
+            entry.phase = phase;
         }
     }
 
     /// There are more than the engine's own.
-    pub(crate) fn has_users(&self) -> bool {
+    pub(crate) fn has_user_defined(&self) -> bool {
         self.by_id.len() > 1
     }
 
@@ -335,7 +335,10 @@ impl Networks {
 
     /// All that can be used, by name.
     pub(crate) fn ready(&self) -> Vec<&Network> {
-        let ready = self.by_id.values().filter(|entry| entry.stage == Stage::Ready);
+        let ready = self
+            .by_id
+            .values()
+            .filter(|entry| entry.phase == NetworkPhase::Ready);
         let mut all: Vec<&Network> = ready.map(|entry| &entry.network).collect();
         all.sort_by(|one, other| one.name.cmp(&other.name));
         all
@@ -349,10 +352,10 @@ impl Networks {
         if let Some(network) = exact.or_else(named) {
             return Ok(network);
         }
-        let mut beginning = ready
+        let mut by_prefix = ready
             .iter()
             .filter(|network| !reference.is_empty() && network.id.starts_with(reference));
-        match (beginning.next(), beginning.count()) {
+        match (by_prefix.next(), by_prefix.count()) {
             (Some(network), 0) => Ok(network),
             (Some(_), more) => Err(NetworkFailure::Ambiguous {
                 reference: reference.to_owned(),
@@ -364,7 +367,7 @@ impl Networks {
 
     /// Refuses a network that there is no room for.
     pub(crate) fn check_new(&self, name: &str) -> Result<(), NetworkFailure> {
-        if PSEUDO.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE].contains(&name) {
+        if PSEUDO_NETWORKS.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE].contains(&name) {
             return Err(NetworkFailure::PredefinedName(name.to_owned()));
         }
         if self.by_id.values().any(|entry| entry.network.name == name) {
@@ -404,8 +407,8 @@ impl Networks {
 
     /// A name for the interface of a new network.
     pub(crate) fn interface(&self, own: &str, id: &str) -> String {
-        let prefix: String = own.chars().take(INTERFACE_PREFIX).collect();
-        let digits = INTERFACE_NAME - prefix.len();
+        let prefix: String = own.chars().take(INTERFACE_PREFIX_LEN).collect();
+        let digits = MAX_INTERFACE_NAME_LEN - prefix.len();
         let used = |name: &String| self.by_id.values().any(|entry| entry.network.bridge == *name);
         let mut names =
             (0..id.len().saturating_sub(digits)).map(|at| format!("{prefix}{}", &id[at..at + digits]));
@@ -413,43 +416,45 @@ impl Networks {
     }
 
     /// Takes an address for a container. The place has this id.
-    pub(crate) fn place(
+    pub(crate) fn allocate_endpoint(
         &mut self,
-        wanted: &Attachment,
+        attachment: &Attachment,
         container: &str,
         interface: String,
         endpoint_id: String,
     ) -> Result<Address, NetworkFailure> {
         let entry = self
             .by_id
-            .get_mut(&wanted.network)
-            .filter(|entry| entry.stage == Stage::Ready)
-            .ok_or_else(|| NetworkFailure::NotFound(wanted.name.clone()))?;
+            .get_mut(&attachment.network)
+            .filter(|entry| entry.phase == NetworkPhase::Ready)
+            .ok_or_else(|| NetworkFailure::NotFound(attachment.name.clone()))?;
         let network = &entry.network;
-        let address = match wanted.ipv4 {
+        let address = match attachment.ipv4 {
             Some(address) if !entry.pool.contains(address) => {
                 return Err(NetworkFailure::NotInSubnet(address.to_string()));
             }
             Some(address) if entry.pool.reserve(address) => address,
             // Its last run has it still: that is going away.
-            Some(address) if entry.is_of(address.into(), container) => address,
+            Some(address) if entry.is_held_by(address.into(), container) => address,
             Some(_) => return Err(NetworkFailure::AddressTaken),
             None => entry.pool.allocate().ok_or_else(|| NetworkFailure::Exhausted {
                 name: network.name.clone(),
                 id: network.id.clone(),
             })?,
         };
-        let is_free = |found: Ipv6Addr| entry.is_free(found.into(), container);
+        let is_free = |candidate: Ipv6Addr| entry.is_free(candidate.into(), container);
         let ipv6 = match network.ipv6.as_ref().map(|ipv6| {
-            let found = match wanted.ipv6 {
-                Some(found) => Some(found).filter(|found| ipv6.gives(*found) && is_free(*found)),
+            let candidate = match attachment.ipv6 {
+                Some(candidate) => {
+                    Some(candidate).filter(|candidate| ipv6.is_assignable(*candidate) && is_free(*candidate))
+                }
                 None => ipv6.choose(network.subnet, address, is_free),
             };
-            (ipv6, found)
+            (ipv6, candidate)
         }) {
             None => None,
-            Some((ipv6, Some(found))) => Some(Endpoint6 {
-                address: found,
+            Some((ipv6, Some(candidate))) => Some(Endpoint6 {
+                address: candidate,
                 prefix_len: ipv6.subnet.1,
                 gateway: ipv6.gateway,
             }),
@@ -458,7 +463,7 @@ impl Networks {
                 return Err(NetworkFailure::AddressTaken);
             }
         };
-        let mac = wanted.mac.unwrap_or_else(|| mac_of(address));
+        let mac = attachment.mac.unwrap_or_else(|| mac_of(address));
         let owner = Owner {
             container: container.to_owned(),
             endpoint_id: endpoint_id.clone(),
@@ -475,7 +480,7 @@ impl Networks {
             network: network.id.clone(),
             endpoint: Some(Endpoint {
                 bridge: network.bridge.clone(),
-                host_interface: interface_of(container, &endpoint_id),
+                host_interface: veth_name(container, &endpoint_id),
                 address,
                 prefix_len: network.subnet.1,
                 gateway: network.gateway,
@@ -484,7 +489,7 @@ impl Networks {
                 routed: false,
                 isolated: !network.connected,
                 ipv6,
-                link_local: wanted.link_local.clone(),
+                link_local: attachment.link_local.clone(),
             }),
             host_ip: network.host_binding(),
             endpoint_id,
@@ -508,14 +513,14 @@ impl Networks {
     /// Gives an address back, unless another place of the same container has it by now.
     pub(crate) fn release(&mut self, address: &Address) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
-            for given in address.all() {
-                let owner = entry.owners.get(&given);
+            for ip in address.all() {
+                let owner = entry.owners.get(&ip);
                 if owner.is_some_and(|owner| owner.endpoint_id != address.endpoint_id) {
                     continue;
                 }
-                entry.owners.remove(&given);
-                if let IpAddr::V4(given) = given {
-                    entry.pool.release(given);
+                entry.owners.remove(&ip);
+                if let IpAddr::V4(ip) = ip {
+                    entry.pool.release(ip);
                 }
             }
         }
@@ -523,16 +528,16 @@ impl Networks {
 }
 
 /// The IPv6 address that goes with an IPv4 address: the same place in its subnet.
-fn beside(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
-    let place = u32::from(address) - u32::from(network);
+fn ipv6_at_same_offset(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
+    let offset = u32::from(address) - u32::from(network);
     // At the end of all addresses it goes round, out of the subnet, and is refused.
-    let at = |place: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(place));
-    let found = at(u128::from(place));
-    if found == ipv6.gateway {
+    let at = |offset: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(offset));
+    let candidate = at(u128::from(offset));
+    if candidate == ipv6.gateway {
         // The IPv4 gateway's place is free: it is no container's.
         at(1)
     } else {
-        found
+        candidate
     }
 }
 
@@ -546,7 +551,7 @@ pub(crate) fn masked6(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
 
 /// The host's end of a pair: names have 15 characters at most. Every place has another, also in another run: the pair of
 /// the last one may still be going away.
-fn interface_of(container: &str, endpoint_id: &str) -> String {
+fn veth_name(container: &str, endpoint_id: &str) -> String {
     let digits = |text: &str, count: usize| text.chars().take(count).collect::<String>();
     format!("veth{}{}", digits(container, 5), digits(endpoint_id, 6))
 }

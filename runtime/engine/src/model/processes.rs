@@ -1,17 +1,17 @@
 //! Processes as `ps` shows them: what the kernel says of each, and the columns that clients ask for.
 
-mod view;
+mod format;
 
 use std::collections::BTreeMap;
 
-pub(crate) use view::View;
-pub use view::ViewError;
+pub(crate) use format::PsFormat;
+pub use format::PsFormatError;
 
 /// Ticks in a second of the kernel's process times.
-pub(crate) const TICKS: u64 = 100;
+pub(crate) const TICKS_PER_SECOND: u64 = 100;
 
 /// Bytes in a page of the kernel's process sizes.
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 
 /// The longest command line that is shown, in bytes; the rest is left out.
 const MAX_COMMAND: usize = 64 * 1024;
@@ -30,7 +30,7 @@ pub(crate) struct Process {
     terminal: u64,
     /// The group in the foreground of its terminal.
     foreground: i64,
-    used: u64,
+    cpu_time: u64,
     priority: i64,
     nice: i64,
     threads: u64,
@@ -98,10 +98,10 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
     };
     let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
     let arguments = &arguments[..arguments.len().min(MAX_COMMAND)];
-    let words = String::from_utf8_lossy(arguments).replace('\0', " ");
-    let command = match words.trim_end() {
+    let cmdline = String::from_utf8_lossy(arguments).replace('\0', " ");
+    let command = match cmdline.trim_end() {
         "" => format!("[{name}]"),
-        words => words.to_owned(),
+        cmdline => cmdline.to_owned(),
     };
     Some(Process {
         pid: pid.trim().parse().ok()?,
@@ -113,13 +113,13 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
         session: signed(6)?,
         terminal: unsigned(7).unwrap_or_default(),
         foreground: signed(8)?,
-        used: unsigned(14)?.saturating_add(unsigned(15)?),
+        cpu_time: unsigned(14)?.saturating_add(unsigned(15)?),
         priority: signed(18)?,
         nice: signed(19)?,
         threads: unsigned(20)?,
         started: unsigned(22)?,
         virtual_size: unsigned(23)?,
-        resident: unsigned(24)?.saturating_mul(PAGE),
+        resident: unsigned(24)?.saturating_mul(PAGE_BYTES),
         uid: line("Uid:")?,
         gid: line("Gid:")?,
         locked: kibibytes.is_some_and(|text| !text.trim_start().starts_with('0')),
@@ -129,15 +129,16 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
 impl Process {
     /// Seconds since its start.
     fn age(&self, host: &Host) -> u64 {
-        host.now.saturating_sub(host.booted + self.started / TICKS)
+        host.now
+            .saturating_sub(host.booted + self.started / TICKS_PER_SECOND)
     }
 
     /// Thousandths of one CPU over its life.
-    fn load(&self, host: &Host) -> u64 {
-        let life = self.age(host).saturating_mul(TICKS);
-        self.used
+    fn cpu_permille(&self, host: &Host) -> u64 {
+        let lifetime = self.age(host).saturating_mul(TICKS_PER_SECOND);
+        self.cpu_time
             .saturating_mul(1000)
-            .checked_div(life)
+            .checked_div(lifetime)
             .unwrap_or_default()
             .min(999_999)
     }
@@ -156,10 +157,10 @@ impl Process {
     }
 
     /// The letter of its state and the marks of `ps`.
-    fn marks(&self) -> String {
+    fn stat_flags(&self) -> String {
         let mut marks = self.state.to_string();
         let pid = i64::from(self.pid);
-        for (mark, set) in [
+        for (flag, set) in [
             ('<', self.nice < 0),
             ('N', self.nice > 0),
             ('L', self.locked),
@@ -168,7 +169,7 @@ impl Process {
             ('+', self.foreground == self.group),
         ] {
             if set {
-                marks.push(mark);
+                marks.push(flag);
             }
         }
         marks
@@ -188,22 +189,25 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_kernels_words() {
+    fn parses_stat_and_status() {
         let process = sample();
         assert_eq!((process.pid, process.parent, process.uid), (41, 7, 1001));
         assert_eq!(
             (process.name.as_str(), process.command.as_str()),
             ("a (b) c", "a -x y z")
         );
-        assert_eq!((process.used, process.started, process.threads), (300, 500, 3));
+        assert_eq!(
+            (process.cpu_time, process.started, process.threads),
+            (300, 500, 3)
+        );
         assert_eq!(process.terminal_name(), "pts/0");
-        assert_eq!(process.marks(), "Ssl+");
+        assert_eq!(process.stat_flags(), "Ssl+");
         let none = parse(STAT, STATUS, b"").expect("a process");
         assert_eq!(none.command, "[a (b) c]");
     }
 
     #[test]
-    fn cut_texts_are_no_processes() {
+    fn truncated_input_does_not_panic() {
         for cut in 0..STAT.len() - 2 {
             if let Some(process) = parse(&STAT[..cut], STATUS, b"\xff\xfe") {
                 assert_eq!(process.pid, 41);

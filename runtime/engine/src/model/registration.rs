@@ -8,16 +8,16 @@ use tokio::sync::watch;
 pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 
 /// The list that an announcer has dealt with last; none without an announcer.
-pub(crate) type Confirmed = Option<DealtWith>;
+pub(crate) type Confirmed = Option<AnnounceResult>;
 
 /// What an announcer has made of a list.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DealtWith {
+pub(crate) struct AnnounceResult {
     pub(crate) registrations: Registrations,
     /// The store did not answer: what is new in the list is not in there.
-    pub(crate) is_away: bool,
+    pub(crate) store_unavailable: bool,
     /// Somebody has waited for the next list in vain.
-    pub(crate) was_waited_upon: Arc<AtomicBool>,
+    pub(crate) wait_timed_out: Arc<AtomicBool>,
 }
 
 /// Gives confirmations to announcers, one after the other.
@@ -39,25 +39,25 @@ pub struct Confirmation(Arc<watch::Sender<Confirmed>>);
 
 impl Confirmation {
     pub(crate) fn new(confirmed: Arc<watch::Sender<Confirmed>>) -> Self {
-        confirmed.send_replace(Some(DealtWith::default()));
+        confirmed.send_replace(Some(AnnounceResult::default()));
         Self(confirmed)
     }
 
     /// The store has what this list has, and no more.
-    pub fn carried_out(&self, registrations: Registrations) {
-        self.tell(registrations, false);
+    pub fn applied(&self, registrations: Registrations) {
+        self.report(registrations, false);
     }
 
     /// The store is away: nothing more can be done about this list now.
-    pub fn given_up(&self, registrations: Registrations) {
-        self.tell(registrations, true);
+    pub fn failed(&self, registrations: Registrations) {
+        self.report(registrations, true);
     }
 
-    fn tell(&self, registrations: Registrations, is_away: bool) {
-        self.0.send_replace(Some(DealtWith {
+    fn report(&self, registrations: Registrations, store_unavailable: bool) {
+        self.0.send_replace(Some(AnnounceResult {
             registrations,
-            is_away,
-            was_waited_upon: Arc::default(),
+            store_unavailable,
+            wait_timed_out: Arc::default(),
         }));
     }
 }

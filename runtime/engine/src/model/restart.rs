@@ -3,19 +3,19 @@
 use berth_wire::docker::RestartPolicy;
 
 /// The wait before the first start, in milliseconds; it doubles with each one.
-const FIRST_DELAY: u64 = 100;
+const INITIAL_DELAY_MS: u64 = 100;
 
 /// The longest wait, in milliseconds.
-const LONGEST_DELAY: u64 = 60_000;
+const MAX_DELAY_MS: u64 = 60_000;
 
 /// The same after a start that failed. That costs little, and what it failed of may be over soon: a full disk, a missing file.
-const LONGEST_DELAY_OF_STARTS: u64 = 15_000;
+const MAX_START_RETRY_DELAY_MS: u64 = 15_000;
 
 /// The wait while the cluster does not let it start.
-const FENCED_DELAY: u64 = 2_000;
+const FENCED_DELAY_MS: u64 = 2_000;
 
 /// A run of this length ends a series of failures, in nanoseconds.
-const LASTING: i64 = 10_000_000_000;
+const STABLE_RUN_NANOS: i64 = 10_000_000_000;
 
 /// What the user wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,40 +39,45 @@ impl Policy {
     }
 
     /// Whether a container that does not run is started with the engine.
-    pub(crate) fn starts_with_engine(self, held: bool, was_running: bool, exit_code: i64) -> bool {
+    pub(crate) fn starts_with_engine(
+        self,
+        manually_stopped: bool,
+        was_running: bool,
+        exit_code: i64,
+    ) -> bool {
         match self {
             Self::Never => false,
             Self::Always => true,
-            Self::UnlessStopped => !held,
-            Self::OnFailure(_) => !held && was_running && exit_code != 0,
+            Self::UnlessStopped => !manually_stopped,
+            Self::OnFailure(_) => !manually_stopped && was_running && exit_code != 0,
         }
     }
 }
 
 /// The series of starts of one container.
 #[derive(Debug)]
-pub(crate) struct Restarts {
+pub(crate) struct RestartState {
     policy: Policy,
     count: u64,
     delay: u64,
     /// Somebody has stopped it.
-    held: bool,
+    manually_stopped: bool,
     failed: bool,
     /// The last start came to nothing.
-    unstarted: bool,
+    start_failed: bool,
     /// The cluster has ended the last run or refused the last start, which is not the container's failure.
     fenced: bool,
 }
 
-impl Restarts {
+impl RestartState {
     pub(crate) fn new(policy: Policy) -> Self {
         Self {
             policy,
             count: 0,
-            delay: FIRST_DELAY,
-            held: false,
+            delay: INITIAL_DELAY_MS,
+            manually_stopped: false,
             failed: false,
-            unstarted: false,
+            start_failed: false,
             fenced: false,
         }
     }
@@ -91,17 +96,17 @@ impl Restarts {
     }
 
     /// Somebody starts it: the series begins anew.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::new(self.policy);
     }
 
     /// Somebody stops it.
-    pub(crate) fn hold(&mut self) {
-        self.held = true;
+    pub(crate) fn mark_manually_stopped(&mut self) {
+        self.manually_stopped = true;
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        self.held
+    pub(crate) fn is_manually_stopped(&self) -> bool {
+        self.manually_stopped
     }
 
     /// How often it has been started again.
@@ -110,18 +115,18 @@ impl Restarts {
     }
 
     /// A run has ended, after so many nanoseconds.
-    pub(crate) fn ended(&mut self, exit_code: i64, duration: i64) {
+    pub(crate) fn record_exit(&mut self, exit_code: i64, duration: i64) {
         self.failed = exit_code != 0;
-        self.unstarted = false;
-        if duration >= LASTING {
-            self.delay = FIRST_DELAY;
+        self.start_failed = false;
+        if duration >= STABLE_RUN_NANOS {
+            self.delay = INITIAL_DELAY_MS;
         }
     }
 
     /// A start has failed: there was no run.
-    pub(crate) fn not_started(&mut self) {
+    pub(crate) fn record_failed_start(&mut self) {
         self.failed = true;
-        self.unstarted = true;
+        self.start_failed = true;
     }
 
     /// A fenced container starts again whatever its policy says, and the attempts are not counted.
@@ -130,31 +135,31 @@ impl Restarts {
     }
 
     /// Whether there is to be another start.
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn should_restart(&self) -> bool {
         let wanted = match self.policy {
             Policy::Never => false,
             Policy::Always | Policy::UnlessStopped => true,
             Policy::OnFailure(limit) => self.failed && (limit == 0 || self.count < limit),
         };
-        (wanted || self.fenced) && !self.held
+        (wanted || self.fenced) && !self.manually_stopped
     }
 
     /// The wait before the next start in milliseconds, if there is to be one.
     pub(crate) fn next(&mut self) -> Option<u64> {
-        if !self.goes_on() {
+        if !self.should_restart() {
             return None;
         }
         if self.fenced {
-            return Some(FENCED_DELAY);
+            return Some(FENCED_DELAY_MS);
         }
-        let longest = if self.unstarted {
-            LONGEST_DELAY_OF_STARTS
+        let max_delay = if self.start_failed {
+            MAX_START_RETRY_DELAY_MS
         } else {
-            LONGEST_DELAY
+            MAX_DELAY_MS
         };
-        let delay = self.delay.min(longest);
+        let delay = self.delay.min(max_delay);
         self.count += 1;
-        self.delay = (delay * 2).min(longest);
+        self.delay = (delay * 2).min(max_delay);
         Some(delay)
     }
 }
@@ -164,59 +169,60 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_a_minute() {
-        let mut restarts = Restarts::new(Policy::Always);
-        let mut waits = Vec::new();
+    fn backoff_doubles_up_to_a_minute() {
+        let mut restarts = RestartState::new(Policy::Always);
+        let mut delays = Vec::new();
         for _ in 0..12 {
-            restarts.ended(0, 1);
-            waits.extend(restarts.next());
+            restarts.record_exit(0, 1);
+            delays.extend(restarts.next());
         }
         assert_eq!(
-            waits,
+            delays,
             [
                 100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 51_200, 60_000, 60_000
             ]
         );
-        restarts.ended(0, LASTING);
+        restarts.record_exit(0, STABLE_RUN_NANOS);
         assert_eq!((restarts.next(), restarts.count()), (Some(100), 13));
-        restarts.hold();
+        restarts.mark_manually_stopped();
         assert_eq!(restarts.next(), None);
-        restarts.begin();
+        restarts.reset();
         assert_eq!((restarts.count(), restarts.next()), (0, Some(100)));
     }
 
     #[test]
-    fn failed_starts_are_tried_again_more_often() {
-        let mut restarts = Restarts::new(Policy::OnFailure(0));
-        let mut waits = Vec::new();
+    fn failed_starts_have_a_lower_backoff_cap() {
+        let mut restarts = RestartState::new(Policy::OnFailure(0));
+        let mut delays = Vec::new();
         for _ in 0..10 {
-            restarts.not_started();
-            waits.extend(restarts.next());
+            restarts.record_failed_start();
+            delays.extend(restarts.next());
         }
         assert_eq!(
-            waits,
+            delays,
             [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]
         );
     }
 
     #[test]
-    fn failures_are_counted() {
-        let mut restarts = Restarts::new(Policy::OnFailure(2));
-        restarts.ended(0, 1);
+    fn on_failure_respects_retry_limit() {
+        let mut restarts = RestartState::new(Policy::OnFailure(2));
+        restarts.record_exit(0, 1);
         assert_eq!(restarts.next(), None);
-        restarts.ended(1, 1);
+        restarts.record_exit(1, 1);
         assert!(restarts.next().is_some() && restarts.next().is_some());
         assert_eq!(restarts.next(), None);
-        let mut resumed = Restarts::resumed(Policy::OnFailure(2), 1);
-        resumed.ended(1, 1);
+        let mut resumed = RestartState::resumed(Policy::OnFailure(2), 1);
+        resumed.record_exit(1, 1);
         assert!(resumed.next().is_some() && resumed.next().is_none());
-        assert_eq!(Restarts::new(Policy::Never).next(), None);
+        assert_eq!(RestartState::new(Policy::Never).next(), None);
     }
 
     #[test]
-    fn the_start_of_the_engine() {
-        let starts =
-            |policy: Policy, held, was_running, code| policy.starts_with_engine(held, was_running, code);
+    fn policy_decides_start_with_engine() {
+        let starts = |policy: Policy, manually_stopped, was_running, code| {
+            policy.starts_with_engine(manually_stopped, was_running, code)
+        };
         assert!(starts(Policy::Always, true, false, 0));
         assert!(
             starts(Policy::UnlessStopped, false, false, 0) && !starts(Policy::UnlessStopped, true, false, 0)

@@ -6,32 +6,32 @@ use std::pin::Pin;
 
 use berth_exec::RelaySocket;
 use berth_plan::{Protocol, ServicePort};
-use berth_relay::Places;
+use berth_relay::SlotPool;
 use serde::{Deserialize, Serialize};
 
 use crate::model::network_failure::NetworkFailure;
 
 /// Services that one container may be linked to; more are refused. Each has an address of its own.
-const MOST_SERVICES: u8 = 64;
+const MAX_SERVICES: u8 = 64;
 
 /// Ports of a linked service, each with a socket of the engine; a service with more is refused.
-const MOST_PORTS: usize = 64;
+const MAX_PORTS: usize = 64;
 
 /// Whoever knows where services run.
 pub trait Services: Debug + Send + Sync {
     /// Waits until it is known which there are, but not for long.
-    fn known(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+    fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 
     /// The ports of a service, as its containers number them; none if there is no such service.
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)>;
 
     /// Leads what comes on a socket to the service, until the future is dropped; each client takes one of the places. It is called in
     /// the context of a Tokio runtime.
-    fn lead(
+    fn proxy(
         &self,
         port: ServicePort,
         socket: RelaySocket,
-        places: Places,
+        slots: SlotPool,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
@@ -47,21 +47,21 @@ pub struct LinkedService {
 impl LinkedService {
     /// One of several that a container is linked to, which are numbered from 0.
     pub(crate) fn new(number: usize, mut ports: Vec<(u16, Protocol)>) -> Result<Self, NetworkFailure> {
-        let place = u8::try_from(number + 1)
+        let octet = u8::try_from(number + 1)
             .ok()
-            .filter(|place| *place <= MOST_SERVICES);
-        let place = place.ok_or(NetworkFailure::Refused(
+            .filter(|octet| *octet <= MAX_SERVICES);
+        let octet = octet.ok_or(NetworkFailure::Refused(
             "too many links to services of other hosts: the limit is 64",
         ))?;
         ports.sort_unstable();
         ports.dedup();
-        if ports.len() > MOST_PORTS {
+        if ports.len() > MAX_PORTS {
             return Err(NetworkFailure::Refused(
                 "the linked service has too many ports: the limit is 64",
             ));
         }
         Ok(Self {
-            address: Ipv4Addr::new(127, 0, 12, place),
+            address: Ipv4Addr::new(127, 0, 12, octet),
             ports,
         })
     }
@@ -72,7 +72,7 @@ impl LinkedService {
         ports.extend(&self.ports);
         ports.sort_unstable();
         ports.dedup();
-        ports.truncate(MOST_PORTS);
+        ports.truncate(MAX_PORTS);
         ports
     }
 }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_bounds() {
+    fn service_and_port_limits_are_enforced() {
         let ports = |count: u16| (1..=count).map(|port| (port, Protocol::Tcp)).collect();
         let linked = LinkedService::new(63, ports(64)).expect("the last one");
         assert_eq!(linked.address, Ipv4Addr::new(127, 0, 12, 64));

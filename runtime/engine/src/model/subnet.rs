@@ -41,24 +41,24 @@ impl FromStr for Subnet {
     type Err = SubnetError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refuse = |reason| SubnetError {
+        let invalid = |reason| SubnetError {
             subnet: text.to_owned(),
             reason,
         };
         let (network, length) = text
             .split_once('/')
-            .ok_or_else(|| refuse("a prefix length is missing"))?;
+            .ok_or_else(|| invalid("a prefix length is missing"))?;
         let network: Ipv4Addr = network
             .parse()
-            .map_err(|_| refuse("the address is not an IPv4 address"))?;
+            .map_err(|_| invalid("the address is not an IPv4 address"))?;
         let prefix_len: u8 = length
             .parse()
-            .map_err(|_| refuse("the prefix length is not a number"))?;
+            .map_err(|_| invalid("the prefix length is not a number"))?;
         if !(8..=29).contains(&prefix_len) {
-            return Err(refuse("the prefix length must be from 8 to 29"));
+            return Err(invalid("the prefix length must be from 8 to 29"));
         }
         if u32::from(network) & (u32::MAX >> prefix_len) != 0 {
-            return Err(refuse("bits of the host part are set"));
+            return Err(invalid("bits of the host part are set"));
         }
         Ok(Self { network, prefix_len })
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subnets() {
+    fn parses_and_validates_subnets() {
         let check = |text: &str| match text.parse::<Subnet>() {
             Ok(subnet) => format!("{} gateway {}", subnet.prefix_len, subnet.gateway()),
             Err(error) => error.to_string(),

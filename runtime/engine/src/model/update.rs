@@ -11,8 +11,8 @@ pub(crate) fn merged(old: &HostConfig, changes: &HostConfig) -> Result<HostConfi
             *own = changes;
         }
     };
-    memory(old, changes)?;
-    cpus(old, changes)?;
+    check_memory(old, changes)?;
+    check_cpus(old, changes)?;
     number(&mut new.memory, changes.memory);
     number(&mut new.memory_swap, changes.memory_swap);
     number(&mut new.memory_reservation, changes.memory_reservation);
@@ -46,7 +46,7 @@ pub(crate) fn merged(old: &HostConfig, changes: &HostConfig) -> Result<HostConfi
     Ok(new)
 }
 
-fn memory(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
+fn check_memory(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
     let over = old.memory_swap > 0 && changes.memory_swap == 0 && changes.memory > old.memory_swap;
     if over {
         return Err(PlanError::Limit(
@@ -56,7 +56,7 @@ fn memory(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
     Ok(())
 }
 
-fn cpus(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
+fn check_cpus(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
     let conflict = match () {
         () if changes.nano_cpus != 0 && old.cpu_period != 0 => {
             "Conflicting options: Nano CPUs cannot be updated as CPU Period has already been set"
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_stays() {
+    fn omitted_fields_are_unchanged() {
         let old = host(
             r#"{"Memory":10,"MemorySwap":20,"PidsLimit":5,"CpusetCpus":"0","RestartPolicy":{"Name":"always"}}"#,
         );
@@ -102,16 +102,16 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
-        let refused = |old: &str, changes: &str| merged(&host(old), &host(changes)).is_err();
-        assert!(refused(r#"{"MemorySwap":20}"#, r#"{"Memory":30}"#));
-        assert!(!refused(
+    fn conflicting_options_are_rejected() {
+        let is_rejected = |old: &str, changes: &str| merged(&host(old), &host(changes)).is_err();
+        assert!(is_rejected(r#"{"MemorySwap":20}"#, r#"{"Memory":30}"#));
+        assert!(!is_rejected(
             r#"{"MemorySwap":20}"#,
             r#"{"Memory":30,"MemorySwap":60}"#
         ));
-        assert!(refused(r#"{"NanoCpus":1}"#, r#"{"CpuQuota":1}"#));
-        assert!(refused(r#"{"CpuQuota":1}"#, r#"{"NanoCpus":1}"#));
-        assert!(refused(
+        assert!(is_rejected(r#"{"NanoCpus":1}"#, r#"{"CpuQuota":1}"#));
+        assert!(is_rejected(r#"{"CpuQuota":1}"#, r#"{"NanoCpus":1}"#));
+        assert!(is_rejected(
             r#"{"AutoRemove":true}"#,
             r#"{"RestartPolicy":{"Name":"always"}}"#
         ));

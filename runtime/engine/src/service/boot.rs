@@ -7,58 +7,65 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
-use crate::model::boot_order::{Needs, uses_others};
+use crate::model::boot_order::{Dependencies, uses_others};
 use crate::model::inputs::Change;
 use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
 
 /// Longest wait for others: a service that does not become healthy must not keep the rest down, so they start then.
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often it is looked at whether they are ready.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts at the same time: one alone leaves the processors idle while it waits for disk and store.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_STARTS: usize = 4;
 
 /// Starts them, the oldest first; those that need others, or that the gate holds, wait for that and not for the rest.
 pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn StartGate>>) {
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
-    let needs: BTreeMap<&str, Needs> = all
+    let dependencies: BTreeMap<&str, Dependencies> = all
         .iter()
         .map(|container| {
             (
                 container.id.as_str(),
-                Needs::of(container, all.iter().map(|other| &**other)),
+                Dependencies::of(container, all.iter().map(|other| &**other)),
             )
         })
         .collect();
     let due: BTreeSet<String> = ids.iter().cloned().collect();
-    let (free, waiting): (Vec<_>, Vec<_>) = ids
+    let (unblocked, waiting): (Vec<_>, Vec<_>) = ids
         .iter()
         .map(|id| (id, gate.and_then(|gate| gate.hold(id))))
-        .partition(|(id, verdict)| verdict.is_none() && needs.get(id.as_str()).is_none_or(Needs::is_empty));
-    let free = async {
-        let bound = all.iter().filter(|container| uses_others(container));
-        let bound: BTreeSet<&String> = bound.map(|container| &container.id).collect();
-        let free: Vec<&String> = free.into_iter().map(|(id, _)| id).collect();
+        .partition(|(id, verdict)| {
+            verdict.is_none() && dependencies.get(id.as_str()).is_none_or(Dependencies::is_empty)
+        });
+    let unblocked = async {
+        let dependents = all.iter().filter(|container| uses_others(container));
+        let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();
+        let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
         // One that uses others begins a new batch, so the older ones run by then.
-        for batch in free.chunk_by(|_, next| !bound.contains(next)) {
-            let starts = stream::iter(batch).for_each_concurrent(AT_ONCE, |id| start(&handle, id, gate));
+        for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
+            let starts =
+                stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
             starts.await;
         }
     };
     let waiting = waiting.into_iter().map(|(id, verdict)| {
-        let (handle, due, needs) = (&handle, &due, needs.get(id.as_str()));
+        let (handle, due, dependencies) = (&handle, &due, dependencies.get(id.as_str()));
         async move {
             if let Some(verdict) = verdict
                 && !verdict.await
             {
                 return gate.into_iter().for_each(|gate| gate.passed(id));
             }
-            if let Some(needs) = needs {
-                let met = tokio::time::timeout(LONGEST_WAIT, meet(handle, needs, due)).await;
+            if let Some(dependencies) = dependencies {
+                let met = tokio::time::timeout(
+                    DEPENDENCY_TIMEOUT,
+                    wait_for_dependencies(handle, dependencies, due),
+                )
+                .await;
                 if met.is_err() {
                     tracing::warn!(
                         container = id,
@@ -69,7 +76,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
             start(handle, id, gate).await;
         }
     });
-    tokio::join!(free, join_all(waiting));
+    tokio::join!(unblocked, join_all(waiting));
 }
 
 async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
@@ -82,15 +89,15 @@ async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
 }
 
 /// Returns when the others are ready, or when the engine ends.
-async fn meet(handle: &Handle, needs: &Needs, due: &BTreeSet<String>) {
+async fn wait_for_dependencies(handle: &Handle, dependencies: &Dependencies, due: &BTreeSet<String>) {
     while let Ok(all) = handle.list().await {
         let all = all
             .iter()
             .map(|container| (container.id.as_str(), &**container))
             .collect();
-        if needs.are_met(&all, due) {
+        if dependencies.are_met(&all, due) {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

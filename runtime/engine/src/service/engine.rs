@@ -4,23 +4,23 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use berth_exec::{Adopted, BridgeConfig, HostConfig, Launcher, Report};
-use berth_images::{ImageError, ImageStore, Pauses};
-use berth_plan::{Facts, IdMap};
+use berth_exec::{AdoptedContainer, BridgeConfig, HostConfig, KeeperEvent, Launcher};
+use berth_images::{ImageError, ImageStore, UnpackThrottle};
+use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
 use tokio::sync::{mpsc, watch};
 
-use crate::host::actions::{self, Actions, ChosenPorts, InitProgram, Shared};
+use crate::host::actions::{self, Actions, InitProgram, PortAllocator, Shared};
 use crate::host::claims::Claims;
 use crate::host::directories::Directories;
-use crate::host::dns::{Residents, Resolvers};
+use crate::host::dns::{ContainerAddresses, Resolvers};
+use crate::host::reconcile;
 use crate::host::relays::Relays;
+use crate::host::rootfs_locks::RootfsLocks;
 use crate::host::roots::Roots;
 use crate::host::service_links::ServiceLinks;
-use crate::host::starts::Starts;
-use crate::host::upkeep;
+use crate::host::start_priority::StartTracker;
 use crate::host::users;
-use crate::host::views::Views;
 use crate::host::volumes::Volumes;
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
@@ -31,14 +31,14 @@ use crate::model::registration::{Confirmations, Confirmed, Registrations};
 use crate::model::subnet::Subnet;
 use crate::service::boot;
 use crate::service::engine_handle::EngineHandle;
-use crate::service::event_loop::{Announced, Answers, EventLoop, KnownNames};
+use crate::service::engine_id::load_or_create_id;
+use crate::service::event_loop::{Announced, DnsState, EventLoop, PendingReplies};
 use crate::service::events::Events;
-use crate::service::handle::{Handle, QUEUE};
-use crate::service::own_id::own_id;
+use crate::service::handle::{Handle, INPUT_QUEUE_CAPACITY};
 use crate::service::records::Records;
 use crate::service::recover::{Recovered, recover};
 use crate::service::restore::restore;
-use crate::service::taken::{Taken, containers_dir};
+use crate::service::startup_claims::{StartupClaims, containers_dir};
 
 /// The built-in image's name.
 const BUILTIN: &str = "berth/hello:latest";
@@ -60,7 +60,7 @@ pub struct Engine {
     confirmed: Arc<watch::Sender<Confirmed>>,
     event_loop: JoinHandle<()>,
     /// Containers that run and are known to nobody.
-    strangers: Vec<String>,
+    orphans: Vec<String>,
     _claims: Arc<Claims>,
 }
 
@@ -68,13 +68,13 @@ pub struct Engine {
 struct Prepared {
     event_loop: EventLoop,
     actions: Actions,
-    facts: Arc<Facts>,
+    host_info: Arc<HostFeatures>,
     events: Arc<Events>,
     registrations: watch::Receiver<Registrations>,
     confirmed: Arc<watch::Sender<Confirmed>>,
     to_remove: Vec<String>,
     due: Vec<String>,
-    strangers: Vec<String>,
+    orphans: Vec<String>,
     claims: Arc<Claims>,
     id: String,
 }
@@ -87,7 +87,7 @@ impl Engine {
     pub async fn start(mut config: EngineConfig) -> Result<Self, EngineError> {
         config.check()?;
         config.data_dir = users::data_dir(&config);
-        let (inputs, queue) = mpsc::channel(QUEUE);
+        let (inputs, queue) = mpsc::channel(INPUT_QUEUE_CAPACITY);
         let weak = inputs.downgrade();
         let runtime = tokio::runtime::Handle::current();
         let settings = config.clone();
@@ -98,7 +98,7 @@ impl Engine {
             Ok::<_, EngineError>(prepared)
         });
         let prepared = prepared.await.map_err(|_| EngineError::Stopped)??;
-        let handle = Handle::new(inputs, Arc::clone(&prepared.facts));
+        let handle = Handle::new(inputs, Arc::clone(&prepared.host_info));
         let event_loop = prepared.event_loop;
         let event_loop = std::thread::Builder::new()
             .name("engine-loop".to_owned())
@@ -122,7 +122,7 @@ impl Engine {
             registrations: prepared.registrations,
             confirmed: prepared.confirmed,
             event_loop,
-            strangers: prepared.strangers,
+            orphans: prepared.orphans,
             _claims: prepared.claims,
         })
     }
@@ -141,8 +141,8 @@ impl Engine {
 
     /// The addresses of its containers.
     #[must_use]
-    pub fn residents(&self) -> Residents {
-        self.handle.actions.shared.resolvers.residents()
+    pub fn container_addresses(&self) -> ContainerAddresses {
+        self.handle.actions.shared.resolvers.container_addresses()
     }
 
     /// For the announcer: by this it says what it has carried out.
@@ -152,21 +152,21 @@ impl Engine {
     }
 
     /// Takes nothing more, and stops the containers if the mode says so. Whoever waits for one of them hears of its end.
-    pub async fn close(self, mode: ShutdownMode) -> Closed {
+    pub async fn close(self, mode: ShutdownMode) -> ClosedEngine {
         let busy = self.handle.handle.close().await.unwrap_or_default();
         if mode == ShutdownMode::StopAndTeardown {
             stop_all(&self.handle.handle, &busy).await;
         }
-        let in_use = !busy.is_empty() || self.strangers_run().await;
-        Closed {
+        let in_use = !busy.is_empty() || self.has_running_orphans().await;
+        ClosedEngine {
             teardown: mode == ShutdownMode::StopAndTeardown || !in_use,
             engine: self,
         }
     }
 
-    async fn strangers_run(&self) -> bool {
-        let (actions, strangers) = (self.handle.actions.clone(), self.strangers.clone());
-        let runs = move || strangers.iter().any(|id| actions.still_runs(id).is_ok());
+    async fn has_running_orphans(&self) -> bool {
+        let (actions, orphans) = (self.handle.actions.clone(), self.orphans.clone());
+        let runs = move || orphans.iter().any(|id| actions.check_running(id).is_ok());
         self.handle.actions.blocking(runs).await.unwrap_or_default()
     }
 
@@ -175,31 +175,32 @@ impl Engine {
     /// # Errors
     /// What of the host could not be removed.
     pub async fn shutdown(self, mode: ShutdownMode) -> Result<(), EngineError> {
-        self.close(mode).await.end().await
+        self.close(mode).await.finish().await
     }
 }
 
 /// An engine that takes nothing more. Questions are still answered.
 #[derive(Debug)]
-pub struct Closed {
+pub struct ClosedEngine {
     engine: Engine,
     teardown: bool,
 }
 
-impl Closed {
+impl ClosedEngine {
     /// Ends it. Without a running container everything is torn down.
     ///
     /// # Errors
     /// What of the host could not be removed.
-    pub async fn end(self) -> Result<(), EngineError> {
+    pub async fn finish(self) -> Result<(), EngineError> {
         let Engine {
             handle, event_loop, ..
         } = self.engine;
         let containers = handle.handle.list().await.unwrap_or_default();
         handle.handle.halt().await;
         drop(tokio::task::spawn_blocking(move || event_loop.join()).await);
-        let ended = tokio::task::spawn_blocking(move || handle.actions.end(self.teardown, &containers)).await;
-        ended
+        let result =
+            tokio::task::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
+        result
             .map_err(|_| EngineError::Stopped)?
             .map_err(EngineError::Host)
     }
@@ -242,12 +243,12 @@ async fn remove_all(handle: Handle, ids: Vec<String>) {
 }
 
 /// With the image that every engine has. What it unpacks makes way for containers that start.
-fn open_images(config: &EngineConfig, starts: &Arc<Starts>) -> Result<ImageStore, ImageError> {
-    let pauses: Arc<dyn Pauses> = Arc::<Starts>::clone(starts);
-    let images = ImageStore::open(&config.data_dir.join("images"))?.with_pauses(pauses);
+fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
+    let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
+    let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
     // A hidden setting for tests that never run this image: a small program saves copying and hashing the binary.
-    let stand_in = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
-    images.with_builtin(stand_in.as_ref().unwrap_or(&config.executable), BUILTIN)
+    let stub = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
+    images.with_builtin(stub.as_ref().unwrap_or(&config.executable), BUILTIN)
 }
 
 fn load_profile() {
@@ -261,14 +262,14 @@ fn prepare(
     runtime: tokio::runtime::Handle,
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<Prepared, EngineError> {
-    let taken = Taken::take(config)?;
-    let (subnet, starts) = (taken.subnet, Arc::new(Starts::default()));
+    let claimed = StartupClaims::acquire(config)?;
+    let (subnet, starts) = (claimed.subnet, Arc::new(StartTracker::default()));
     load_profile();
-    let (facts, users) = users::look_at_host(config)?;
+    let (host_info, users) = users::probe_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
     let volumes = Volumes::open(&config.data_dir.join("volumes"))?.owned_by(config.users.map(IdMap::root));
-    let (launcher, adopted, claims) = open_launcher(config, taken, inputs.clone())?;
+    let (launcher, adopted, claims) = open_launcher(config, claimed, inputs.clone())?;
     let actions = Actions {
         shared: Arc::new(Shared {
             launcher,
@@ -277,15 +278,15 @@ fn prepare(
             images,
             users,
             volumes,
-            views: Views::default(),
+            views: RootfsLocks::default(),
             roots: Roots::default(),
             starts,
             init: InitProgram::new(config.executable.clone(), config.data_dir.join("init")),
-            facts: Arc::clone(&facts),
+            facts: Arc::clone(&host_info),
             resolvers: Resolvers::new(runtime.clone(), config.names.clone()),
             relays: Relays::new(runtime.clone()),
             service_links: ServiceLinks::new(runtime.clone(), config.services.clone()),
-            ports: ChosenPorts::default(),
+            ports: PortAllocator::default(),
             runtime,
             inputs,
             directories: Directories::new(containers_dir(config)),
@@ -296,7 +297,7 @@ fn prepare(
         }),
     };
     let (networks, recovered) = take_over(config, subnet, &mut records, adopted, &actions)?;
-    upkeep::begin(&actions.shared, &claims).map_err(EngineError::Thread)?;
+    reconcile::spawn(&actions.shared, &claims).map_err(EngineError::Thread)?;
     let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
     let confirmed = Arc::new(watch::Sender::new(None));
@@ -311,25 +312,25 @@ fn prepare(
         registrations,
         confirmed: confirmed.subscribe(),
         waiting: HashMap::new(),
-        answers: Answers::default(),
+        pending_replies: PendingReplies::default(),
         last_ticket: 0,
         closed: false,
-        known_names: KnownNames::default(),
+        dns_state: DnsState::default(),
         announced: Announced::default(),
         records_due: false,
     };
     Ok(Prepared {
         event_loop,
         actions,
-        facts,
+        host_info,
         events,
         registrations: published,
         confirmed,
         to_remove: recovered.to_remove,
         due: recovered.due,
-        strangers: recovered.strangers,
+        orphans: recovered.orphans,
         claims,
-        id: own_id(&config.data_dir),
+        id: load_or_create_id(&config.data_dir),
     })
 }
 
@@ -338,7 +339,7 @@ fn take_over(
     config: &EngineConfig,
     subnet: Subnet,
     records: &mut Records,
-    adopted: Vec<Adopted>,
+    adopted: Vec<AdoptedContainer>,
     actions: &Actions,
 ) -> Result<(Networks, Recovered), EngineError> {
     restore(records, &actions.shared.directories, &adopted);
@@ -346,28 +347,28 @@ fn take_over(
     for network in &recorded {
         actions.restore_network(network);
     }
-    let own = Network::own(subnet, &config.bridge);
-    actions.open_neighbour(&own);
-    let mut networks = Networks::new(own, recorded).with_pools(&config.address_pools);
+    let default_bridge = Network::default_bridge(subnet, &config.bridge);
+    actions.start_bridge_resolver(&default_bridge);
+    let mut networks = Networks::new(default_bridge, recorded).with_pools(&config.address_pools);
     let recovered = recover(records, adopted, actions, &mut networks)?;
     // Somebody may have taken something away from containers while there was no engine.
-    actions.shared.launcher.mend();
+    actions.shared.launcher.repair_networks();
     Ok((networks, recovered))
 }
 
 fn open_launcher(
     config: &EngineConfig,
-    taken: Taken,
+    claimed: StartupClaims,
     inputs: mpsc::WeakSender<Input>,
-) -> Result<(Launcher, Vec<Adopted>, Arc<Claims>), EngineError> {
-    let Taken {
+) -> Result<(Launcher, Vec<AdoptedContainer>, Arc<Claims>), EngineError> {
+    let StartupClaims {
         claims,
         subnet,
-        holdings,
-        lost,
+        resources: holdings,
+        lost_keeper: lost,
         keeper_dir,
-        turn,
-    } = taken;
+        startup_lock: turn,
+    } = claimed;
     let host = HostConfig {
         run_dir: keeper_dir,
         executable: config.executable.clone(),
@@ -380,13 +381,13 @@ fn open_launcher(
         table: config.table.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
     };
-    let on_report = move |report: Report| {
-        let Report::Exited { id, exit } = report;
+    let on_report = move |report: KeeperEvent| {
+        let KeeperEvent::Exited { id, exit } = report;
         if let Some(inputs) = inputs.upgrade() {
             // Blocks the reader of reports, and so the keeper's queue, while the loop is behind. Nothing is lost.
             drop(inputs.blocking_send(Input::Exited {
                 id,
-                exit: actions::ended(&exit),
+                exit: actions::process_exit(&exit),
             }));
         }
     };

@@ -3,7 +3,7 @@
 
 mod commit;
 mod containers;
-mod described;
+mod distribution;
 mod execs;
 mod files;
 mod images;
@@ -12,15 +12,15 @@ mod networks;
 mod pull;
 mod push;
 mod volumes;
-mod waiting;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use berth_plan::Facts;
+use berth_plan::HostFeatures;
 use berth_registry::Registries;
-use berth_relay::RelayPlaces;
+use berth_relay::RelaySlots;
 use tokio::sync::{RwLock, mpsc};
 
 use crate::host::actions::Actions;
@@ -30,7 +30,7 @@ use crate::service::handle::Handle;
 
 pub use commit::Commit;
 pub use containers::{Containers, ProcessTable};
-pub use execs::{BegunExec, Execs};
+pub use execs::{ClaimedExec, Execs};
 pub use files::{Export, Files};
 pub use images::{Images, Import};
 use layer_jobs::LayerJobs;
@@ -39,10 +39,10 @@ pub use networks::Networks;
 pub use pull::{PullEvent, PullRequest};
 pub use push::{PushEvent, PushRequest};
 pub use volumes::Volumes;
-pub use waiting::{Condition, Waiting};
+pub use wait::{Condition, ExitWaiter};
 
 /// Tells how far a pull or push is. It ends when nobody hears of it any more.
-pub(crate) async fn tell_or_stop<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
+pub(crate) async fn send_progress<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
     events.send(event).await.map_err(|_| Failure::Stopping)
 }
 
@@ -53,7 +53,7 @@ pub struct EngineHandle {
     pub(crate) actions: Actions,
     events: Arc<Events>,
     /// Making a container reads an image, removing an image asks for its containers: never both at once.
-    gate: Arc<RwLock<()>>,
+    removal_lock: Arc<RwLock<()>>,
     data_dir: Arc<Path>,
     id: Arc<str>,
     registries: Registries,
@@ -73,7 +73,7 @@ impl EngineHandle {
             handle,
             actions,
             events,
-            gate: Arc::default(),
+            removal_lock: Arc::default(),
             data_dir,
             id,
             registries,
@@ -89,8 +89,8 @@ impl EngineHandle {
 
     /// What is known about the host.
     #[must_use]
-    pub fn facts(&self) -> &Facts {
-        self.handle.facts()
+    pub fn host_info(&self) -> &HostFeatures {
+        self.handle.host_info()
     }
 
     /// Where images, containers and records are.
@@ -113,8 +113,8 @@ impl EngineHandle {
 
     /// The places of clients that the engine itself passes on.
     #[must_use]
-    pub fn relay_places(&self) -> &RelayPlaces {
-        self.actions.shared.relays.places()
+    pub fn relay_slots(&self) -> &RelaySlots {
+        self.actions.shared.relays.slots()
     }
 
     /// Containers.
@@ -147,7 +147,7 @@ impl EngineHandle {
         Volumes(self)
     }
 
-    fn tell(&self, kind: &str, action: &str, id: &str, attributes: &[(&str, &str)]) {
+    fn emit(&self, kind: &str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -156,7 +156,7 @@ impl EngineHandle {
     }
 
     /// Nobody needed these things any more.
-    fn tell_pruned(&self, kind: &str, reclaimed: u64) {
-        self.tell(kind, "prune", "", &[("reclaimed", &reclaimed.to_string())]);
+    fn emit_pruned(&self, kind: &str, reclaimed: u64) {
+        self.emit(kind, "prune", "", &[("reclaimed", &reclaimed.to_string())]);
     }
 }

@@ -11,20 +11,20 @@
 //! container were the alternative: names, networks, links and ports belong to several containers at once, and every such change would
 //! need several locks in the right order.
 
-mod answers;
 mod configure;
 mod create;
+mod dns;
 mod drain;
+mod endpoints;
 mod entries;
 mod exec;
-mod found;
 mod health;
-mod joined;
-mod known_names;
 mod links;
 mod networks;
-mod places;
+mod registrations;
+mod replies;
 mod runs;
+mod sharing;
 mod steps;
 mod update;
 
@@ -40,7 +40,7 @@ use crate::model::container::{Container, NetworkState, RunState, Status};
 use crate::model::damping::Damping;
 use crate::model::error::{Failure, LaunchFailureKind, RecordError};
 use crate::model::execs::Execs;
-use crate::model::inputs::{Command, Ended, Input, Reply};
+use crate::model::inputs::{Command, Input, ProcessExit, Reply};
 use crate::model::lifecycle::{self, Lifecycle, Outcome, Phase, Ticket};
 use crate::model::names::Names;
 use crate::model::networks::Networks;
@@ -48,13 +48,13 @@ use crate::model::registration::{Confirmed, Registration, Registrations};
 use crate::model::restart::Policy;
 use crate::service::events::Events;
 use crate::service::records::Records;
-pub(crate) use answers::Answers;
+pub(crate) use dns::DnsState;
 pub(crate) use entries::Entries;
-pub(crate) use found::Announced;
-pub(crate) use known_names::KnownNames;
+pub(crate) use registrations::Announced;
+pub(crate) use replies::PendingReplies;
 
 /// Inputs that share a flush of the records at most. An answer waits for those that come after it.
-const SHARED_FLUSH: usize = 64;
+const MAX_INPUTS_PER_FLUSH: usize = 64;
 
 /// What the loop owns.
 #[derive(Debug)]
@@ -71,11 +71,11 @@ pub(crate) struct EventLoop {
     pub(crate) confirmed: watch::Receiver<Confirmed>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
     /// Those that the disk is waited for.
-    pub(crate) answers: Answers,
+    pub(crate) pending_replies: PendingReplies,
     pub(crate) last_ticket: Ticket,
     pub(crate) closed: bool,
     /// What the resolvers were told last.
-    pub(crate) known_names: KnownNames,
+    pub(crate) dns_state: DnsState,
     /// What the announcer was told last.
     pub(crate) announced: Announced,
     /// `RecordsDue` is on its way.
@@ -86,30 +86,30 @@ pub(crate) struct EventLoop {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) container: Arc<Container>,
-    pub(crate) life: Lifecycle,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
     /// It waits to start with the engine.
     pub(crate) is_due: bool,
     /// An exit that overtook the news of its launch.
-    pub(crate) early_exit: Option<Ended>,
+    pub(crate) early_exit: Option<ProcessExit>,
     /// What its last launch failed of; whoever waits for that launch is told.
     pub(crate) failed: Option<LaunchFailureKind>,
     /// Why it does not end, if it does not.
-    pub(crate) stuck: String,
+    pub(crate) stuck_reason: String,
     /// When its present run began. The wall clock may have jumped since.
-    pub(crate) begun: Instant,
+    pub(crate) run_started: Instant,
     /// How long it had run when its present probe began, in nanoseconds.
     pub(crate) probed_at: i64,
     /// Numbers the probes of its health, so that late news of an earlier one does no harm.
-    pub(crate) probes: u64,
+    pub(crate) probe_generation: u64,
     /// Whoever removes it wants its volumes without a name to go as well.
     pub(crate) drops_volumes: bool,
     /// Where it answered before the end of its run, while it is being started again.
-    pub(crate) returning: Option<Arc<Registration>>,
+    pub(crate) retained_registration: Option<Arc<Registration>>,
     /// How often its health has changed.
     pub(crate) damping: Damping,
     /// How often it has ended by itself and was started again.
-    pub(crate) ends: Damping,
+    pub(crate) exit_damping: Damping,
     /// What was published of it last.
     pub(crate) listed: Option<Arc<Registration>>,
 }
@@ -119,50 +119,54 @@ impl Entry {
     pub(crate) fn new(container: Container) -> Self {
         let running = container.run.status == Status::Running;
         let auto_remove = container.host_config.auto_remove;
-        let life = if running {
-            let life = Lifecycle::running(auto_remove);
-            if container.run.paused { life.frozen() } else { life }
+        let lifecycle = if running {
+            let lifecycle = Lifecycle::running(auto_remove);
+            if container.run.paused {
+                lifecycle.frozen()
+            } else {
+                lifecycle
+            }
         } else {
             Lifecycle::idle(auto_remove)
         };
         let run = &container.run;
         let policy = Policy::of(&container.host_config.restart_policy);
         // A series goes on in the next engine.
-        let life = life.with_policy(policy, if running { run.restart_count } else { 0 });
+        let lifecycle = lifecycle.with_policy(policy, if running { run.restart_count } else { 0 });
         let drops_volumes = run.status == Status::Removing && run.drops_volumes;
         let state = RunState {
             running,
             exit_code: container.run.exit_code,
             ..RunState::default()
         };
-        let begun = Instant::now();
+        let run_started = Instant::now();
         let pid = u32::try_from(run.pid).ok().filter(|_| running);
-        let begun = pid
+        let run_started = pid
             .and_then(proc::age)
-            .and_then(|age| begun.checked_sub(age))
-            .unwrap_or(begun);
+            .and_then(|age| run_started.checked_sub(age))
+            .unwrap_or(run_started);
         Self {
             container: Arc::new(container),
-            life,
+            lifecycle,
             run: watch::Sender::new(state),
             is_due: false,
             early_exit: None,
             failed: None,
-            stuck: String::new(),
-            begun,
+            stuck_reason: String::new(),
+            run_started,
             probed_at: 0,
-            probes: 0,
+            probe_generation: 0,
             drops_volumes,
-            returning: None,
-            damping: Damping::of_health(),
-            ends: Damping::of_ends(),
+            retained_registration: None,
+            damping: Damping::for_health(),
+            exit_damping: Damping::for_exits(),
             listed: None,
         }
     }
 
     /// How long its present run has gone on, in nanoseconds.
     pub(crate) fn age(&self) -> i64 {
-        i64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(i64::MAX)
+        i64::try_from(self.run_started.elapsed().as_nanos()).unwrap_or(i64::MAX)
     }
 }
 
@@ -173,21 +177,21 @@ impl EventLoop {
         for id in self.containers.keys() {
             self.send_log(id);
         }
-        self.settle_records();
+        self.flush_or_schedule();
         while let Some(input) = inputs.blocking_recv() {
             let more = std::iter::from_fn(|| inputs.try_recv().ok());
-            for input in std::iter::once(input).chain(more).take(SHARED_FLUSH) {
+            for input in std::iter::once(input).chain(more).take(MAX_INPUTS_PER_FLUSH) {
                 if matches!(input, Input::Halt) {
-                    return self.end();
+                    return self.final_flush();
                 }
-                self.take(input);
+                self.handle_input(input);
             }
-            self.settle_records();
+            self.flush_or_schedule();
         }
-        self.end();
+        self.final_flush();
     }
 
-    fn end(&mut self) {
+    fn final_flush(&mut self) {
         self.flush();
         if let Err(error) = self.records.sync() {
             tracing::error!(%error, "the last records of containers could not be written");
@@ -195,7 +199,7 @@ impl EventLoop {
     }
 
     /// Takes one input.
-    pub(crate) fn take(&mut self, input: Input) {
+    pub(crate) fn handle_input(&mut self, input: Input) {
         match input {
             Input::Command(command) => self.command(command),
             Input::Exited { id, exit } if !self.containers.contains_key(&id) => {
@@ -229,7 +233,7 @@ impl EventLoop {
             } => {
                 let changed = result.map_err(Failure::from);
                 let changed = changed.and_then(|()| self.options_changed(&id, &changes, true));
-                self.answer(reply, changed);
+                self.reply_when_durable(reply, changed);
             }
             Input::Froze { id, ticket, done } => self.step(&id, lifecycle::Input::Froze { ticket, done }),
             Input::Thawed { id, ticket, done } => self.step(&id, lifecycle::Input::Thawed { ticket, done }),
@@ -248,7 +252,7 @@ impl EventLoop {
             Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
             Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
             Input::Stuck { id, exits, reason } => self.stuck(&id, exits, reason),
-            Input::ReturnOverdue { id, exits } => self.overdue(&id, exits),
+            Input::ReturnOverdue { id, exits } => self.expire_retained_registration(&id, exits),
             Input::ProbeDue { id, number } => self.probe_due(&id, number),
             Input::Probed {
                 id,
@@ -267,7 +271,7 @@ impl EventLoop {
         match command {
             Command::Create { spec, reply } => {
                 let created = self.create(*spec);
-                self.answer(reply, created);
+                self.reply_when_durable(reply, created);
             }
             Command::Change {
                 reference,
@@ -280,7 +284,7 @@ impl EventLoop {
                 reply,
             } => {
                 let renamed = self.rename(&reference, &name);
-                self.answer(reply, renamed);
+                self.reply_when_durable(reply, renamed);
             }
             Command::Update {
                 reference,
@@ -290,11 +294,11 @@ impl EventLoop {
             Command::Configure {
                 reference,
                 request,
-                moves,
+                moves: sets_networks,
                 reply,
             } => {
-                let configured = self.configure(&reference, &request, moves);
-                self.answer(reply, configured);
+                let configured = self.configure(&reference, &request, sets_networks);
+                self.reply_when_durable(reply, configured);
             }
             Command::Find { reference, reply } => drop(reply.send(self.find(&reference))),
             Command::List { reply } => {
@@ -315,17 +319,20 @@ impl EventLoop {
             Command::Network(command) => self.network_command(command),
             Command::Close { reply } => {
                 self.closed = true;
-                let busy = self.containers.values().filter(|entry| match entry.life.phase() {
-                    Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => true,
-                    Phase::Idle | Phase::Erasing | Phase::Gone => false,
-                });
+                let busy = self
+                    .containers
+                    .values()
+                    .filter(|entry| match entry.lifecycle.phase() {
+                        Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => true,
+                        Phase::Idle | Phase::Erasing | Phase::Gone => false,
+                    });
                 drop(reply.send(Ok(busy.map(|entry| entry.container.id.clone()).collect())));
             }
         }
     }
 
     /// Changes a container in memory only.
-    fn note(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
+    fn update_in_memory(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -341,25 +348,25 @@ impl EventLoop {
 
     /// Changes a container and its record.
     fn update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
-        self.note(id, change);
+        self.update_in_memory(id, change);
         self.records.save(&self.containers[id].container)
     }
 
     /// The same for what the next engine finds out anyway, also after a power cut: no answer waits for the disk.
-    fn update_unawaited(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
-        self.note(id, change);
-        let noted = self.records.note(&self.containers[id].container);
+    fn update_without_sync(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
+        self.update_in_memory(id, change);
+        let noted = self.records.save_without_sync(&self.containers[id].container);
         self.log_unsaved(id, noted);
     }
 
     /// Changes a container as a client asks for, its record first: after a failure it is as it was.
-    fn offer(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
+    fn try_update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         let Some(entry) = self.containers.get_mut(id) else {
             return Ok(());
         };
         let mut changed = Container::clone(&entry.container);
         change(&mut changed);
-        self.records.offer(&changed)?;
+        self.records.try_save(&changed)?;
         entry.container = Arc::new(changed);
         if let Some(gate) = &self.actions.shared.gate {
             gate.changed(id);
@@ -399,8 +406,8 @@ impl EventLoop {
             ]);
             if action == "mount" {
                 let writes = !mount.flags.read_only;
-                let place = mount.target.to_string_lossy().into_owned();
-                attributes.insert("destination".to_owned(), place);
+                let destination = mount.target.to_string_lossy().into_owned();
+                attributes.insert("destination".to_owned(), destination);
                 attributes.insert("propagation".to_owned(), String::new());
                 attributes.insert("read/write".to_owned(), writes.to_string());
             }

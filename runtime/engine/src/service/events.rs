@@ -11,14 +11,14 @@ use tokio::sync::mpsc::error::TrySendError;
 use crate::model::clock;
 
 /// How many events are kept for `since`; Docker's number. The oldest goes first.
-const KEPT: usize = 256;
+const HISTORY_LEN: usize = 256;
 
 /// How many events may wait for a listener that does not take them. Then it gets these and no more, and sees that its channel has
 /// ended. Events are shared by all listeners: at the bound they have some tens of megabytes.
-const WAITING: usize = 65_536;
+const MAX_QUEUED_EVENTS: usize = 65_536;
 
 /// Which events a listener wants.
-pub(crate) type Wanted = Box<dyn Fn(&EventMessage) -> bool + Send>;
+pub(crate) type EventFilter = Box<dyn Fn(&EventMessage) -> bool + Send>;
 
 /// Recent events, and the way to listeners. Nobody who publishes waits for one.
 #[derive(Debug, Default)]
@@ -27,12 +27,12 @@ pub struct Events(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     /// For `since`, the oldest first.
-    kept: VecDeque<Arc<EventMessage>>,
+    history: VecDeque<Arc<EventMessage>>,
     listeners: Vec<Listener>,
 }
 
 struct Listener {
-    wanted: Wanted,
+    filter: EventFilter,
     sender: mpsc::Sender<Arc<EventMessage>>,
 }
 
@@ -52,7 +52,7 @@ impl Events {
         let event = Arc::new(message(kind, action, id, attributes, clock::now()));
         let mut state = self.state();
         state.listeners.retain(|listener| {
-            if !(listener.wanted)(&event) {
+            if !(listener.filter)(&event) {
                 return !listener.sender.is_closed();
             }
             match listener.sender.try_send(Arc::clone(&event)) {
@@ -60,27 +60,30 @@ impl Events {
                 Err(TrySendError::Closed(_)) => false,
                 Err(TrySendError::Full(_)) => {
                     tracing::warn!(
-                        "{WAITING} events wait for a client that does not read them: it is cut off"
+                        "{MAX_QUEUED_EVENTS} events wait for a client that does not read them: it is cut off"
                     );
                     false
                 }
             }
         });
-        if state.kept.len() == KEPT {
-            state.kept.pop_front();
+        if state.history.len() == HISTORY_LEN {
+            state.history.pop_front();
         }
-        state.kept.push_back(event);
+        state.history.push_back(event);
     }
 
     /// The kept events and all later ones, as far as they are wanted. The channel ends when its listener was too slow.
     #[must_use]
-    pub fn subscribe(&self, wanted: Wanted) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
-        let (sender, receiver) = mpsc::channel(WAITING);
+    pub fn subscribe(
+        &self,
+        filter: EventFilter,
+    ) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let mut state = self.state();
-        let kept = state.kept.iter().filter(|event| wanted(event));
-        let kept = kept.cloned().collect();
-        state.listeners.push(Listener { wanted, sender });
-        (kept, receiver)
+        let history = state.history.iter().filter(|event| filter(event));
+        let history = history.cloned().collect();
+        state.listeners.push(Listener { filter, sender });
+        (history, receiver)
     }
 
     /// How many listen.
@@ -138,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_keeps_the_last_and_listeners_hear_the_rest() {
+    fn subscriber_gets_history_then_live_events() {
         let events = Events::default();
         number(&events, 0..300);
-        let (kept, mut receiver) = events.subscribe(Box::new(|event| event.actor.id != "299"));
-        assert_eq!(kept.len(), KEPT - 1);
-        assert_eq!(kept[0].actor.id, "44");
+        let (history, mut receiver) = events.subscribe(Box::new(|event| event.actor.id != "299"));
+        assert_eq!(history.len(), HISTORY_LEN - 1);
+        assert_eq!(history[0].actor.id, "44");
         number(&events, 299..301);
         events.publish("network", "connect", "n", BTreeMap::new());
         assert_eq!(receiver.try_recv().expect("an event").actor.id, "300");
@@ -155,24 +158,24 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_that_pauses_for_too_long_gets_what_there_was_and_an_end() {
+    fn slow_subscriber_gets_queued_events_then_is_closed() {
         let events = Events::default();
         let (_, mut slow) = events.subscribe(Box::new(|_| true));
-        let (_, mut awake) = events.subscribe(Box::new(|event| event.actor.id != "1"));
-        number(&events, 0..WAITING);
+        let (_, mut active) = events.subscribe(Box::new(|event| event.actor.id != "1"));
+        number(&events, 0..MAX_QUEUED_EVENTS);
         assert_eq!(events.listeners(), 2);
-        assert_eq!(awake.try_recv().expect("an event").actor.id, "0");
-        number(&events, WAITING..WAITING + 1);
+        assert_eq!(active.try_recv().expect("an event").actor.id, "0");
+        number(&events, MAX_QUEUED_EVENTS..MAX_QUEUED_EVENTS + 1);
         assert_eq!(events.listeners(), 1);
-        let mut heard = 0;
+        let mut received = 0;
         while slow.try_recv().is_ok() {
-            heard += 1;
+            received += 1;
         }
-        assert!(heard == WAITING && slow.is_closed());
+        assert!(received == MAX_QUEUED_EVENTS && slow.is_closed());
     }
 
     #[test]
-    fn a_container_event_has_the_old_fields_too() {
+    fn container_event_includes_legacy_fields() {
         let attributes = BTreeMap::from([("image".to_owned(), "app".to_owned())]);
         let event = message("container", "die", "c", attributes, 5_000_000_001);
         let text = serde_json::to_string(&event).expect("json");

@@ -4,47 +4,49 @@ mod networks;
 
 use std::sync::Arc;
 
-use berth_plan::Facts;
+use berth_plan::HostFeatures;
 use berth_wire::docker::{CreateRequest, ExecConfig, ExecStart, HostConfig};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::model::container::Container;
 use crate::model::error::Failure;
-use crate::model::execs::FoundExec;
-use crate::model::inputs::{Begun, Change, Command, CreateSpec, Created, ExecCommand, Found, Input, Reply};
+use crate::model::execs::ExecHandle;
+use crate::model::inputs::{
+    Change, Command, ContainerSnapshot, CreateSpec, Created, ExecCommand, Input, PendingExec, Reply,
+};
 use crate::model::lifecycle::Outcome;
 
 /// Inputs waiting for the event loop. At the bound senders wait, so clients feel the load.
-pub(crate) const QUEUE: usize = 1024;
+pub(crate) const INPUT_QUEUE_CAPACITY: usize = 1024;
 
 /// A cloneable way to the event loop.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
     inputs: mpsc::Sender<Input>,
-    facts: Arc<Facts>,
+    host_info: Arc<HostFeatures>,
 }
 
 impl Handle {
-    pub(crate) fn new(inputs: mpsc::Sender<Input>, facts: Arc<Facts>) -> Self {
-        Self { inputs, facts }
+    pub(crate) fn new(inputs: mpsc::Sender<Input>, host_info: Arc<HostFeatures>) -> Self {
+        Self { inputs, host_info }
     }
 
     /// What is known about the host.
-    pub(crate) fn facts(&self) -> &Facts {
-        &self.facts
+    pub(crate) fn host_info(&self) -> &HostFeatures {
+        &self.host_info
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, Failure> {
-        let (reply, answer) = oneshot::channel();
+    async fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, Failure> {
+        let (reply, response) = oneshot::channel();
         self.inputs
             .send(Input::Command(command(reply)))
             .await
             .map_err(|_| Failure::Stopping)?;
-        answer.await.map_err(|_| Failure::Stopping)?
+        response.await.map_err(|_| Failure::Stopping)?
     }
 
     pub(crate) async fn create(&self, spec: CreateSpec) -> Result<Created, Failure> {
-        self.ask(|reply| Command::Create {
+        self.call(|reply| Command::Create {
             spec: Box::new(spec),
             reply,
         })
@@ -52,7 +54,7 @@ impl Handle {
     }
 
     pub(crate) async fn change(&self, reference: &str, change: Change) -> Result<Outcome, Failure> {
-        self.ask(|reply| Command::Change {
+        self.call(|reply| Command::Change {
             reference: reference.to_owned(),
             change,
             reply,
@@ -61,7 +63,7 @@ impl Handle {
     }
 
     pub(crate) async fn rename(&self, reference: &str, name: &str) -> Result<(), Failure> {
-        self.ask(|reply| Command::Rename {
+        self.call(|reply| Command::Rename {
             reference: reference.to_owned(),
             name: name.to_owned(),
             reply,
@@ -69,8 +71,8 @@ impl Handle {
         .await
     }
 
-    pub(crate) async fn find(&self, reference: &str) -> Result<Found, Failure> {
-        self.ask(|reply| Command::Find {
+    pub(crate) async fn find(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
+        self.call(|reply| Command::Find {
             reference: reference.to_owned(),
             reply,
         })
@@ -78,7 +80,7 @@ impl Handle {
     }
 
     pub(crate) async fn create_exec(&self, reference: &str, config: ExecConfig) -> Result<String, Failure> {
-        self.ask(|reply| {
+        self.call(|reply| {
             Command::Exec(ExecCommand::Create {
                 reference: reference.to_owned(),
                 config: Box::new(config),
@@ -88,9 +90,9 @@ impl Handle {
         .await
     }
 
-    pub(crate) async fn begin_exec(&self, id: &str, start: ExecStart) -> Result<Begun, Failure> {
-        self.ask(|reply| {
-            Command::Exec(ExecCommand::Begin {
+    pub(crate) async fn begin_exec(&self, id: &str, start: ExecStart) -> Result<PendingExec, Failure> {
+        self.call(|reply| {
+            Command::Exec(ExecCommand::Start {
                 id: id.to_owned(),
                 start,
                 reply,
@@ -99,8 +101,8 @@ impl Handle {
         .await
     }
 
-    pub(crate) async fn find_exec(&self, id: &str) -> Result<FoundExec, Failure> {
-        self.ask(|reply| {
+    pub(crate) async fn find_exec(&self, id: &str) -> Result<ExecHandle, Failure> {
+        self.call(|reply| {
             Command::Exec(ExecCommand::Find {
                 id: id.to_owned(),
                 reply,
@@ -110,7 +112,7 @@ impl Handle {
     }
 
     pub(crate) async fn update(&self, reference: &str, changes: HostConfig) -> Result<(), Failure> {
-        self.ask(|reply| Command::Update {
+        self.call(|reply| Command::Update {
             reference: reference.to_owned(),
             changes: Box::new(changes),
             reply,
@@ -123,19 +125,19 @@ impl Handle {
         &self,
         reference: &str,
         request: CreateRequest,
-        moves: bool,
+        sets_networks: bool,
     ) -> Result<(), Failure> {
-        self.ask(|reply| Command::Configure {
+        self.call(|reply| Command::Configure {
             reference: reference.to_owned(),
             request: Box::new(request),
-            moves,
+            moves: sets_networks,
             reply,
         })
         .await
     }
 
     pub(crate) async fn list(&self) -> Result<Vec<Arc<Container>>, Failure> {
-        self.ask(|reply| Command::List { reply }).await
+        self.call(|reply| Command::List { reply }).await
     }
 
     /// Ends the loop; everything sent later is refused.
@@ -145,6 +147,6 @@ impl Handle {
     }
 
     pub(crate) async fn close(&self) -> Result<Vec<String>, Failure> {
-        self.ask(|reply| Command::Close { reply }).await
+        self.call(|reply| Command::Close { reply }).await
     }
 }

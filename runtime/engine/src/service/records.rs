@@ -11,7 +11,7 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::host::small_files::write_whole;
+use crate::host::atomic_write::write_atomically;
 use crate::model::container::Container;
 use crate::model::error::RecordError;
 use crate::model::networks::Network;
@@ -36,7 +36,7 @@ const JOURNAL: &str = "journal";
 pub(crate) struct Records {
     journal: Journal,
     /// Somebody counts on what has been written since the last flush.
-    is_awaited: bool,
+    needs_sync: bool,
     /// There were none before.
     are_new: bool,
 }
@@ -53,24 +53,24 @@ impl Records {
             None => first_version::directory(data_dir).exists() && !directory.exists(),
             Some(found) => {
                 return Err(RecordError::Version {
-                    found: found.chars().take(SHOWN_VERSION).collect(),
+                    found: found.chars().take(MAX_VERSION_CHARS).collect(),
                 });
             }
         };
         let are_new = !is_old && !directory.exists();
         let journal = if is_old {
-            take_over(data_dir, &directory)
+            migrate(data_dir, &directory)
         } else {
             Journal::open(&directory)
         }?;
         if found.as_deref() != Some(VERSION) {
-            let written = write_whole(&path, format!("{VERSION}\n").as_bytes());
+            let written = write_atomically(&path, format!("{VERSION}\n").as_bytes());
             written.map_err(|source| RecordError::VersionFile { path, source })?;
         }
         first_version::remove(data_dir);
         Ok(Self {
             journal,
-            is_awaited: false,
+            needs_sync: false,
             are_new,
         })
     }
@@ -120,52 +120,53 @@ impl Records {
 
     /// Writes a container that something has happened to. What cannot be written now is written with the next record.
     pub(crate) fn save(&mut self, container: &Container) -> Result<(), RecordError> {
-        self.is_awaited = true;
-        self.note(container)
+        self.needs_sync = true;
+        self.save_without_sync(container)
     }
 
     /// The same for what the next engine finds out anyway: nobody has to wait for the disk.
-    pub(crate) fn note(&mut self, container: &Container) -> Result<(), RecordError> {
+    pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
         self.journal
             .write(key(Kind::Container, &container.id), Some(document))
     }
 
     /// Writes a container before something happens to it. After a failure nothing may.
-    pub(crate) fn offer(&mut self, container: &Container) -> Result<(), RecordError> {
+    pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
-        self.is_awaited = true;
-        self.journal.offer(key(Kind::Container, &container.id), document)
+        self.needs_sync = true;
+        self.journal
+            .try_write(key(Kind::Container, &container.id), document)
     }
 
     /// Writes a network before it is made. After a failure it may not be.
     pub(crate) fn save_network(&mut self, network: &Network) -> Result<(), RecordError> {
         let document = document_of(Kind::Network, &network.id, network)?;
-        self.is_awaited = true;
-        self.journal.offer(key(Kind::Network, &network.id), document)
+        self.needs_sync = true;
+        self.journal.try_write(key(Kind::Network, &network.id), document)
     }
 
     /// Forgets a network.
     pub(crate) fn remove_network(&mut self, id: &str) -> Result<(), RecordError> {
-        self.is_awaited = true;
+        self.needs_sync = true;
         self.journal.write(key(Kind::Network, id), None)
     }
 
     /// Forgets a container.
     pub(crate) fn remove(&mut self, id: &str) -> Result<(), RecordError> {
-        self.is_awaited = true;
+        self.needs_sync = true;
         self.journal.write(key(Kind::Container, id), None)
     }
 
     /// Whether somebody counts on what is not yet on the disk.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.is_awaited
+    pub(crate) fn needs_sync(&self) -> bool {
+        self.needs_sync
     }
 
     /// Returns when all that was written is on the disk, with one flush for all of it. After a failure it is written again with
     /// the next change; whoever counts on it now has to be told.
     pub(crate) fn sync(&mut self) -> Result<(), RecordError> {
-        self.is_awaited = false;
+        self.needs_sync = false;
         self.journal.sync()
     }
 }
@@ -182,7 +183,7 @@ fn document_of(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec<u8>,
 }
 
 /// Has the records of version 1 in a new journal. Until the version file says so they are the ones that count.
-fn take_over(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
+fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
     let old = first_version::read(data_dir)?;
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -197,7 +198,7 @@ fn take_over(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> 
     let mut journal = Journal::open(directory)?;
     tracing::info!(records = old.len(), "the records of containers get a new form");
     for (key, document) in old {
-        journal.offer(key, document)?;
+        journal.try_write(key, document)?;
     }
     journal.sync()?;
     Ok(journal)
@@ -216,7 +217,7 @@ fn version(path: &Path) -> Result<Option<String>, RecordError> {
 }
 
 /// Characters of an unknown version that a message shows.
-const SHOWN_VERSION: usize = 32;
+const MAX_VERSION_CHARS: usize = 32;
 
 #[cfg(test)]
 mod tests {
@@ -226,19 +227,19 @@ mod tests {
         format!(r#"{{"id":"{id}","name":"{name}"}}"#).into_bytes()
     }
 
-    fn found(records: &Records) -> Vec<(String, Vec<u8>)> {
+    fn stored_networks(records: &Records) -> Vec<(String, Vec<u8>)> {
         records.journal.all(Kind::Network).expect("read")
     }
 
     /// A data directory as berth made it at first.
-    fn old_directory(place: &Path) {
-        let database = sled::open(first_version::directory(place)).expect("a database");
+    fn old_directory(data_dir: &Path) {
+        let database = sled::open(first_version::directory(data_dir)).expect("a database");
         let networks = database.open_tree("networks").expect("a tree");
         networks.insert("n", network("n", "net")).expect("written");
         database.flush().expect("flushed");
         drop((networks, database));
-        fs::write(place.join(VERSION_FILE), "1\n").expect("written");
-        fs::write(place.join("reserve"), "room").expect("written");
+        fs::write(data_dir.join(VERSION_FILE), "1\n").expect("written");
+        fs::write(data_dir.join("reserve"), "room").expect("written");
     }
 
     #[test]
@@ -254,42 +255,42 @@ mod tests {
     }
 
     #[test]
-    fn records_of_the_first_version_are_taken_over_once() {
+    fn version_1_records_are_migrated_once() {
         let directory = tempfile::tempdir().expect("a directory");
-        let place = directory.path();
-        old_directory(place);
+        let data_dir = directory.path();
+        old_directory(data_dir);
         // What a start on a full disk has left.
-        fs::write(place.join("records/snap.00000000000000FF.generating"), "").expect("written");
+        fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
         // What an earlier start has begun and not finished.
-        let mut half = Journal::open(&place.join(JOURNAL)).expect("opened");
-        half.offer(key(Kind::Network, "half"), network("half", "half"))
+        let mut half = Journal::open(&data_dir.join(JOURNAL)).expect("opened");
+        half.try_write(key(Kind::Network, "half"), network("half", "half"))
             .expect("written");
         drop(half);
-        let mut records = Records::open(place).expect("opened");
-        assert_eq!(found(&records), [("n".to_owned(), network("n", "net"))]);
-        assert!(!place.join("records").exists() && !place.join("reserve").exists());
+        let mut records = Records::open(data_dir).expect("opened");
+        assert_eq!(stored_networks(&records), [("n".to_owned(), network("n", "net"))]);
+        assert!(!data_dir.join("records").exists() && !data_dir.join("reserve").exists());
         records.remove_network("n").expect("removed");
         drop(records);
-        assert!(found(&Records::open(place).expect("opened again")).is_empty());
+        assert!(stored_networks(&Records::open(data_dir).expect("opened again")).is_empty());
     }
 
     #[test]
     fn damaged_records_of_the_first_version_can_be_moved_away() {
         let directory = tempfile::tempdir().expect("a directory");
-        let place = directory.path();
-        old_directory(place);
-        let database = place.join("records/db");
+        let data_dir = directory.path();
+        old_directory(data_dir);
+        let database = data_dir.join("records/db");
         let bytes = fs::read(&database).expect("read");
         fs::write(database, vec![0xff; bytes.len()]).expect("written");
-        fs::write(place.join("records/snap.00000000000000FF"), "no snapshot").expect("written");
-        let error = Records::open(place).expect_err("refused");
+        fs::write(data_dir.join("records/snap.00000000000000FF"), "no snapshot").expect("written");
+        let error = Records::open(data_dir).expect_err("refused");
         assert!(error.to_string().contains("move that directory away"), "{error}");
-        fs::rename(place.join("records"), place.join("aside")).expect("moved");
-        assert!(found(&Records::open(place).expect("opened")).is_empty());
+        fs::rename(data_dir.join("records"), data_dir.join("aside")).expect("moved");
+        assert!(stored_networks(&Records::open(data_dir).expect("opened")).is_empty());
     }
 
     #[test]
-    fn what_cannot_be_understood_is_left_out_and_kept() {
+    fn unparsable_record_is_skipped_but_kept() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut records = Records::open(directory.path()).expect("opened");
         let broken = b"{".to_vec();

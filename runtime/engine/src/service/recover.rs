@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use berth_exec::Adopted;
+use berth_exec::AdoptedContainer;
 
 use crate::host::actions::Actions;
 use crate::model::build::STEP_LABEL;
 use crate::model::clock;
-use crate::model::container::{Container, NetworkState, Run, Status, UNSEEN};
+use crate::model::container::{Container, NetworkState, Run, Status, UNKNOWN_EXIT_CODE};
 use crate::model::error::RecordError;
-use crate::model::inputs::Ended;
+use crate::model::inputs::ProcessExit;
 use crate::model::names::Names;
 use crate::model::networks::Networks;
 use crate::model::restart::Policy;
@@ -26,41 +26,41 @@ pub(crate) struct Recovered {
     /// Containers that their policy starts with the engine.
     pub(crate) due: Vec<String>,
     /// Containers that run and are known to nobody.
-    pub(crate) strangers: Vec<String>,
+    pub(crate) orphans: Vec<String>,
 }
 
 /// Compares records and keeper. Runs before the event loop, may block.
 pub(crate) fn recover(
     records: &mut Records,
-    adopted: Vec<Adopted>,
+    adopted: Vec<AdoptedContainer>,
     actions: &Actions,
     networks: &mut Networks,
 ) -> Result<Recovered, RecordError> {
-    let mut adopted: BTreeMap<String, Adopted> = adopted
+    let mut adopted: BTreeMap<String, AdoptedContainer> = adopted
         .into_iter()
         .map(|adopted| (adopted.id.clone(), adopted))
         .collect();
-    let mut found = Recovered::default();
-    let mut removed = actions.shared.directories.out_of_sight();
-    let nobody_knows = actions.shared.launcher.has_new_keeper();
+    let mut recovered = Recovered::default();
+    let mut removed = actions.shared.directories.hidden_ids();
+    let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
         let before = container.run.clone();
         // What has no plan on record cannot run: the keeper's word of it is a stray's.
-        let known = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
+        let process = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
         if before.plan.is_some() {
             for (volume, _) in container.volumes() {
-                actions.shared.volumes.remember(volume, &container.id);
+                actions.shared.volumes.adopt_holder(volume, &container.id);
             }
         }
-        let was_running = before.status == Status::Running || (before.launching && nobody_knows);
-        let fate = fate(was_running, before.plan.is_some(), known.as_ref());
-        let mut changed = fate != RecoveredRun::Untouched;
-        match fate {
+        let was_running = before.status == Status::Running || (before.launching && is_keeper_new);
+        let outcome = classify_run(was_running, before.plan.is_some(), process.as_ref());
+        let mut changed = outcome != RecoveredRun::Untouched;
+        match outcome {
             RecoveredRun::Untouched => {}
-            RecoveredRun::Runs { pid, started_at } => {
-                runs_on(&mut container, pid, started_at, actions, networks)
+            RecoveredRun::Running { pid, started_at } => {
+                adopt_running(&mut container, pid, started_at, actions, networks)
             }
-            RecoveredRun::Ended(ended) => has_ended(&mut container, ended, actions),
+            RecoveredRun::Exited(ended) => mark_exited(&mut container, ended, actions),
             RecoveredRun::Leftover => {
                 actions.clean_blocking(&container);
                 container.run = Run {
@@ -81,29 +81,30 @@ pub(crate) fn recover(
             tracing::error!(container = container.id, %error, "container record could not be written");
         }
         let stopped = container.run.status != Status::Running;
-        let half_gone = removed.remove(&container.id);
+        let is_half_removed = removed.remove(&container.id);
         let is_step = container.config.labels.contains_key(STEP_LABEL);
         let auto_remove = container.host_config.auto_remove;
-        if is_step || stopped && (half_gone || must_go(container.run.status, auto_remove, &before)) {
-            found.to_remove.push(container.id.clone());
-        } else if stopped && is_due(&container, restarting || was_running, actions) {
-            found.due.push(container.id.clone());
+        if is_step || stopped && (is_half_removed || must_remove(container.run.status, auto_remove, &before))
+        {
+            recovered.to_remove.push(container.id.clone());
+        } else if stopped && starts_at_boot(&container, restarting || was_running, actions) {
+            recovered.due.push(container.id.clone());
         }
-        found.names.take(&container.name, &container.id);
+        recovered.names.reserve(&container.name, &container.id);
         let mut entry = Entry::new(container);
-        entry.is_due = found.due.last() == Some(&entry.container.id);
-        found.containers.insert(entry.container.id.clone(), entry);
+        entry.is_due = recovered.due.last() == Some(&entry.container.id);
+        recovered.containers.insert(entry.container.id.clone(), entry);
     }
     // Those that no record tells of.
     for id in removed {
         actions.erase(&id, false);
     }
-    strays(adopted, actions, &mut found);
-    Ok(found)
+    handle_strays(adopted, actions, &mut recovered);
+    Ok(recovered)
 }
 
 /// Whether a container that does not run starts with the engine. `ran`: it did when the engine was last there.
-fn is_due(container: &Container, ran: bool, actions: &Actions) -> bool {
+fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     let (run, policy) = (&container.run, Policy::of(&container.host_config.restart_policy));
     let gate = actions.shared.gate.as_ref();
     if run.held {
@@ -120,12 +121,12 @@ fn is_due(container: &Container, ran: bool, actions: &Actions) -> bool {
 }
 
 /// What the keeper has and no record tells of.
-fn strays(adopted: BTreeMap<String, Adopted>, actions: &Actions, found: &mut Recovered) {
+fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions, recovered: &mut Recovered) {
     for stray in adopted.into_values() {
-        if stray.inside.is_some() {
+        if stray.parent_container.is_some() {
             // It runs on to its own end or its container's; nobody can ask for it any more.
             actions.forget(&stray.id);
-        } else if stray.exit.is_some() || found.containers.contains_key(&stray.id) {
+        } else if stray.exit.is_some() || recovered.containers.contains_key(&stray.id) {
             tracing::warn!(
                 container = stray.id,
                 "the keeper holds a container that was not to run any more; it is killed"
@@ -139,13 +140,13 @@ fn strays(adopted: BTreeMap<String, Adopted>, actions: &Actions, found: &mut Rec
                 "a container runs and no record tells of it: it is left alone; \
                  to have it back put the records back and start the engine again, to end it kill its process"
             );
-            found.strangers.push(stray.id);
+            recovered.orphans.push(stray.id);
         }
     }
 }
 
 /// Its removal was under way, or it is one that goes when it has been started once, however that ended.
-fn must_go(status: Status, auto_remove: bool, before: &Run) -> bool {
+fn must_remove(status: Status, auto_remove: bool, before: &Run) -> bool {
     let was_started = before.plan.is_some() || before.started_at != 0 || !before.error.is_empty();
     status == Status::Removing || (auto_remove && was_started)
 }
@@ -156,9 +157,9 @@ enum RecoveredRun {
     /// It did not run.
     Untouched,
     /// It runs.
-    Runs { pid: i64, started_at: i64 },
+    Running { pid: i64, started_at: i64 },
     /// It ran and has ended.
-    Ended(Option<ExitRecord>),
+    Exited(Option<ExitRecord>),
     /// It had ended already, or its launch came to nothing; the host may still hold parts of it.
     Leftover,
 }
@@ -171,20 +172,20 @@ struct ExitRecord {
     finished_at: i64,
 }
 
-fn fate(was_running: bool, planned: bool, adopted: Option<&Adopted>) -> RecoveredRun {
+fn classify_run(was_running: bool, planned: bool, adopted: Option<&AdoptedContainer>) -> RecoveredRun {
     match (adopted, planned) {
         (Some(adopted), true) => match &adopted.exit {
-            None => RecoveredRun::Runs {
+            None => RecoveredRun::Running {
                 pid: i64::from(adopted.pid),
                 started_at: clock::nanos(adopted.started_at),
             },
             Some(exit) => {
-                let Ended {
+                let ProcessExit {
                     code,
                     oom_killed,
                     finished_at,
-                } = crate::host::actions::ended(exit);
-                RecoveredRun::Ended(Some(ExitRecord {
+                } = crate::host::actions::process_exit(exit);
+                RecoveredRun::Exited(Some(ExitRecord {
                     code,
                     oom_killed,
                     started_at: clock::nanos(adopted.started_at),
@@ -192,13 +193,19 @@ fn fate(was_running: bool, planned: bool, adopted: Option<&Adopted>) -> Recovere
                 }))
             }
         },
-        (None, true) if was_running => RecoveredRun::Ended(None),
+        (None, true) if was_running => RecoveredRun::Exited(None),
         (None, true) => RecoveredRun::Leftover,
         (_, false) => RecoveredRun::Untouched,
     }
 }
 
-fn runs_on(container: &mut Container, pid: i64, started_at: i64, actions: &Actions, networks: &mut Networks) {
+fn adopt_running(
+    container: &mut Container,
+    pid: i64,
+    started_at: i64,
+    actions: &Actions,
+    networks: &mut Networks,
+) {
     if container.run.status != Status::Running {
         // The end of the engine was quicker than the news of the launch.
         container.begin_run(pid, started_at);
@@ -211,29 +218,32 @@ fn runs_on(container: &mut Container, pid: i64, started_at: i64, actions: &Actio
     for address in addresses() {
         networks.reserve(address, &container.id);
     }
-    let named = addresses().any(|address| !address.is_own());
+    let on_user_network = addresses().any(|address| !address.is_default_bridge());
     let run = &container.run;
     if let Some(plan) = &run.plan {
         actions.readopt(&container.id, plan);
-        let ports = run.place.as_ref().map(|place| place.ports.as_slice());
+        let ports = run
+            .place
+            .as_ref()
+            .map(|network_state| network_state.ports.as_slice());
         actions.relay(container, ports.unwrap_or_default());
     }
-    actions.keep_places(container);
-    if named {
-        actions.reopen_names(container);
+    actions.track_endpoints(container);
+    if on_user_network {
+        actions.reopen_dns(container);
     } else {
-        actions.redirect_names(container, true);
+        actions.switch_nameservers(container, true);
     }
     actions.reopen_services(container);
 }
 
-fn has_ended(container: &mut Container, ended: Option<ExitRecord>, actions: &Actions) {
+fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Actions) {
     actions.clean_blocking(container);
     let launching = container.run.launching;
-    let ended = ended.unwrap_or_else(|| {
+    let exit = exit.unwrap_or_else(|| {
         let now = clock::now();
         ExitRecord {
-            code: UNSEEN,
+            code: UNKNOWN_EXIT_CODE,
             oom_killed: false,
             started_at: if launching { now } else { container.run.started_at },
             finished_at: now,
@@ -242,11 +252,11 @@ fn has_ended(container: &mut Container, ended: Option<ExitRecord>, actions: &Act
     container.run = Run {
         status: Status::Exited,
         pid: 0,
-        exit_code: ended.code,
+        exit_code: exit.code,
         error: String::new(),
-        oom_killed: ended.oom_killed,
-        started_at: ended.started_at,
-        finished_at: ended.finished_at,
+        oom_killed: exit.oom_killed,
+        started_at: exit.started_at,
+        finished_at: exit.finished_at,
         place: None,
         plan: None,
         restart_count: container.run.restart_count,
@@ -258,7 +268,7 @@ fn has_ended(container: &mut Container, ended: Option<ExitRecord>, actions: &Act
         draining: false,
         damped: None,
         health: container.run.health.take().map(|mut health| {
-            health.end();
+            health.stop();
             health
         }),
     };
@@ -271,27 +281,27 @@ mod tests {
     use berth_exec::Exit;
 
     use super::*;
-    use crate::model::checks::OwnChecks;
+    use crate::model::checks::LabelChecks;
 
-    fn adopted(exit: Option<Exit>) -> Adopted {
-        Adopted {
+    fn adopted(exit: Option<Exit>) -> AdoptedContainer {
+        AdoptedContainer {
             id: "a".to_owned(),
             pid: 7,
             started_at: UNIX_EPOCH + Duration::from_secs(5),
             exit,
-            inside: None,
+            parent_container: None,
         }
     }
 
     #[test]
-    fn fates() {
+    fn runs_are_classified_from_record_and_keeper() {
         let exit = || Exit {
             code: 3,
             signal: None,
             oom_killed: true,
             finished_at: UNIX_EPOCH + Duration::from_secs(6),
         };
-        let runs = RecoveredRun::Runs {
+        let runs = RecoveredRun::Running {
             pid: 7,
             started_at: 5 * clock::NANOS_PER_SECOND,
         };
@@ -301,26 +311,26 @@ mod tests {
             started_at: 5 * clock::NANOS_PER_SECOND,
             finished_at: 6 * clock::NANOS_PER_SECOND,
         };
-        assert_eq!(fate(false, false, None), RecoveredRun::Untouched);
-        assert_eq!(fate(true, true, Some(&adopted(None))), runs);
+        assert_eq!(classify_run(false, false, None), RecoveredRun::Untouched);
+        assert_eq!(classify_run(true, true, Some(&adopted(None))), runs);
         assert_eq!(
-            fate(false, true, Some(&adopted(None))),
+            classify_run(false, true, Some(&adopted(None))),
             runs,
             "a crash during the launch"
         );
         assert_eq!(
-            fate(true, true, Some(&adopted(Some(exit())))),
-            RecoveredRun::Ended(Some(ended))
+            classify_run(true, true, Some(&adopted(Some(exit())))),
+            RecoveredRun::Exited(Some(ended))
         );
-        assert_eq!(fate(true, true, None), RecoveredRun::Ended(None));
-        assert_eq!(fate(false, true, None), RecoveredRun::Leftover);
+        assert_eq!(classify_run(true, true, None), RecoveredRun::Exited(None));
+        assert_eq!(classify_run(false, true, None), RecoveredRun::Leftover);
     }
 
     #[test]
-    fn what_goes_with_its_end_goes_when_the_engine_ended_first() {
+    fn auto_remove_is_completed_after_engine_restart() {
         let created = Run::default();
         assert!(
-            !must_go(Status::Created, true, &created),
+            !must_remove(Status::Created, true, &created),
             "it waits for its start"
         );
         let cleaned = Run {
@@ -333,19 +343,19 @@ mod tests {
             ..Run::default()
         };
         for before in [&cleaned, &failed] {
-            assert!(must_go(before.status, true, before));
-            assert!(!must_go(before.status, false, before));
+            assert!(must_remove(before.status, true, before));
+            assert!(!must_remove(before.status, false, before));
         }
-        assert!(must_go(Status::Removing, false, &created));
+        assert!(must_remove(Status::Removing, false, &created));
     }
 
     #[test]
-    fn a_run_that_was_never_told_of_begins_anew() {
+    fn unrecorded_run_resets_previous_state() {
         let check = r#"{"Test":["CMD","true"]}"#;
         let check: berth_wire::docker::HealthConfig = serde_json::from_str(check).expect("a check");
         let ended = || {
             let mut health = crate::model::health::Health::default();
-            health.end();
+            health.stop();
             Run {
                 status: Status::Exited,
                 exit_code: 3,
@@ -356,7 +366,7 @@ mod tests {
             }
         };
         let mut run = ended();
-        let checked = crate::model::health::Check::of(Some(&check), None, OwnChecks::default());
+        let checked = crate::model::health::Check::resolve(Some(&check), None, LabelChecks::default());
         run.begin(checked.is_some(), 7, 5);
         assert_eq!((run.status, run.pid, run.started_at), (Status::Running, 7, 5));
         assert_eq!((run.exit_code, run.error.as_str(), run.held), (0, "", false));

@@ -3,27 +3,29 @@
 
 use std::collections::BTreeSet;
 
-use berth_exec::Adopted;
+use berth_exec::AdoptedContainer;
 
 use crate::host::directories::Directories;
-use crate::model::container::{Status, UNSEEN};
+use crate::model::container::{Status, UNKNOWN_EXIT_CODE};
 use crate::service::records::Records;
 
 /// Puts containers on record again: those that run, and all others too if there were no records at all. Their networks come
 /// with them.
-pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted: &[Adopted]) {
-    let running = adopted.iter().filter(|adopted| adopted.inside.is_none());
+pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
+    let running = adopted
+        .iter()
+        .filter(|adopted| adopted.parent_container.is_none());
     let running: BTreeSet<&str> = running.map(|adopted| adopted.id.as_str()).collect();
-    for id in directories.in_sight() {
+    for id in directories.visible_ids() {
         let is_lost = !records.has(&id) && (records.are_new() || running.contains(id.as_str()));
-        let Some(copy) = is_lost.then(|| directories.copy(&id)).flatten() else {
+        let Some(copy) = is_lost.then(|| directories.record_backup(&id)).flatten() else {
             continue;
         };
         let (mut container, networks) = copy;
         // Its copy is of before that start. If it runs its engine finds that out; else nobody knows how it ended, or who wanted it to.
         let run = &mut container.run;
         run.status = Status::Exited;
-        run.exit_code = UNSEEN;
+        run.exit_code = UNKNOWN_EXIT_CODE;
         run.held = true;
         run.started_at = run.started_at.max(container.created);
         let mut written = Ok(());
@@ -56,7 +58,7 @@ mod tests {
         let image = berth_wire::docker::ImageConfig::default();
         let request = r#"{"Image":"app","Cmd":["true"]}"#;
         let request: berth_wire::docker::CreateRequest = serde_json::from_str(request).unwrap();
-        let facts = berth_exec::facts().unwrap();
+        let facts = berth_exec::detect_host_info().unwrap();
         let spec = berth_plan::resolve(&request, &image, id, id, &facts).unwrap();
         Container {
             id: id.to_owned(),
@@ -74,30 +76,30 @@ mod tests {
     }
 
     #[test]
-    fn running_containers_come_back_and_others_with_all_records() {
-        let place = tempfile::tempdir().unwrap();
-        let directories = Directories::new(place.path().join("containers"));
+    fn stopped_containers_are_restored_only_if_all_records_are_lost() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directories = Directories::new(temp_dir.path().join("containers"));
         for id in ["runs", "rests"] {
-            fs::create_dir_all(directories.of(id)).unwrap();
-            directories.keep_copy(&container(id), &[]).unwrap();
+            fs::create_dir_all(directories.path_of(id)).unwrap();
+            directories.write_record_backup(&container(id), &[]).unwrap();
         }
         // One of an earlier engine has none.
-        fs::create_dir_all(directories.of("old")).unwrap();
-        let adopted = Adopted {
+        fs::create_dir_all(directories.path_of("old")).unwrap();
+        let adopted = AdoptedContainer {
             id: "runs".to_owned(),
             pid: 7,
             started_at: UNIX_EPOCH,
             exit: None,
-            inside: None,
+            parent_container: None,
         };
         let restored = || {
-            let mut records = Records::open(place.path()).unwrap();
+            let mut records = Records::open(temp_dir.path()).unwrap();
             restore(&mut records, &directories, std::slice::from_ref(&adopted));
             let all = records.load().unwrap().into_iter();
             all.map(|container| container.id).collect::<Vec<_>>()
         };
         assert_eq!(restored(), ["rests", "runs"]);
-        let mut records = Records::open(place.path()).unwrap();
+        let mut records = Records::open(temp_dir.path()).unwrap();
         for id in ["runs", "rests"] {
             records.remove(id).unwrap();
         }

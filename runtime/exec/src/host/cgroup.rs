@@ -11,12 +11,12 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use crate::error::ExecError;
 
 /// How long a cgroup may stay busy after its processes were killed; then it is reported as such.
-const EMPTY_DEADLINE: Duration = Duration::from_secs(1);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two tries, doubled until it is [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_micros(200);
+/// The pause between two tries, doubled until it is [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_micros(200);
 
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(20);
 
 /// How deep cgroups inside of a container's are removed; deeper ones keep it busy.
 const MAX_DEPTH: usize = 16;
@@ -25,14 +25,14 @@ const MAX_DEPTH: usize = 16;
 const CPUSET_FILES: [&str; 2] = ["cpuset.cpus", "cpuset.mems"];
 
 /// Makes a directory. One of the container's that is there is left from a launch that came to nothing.
-pub(super) fn make(path: &Path, shared: bool) -> Result<(), ExecError> {
+pub(super) fn create(path: &Path, shared: bool) -> Result<(), ExecError> {
     let failed = ExecError::path("making cgroup", path);
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if shared {
                 return Ok(());
             }
-            empty(&[path])?;
+            kill_and_remove(&[path])?;
             fs::create_dir(path).map_err(failed)
         }
         result => result.map_err(failed),
@@ -65,13 +65,13 @@ pub(super) fn write(path: &Path, value: &str) -> Result<(), ExecError> {
 }
 
 /// Kills whatever runs in these directories and removes them; those that are not there are no error.
-pub(crate) fn empty(paths: &[&Path]) -> Result<(), ExecError> {
-    let mut left: Vec<&Path> = paths.to_vec();
-    let deadline = Instant::now() + EMPTY_DEADLINE;
-    let mut pause = FIRST_PAUSE;
+pub(crate) fn kill_and_remove(paths: &[&Path]) -> Result<(), ExecError> {
+    let mut remaining: Vec<&Path> = paths.to_vec();
+    let deadline = Instant::now() + REMOVE_TIMEOUT;
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         let mut busy = Vec::new();
-        for path in left {
+        for path in remaining {
             match remove(path, MAX_DEPTH) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::ResourceBusy => busy.push(path),
@@ -89,9 +89,9 @@ pub(crate) fn empty(paths: &[&Path]) -> Result<(), ExecError> {
         for path in &busy {
             kill(path, MAX_DEPTH);
         }
-        thread::sleep(pause);
-        pause = (pause * 2).min(LONGEST_PAUSE);
-        left = busy;
+        thread::sleep(backoff);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+        remaining = busy;
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn processes(path: &Path) -> Vec<u32> {
     let mut found = Vec::new();
     let mut left = vec![(path.to_owned(), MAX_DEPTH)];
     while let Some((path, depth)) = left.pop() {
-        let here = members(&path.join("cgroup.procs"));
+        let here = read_pids(&path.join("cgroup.procs"));
         found.extend(here.iter().map(|pid| pid.as_raw_nonzero().get().cast_unsigned()));
         if depth > 0 {
             left.extend(children(&path).into_iter().map(|child| (child, depth - 1)));
@@ -142,12 +142,12 @@ fn kill(path: &Path, depth: usize) {
         return;
     }
     let list = path.join("cgroup.procs");
-    for pid in members(&list) {
+    for pid in read_pids(&list) {
         let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else {
             continue;
         };
         // The number may have been somebody else's by the time of the open; the descriptor is one process's for good.
-        if members(&list).contains(&pid) {
+        if read_pids(&list).contains(&pid) {
             let _ = pidfd_send_signal(&process, Signal::KILL);
         }
     }
@@ -158,7 +158,7 @@ fn kill(path: &Path, depth: usize) {
     }
 }
 
-fn members(list: &Path) -> Vec<Pid> {
+fn read_pids(list: &Path) -> Vec<Pid> {
     let text = fs::read_to_string(list).unwrap_or_default();
     let numbers = text.lines().filter_map(|line| line.parse().ok());
     numbers.filter_map(Pid::from_raw).collect()

@@ -19,14 +19,14 @@ pub(super) fn write_rules(directory: &Path, rules: &[DeviceRule]) -> Result<(), 
     let write = || -> std::io::Result<()> {
         let mut file = OpenOptions::new().write(true).open(&path)?;
         for rule in rules {
-            file.write_all(line(rule).as_bytes())?;
+            file.write_all(format_rule(rule).as_bytes())?;
         }
         Ok(())
     };
     write().map_err(ExecError::path("writing", &path))
 }
 
-fn line(rule: &DeviceRule) -> String {
+fn format_rule(rule: &DeviceRule) -> String {
     let kind = match rule.kind {
         DeviceKind::Character => 'c',
         DeviceKind::Block => 'b',
@@ -68,17 +68,17 @@ fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
     ];
     for rule in rules {
         let mut compare = comparisons(rule);
-        let (verdict, count) = (answer(1), compare.len());
-        for (place, instruction) in compare.iter_mut().enumerate() {
+        let (verdict, count) = (return_verdict(1), compare.len());
+        for (index, instruction) in compare.iter_mut().enumerate() {
             if instruction.code == JUMP_NOT_EQUAL {
                 // To what comes after the verdict.
-                instruction.offset = i16::try_from(count - place - 1 + verdict.len()).unwrap_or(i16::MAX);
+                instruction.offset = i16::try_from(count - index - 1 + verdict.len()).unwrap_or(i16::MAX);
             }
         }
         program.extend(compare);
         program.extend(verdict);
     }
-    program.extend(answer(0));
+    program.extend(return_verdict(0));
     program
 }
 
@@ -115,7 +115,7 @@ fn comparisons(rule: &DeviceRule) -> Vec<Instruction> {
     compare
 }
 
-fn answer(verdict: i32) -> [Instruction; 2] {
+fn return_verdict(verdict: i32) -> [Instruction; 2] {
     const MOVE: u8 = 0xb7;
     const EXIT: u8 = 0x95;
     [instruction(MOVE, 0, 0, verdict), instruction(EXIT, 0, 0, 0)]

@@ -12,14 +12,14 @@ use crate::error::ExecError;
 
 /// How long the processes may take to stop: each does at its next way through the kernel. Then the attempt is taken back
 /// and reported.
-const DEADLINE: Duration = Duration::from_secs(5);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After so long in between a group of version 1 is thawed and frozen anew: it can hang there when a process of it is
 /// being made.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pause between two looks.
-const PAUSE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The switch of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Freezer {
 
 impl Freezer {
     /// The one of a directory, relative to the mount points.
-    pub(crate) fn of(layout: &CgroupLayout, directory: &Path) -> Result<Self, ExecError> {
+    pub(crate) fn for_cgroup(layout: &CgroupLayout, directory: &Path) -> Result<Self, ExecError> {
         match layout {
             CgroupLayout::V2 { mount, .. } => Ok(Self::V2(mount.join(directory))),
             CgroupLayout::V1 { .. } => match layout.controller("freezer") {
@@ -46,32 +46,32 @@ impl Freezer {
 
     /// Returns when every process has stopped.
     pub(crate) fn freeze(&self) -> Result<(), ExecError> {
-        let begun = Instant::now();
-        let mut tried = begun;
-        self.switch(true)?;
+        let started = Instant::now();
+        let mut last_attempt = started;
+        self.set_frozen(true)?;
         loop {
             if self.is_frozen()? {
                 return Ok(());
             }
-            if begun.elapsed() >= DEADLINE {
-                self.switch(false)?;
+            if started.elapsed() >= FREEZE_TIMEOUT {
+                self.set_frozen(false)?;
                 return Err(ExecError::NotFrozen {
                     path: self.directory().to_owned(),
                 });
             }
-            if tried.elapsed() >= RETRY
+            if last_attempt.elapsed() >= RETRY_INTERVAL
                 && let Self::V1(_) = self
             {
-                self.switch(false)?;
-                self.switch(true)?;
-                tried = Instant::now();
+                self.set_frozen(false)?;
+                self.set_frozen(true)?;
+                last_attempt = Instant::now();
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     pub(crate) fn thaw(&self) -> Result<(), ExecError> {
-        self.switch(false)
+        self.set_frozen(false)
     }
 
     pub(crate) fn is_frozen(&self) -> Result<bool, ExecError> {
@@ -91,7 +91,7 @@ impl Freezer {
         }
     }
 
-    fn switch(&self, on: bool) -> Result<(), ExecError> {
+    fn set_frozen(&self, on: bool) -> Result<(), ExecError> {
         match self {
             Self::V1(directory) => write(
                 &directory.join("freezer.state"),
@@ -107,27 +107,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_two_is_asked_and_waited_for() {
-        let place = tempfile::tempdir().unwrap();
-        let file = |name: &str, text: &str| fs::write(place.path().join(name), text).unwrap();
-        let freezer = Freezer::V2(place.path().to_owned());
+    fn v2_freezes_and_thaws() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        let freezer = Freezer::V2(dir.path().to_owned());
         file("cgroup.freeze", "0");
         file("cgroup.events", "populated 1\nfrozen 0\n");
         assert!(!freezer.is_frozen().unwrap());
         file("cgroup.events", "populated 1\nfrozen 1\n");
         freezer.freeze().unwrap();
-        let written = || fs::read_to_string(place.path().join("cgroup.freeze")).unwrap();
+        let written = || fs::read_to_string(dir.path().join("cgroup.freeze")).unwrap();
         assert_eq!(written(), "1");
         freezer.thaw().unwrap();
         assert_eq!(written(), "0");
     }
 
     #[test]
-    fn a_group_that_is_not_there_is_an_error() {
+    fn missing_cgroup_is_an_error() {
         let gone = Freezer::V1(PathBuf::from("/nowhere/at/all"));
         gone.freeze().unwrap_err();
         gone.is_frozen().unwrap_err();
         let layout = CgroupLayout::V1 { hierarchies: vec![] };
-        Freezer::of(&layout, Path::new("x")).unwrap_err();
+        Freezer::for_cgroup(&layout, Path::new("x")).unwrap_err();
     }
 }

@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use berth_plan::{Endpoint, IdMap};
 
 use crate::netlink::{self, NetworkError};
-use crate::{gate, users};
+use crate::{gate, userns};
 
 /// What a container is born into.
 #[derive(Debug)]
@@ -24,33 +24,33 @@ type Worker = io::Result<JoinHandle<Result<(), NetworkError>>>;
 /// A network namespace that is being made, with a place on a bridge or with `lo` only. It is held by this process alone, so
 /// that nothing of it outlives a crash; if it is dropped before it is finished, it is taken away.
 #[derive(Debug)]
-pub struct NewNetwork {
+pub struct PendingNetwork {
     endpoint: Option<Endpoint>,
     users: Option<IdMap>,
     worker: Option<Worker>,
     /// They come before the network has its interface.
-    coming: Receiver<io::Result<NewNamespaces>>,
+    receiver: Receiver<io::Result<NewNamespaces>>,
     namespaces: Option<NewNamespaces>,
 }
 
-impl NewNetwork {
+impl PendingNetwork {
     /// Begins to make one. With users it belongs to a user namespace, which is made first.
     #[must_use]
-    pub fn begin(endpoint: Option<Endpoint>, users: Option<IdMap>) -> Self {
-        let (sender, coming) = sync_channel(1);
+    pub fn start(endpoint: Option<Endpoint>, users: Option<IdMap>) -> Self {
+        let (sender, receiver) = sync_channel(1);
         let wanted = endpoint.clone();
         let builder = thread::Builder::new().name("namespace".to_owned());
         Self {
             endpoint,
             users,
-            worker: Some(builder.spawn(move || make(wanted.as_ref(), users, &sender))),
-            coming,
+            worker: Some(builder.spawn(move || create(wanted.as_ref(), users, &sender))),
+            receiver,
             namespaces: None,
         }
     }
 
     /// Whether it is the one that is wanted.
-    pub(super) fn is(&self, endpoint: Option<&Endpoint>, users: Option<IdMap>) -> bool {
+    pub(super) fn matches(&self, endpoint: Option<&Endpoint>, users: Option<IdMap>) -> bool {
         self.endpoint.as_ref() == endpoint && self.users == users
     }
 
@@ -59,15 +59,15 @@ impl NewNetwork {
     /// # Errors
     /// When the kernel refused; nothing is left behind then.
     pub(super) fn wait_for_namespaces(&mut self) -> Result<(), NetworkError> {
-        match self.coming.recv() {
-            Ok(namespaces) => self.namespaces = Some(namespaces.map_err(failed())?),
+        match self.receiver.recv() {
+            Ok(namespaces) => self.namespaces = Some(namespaces.map_err(namespace_error())?),
             // The thread has failed before.
             Err(_) => self.finish()?,
         }
         Ok(())
     }
 
-    /// None before [`NewNetwork::wait_for_namespaces`].
+    /// None before [`PendingNetwork::wait_for_namespaces`].
     pub(crate) fn namespaces(&self) -> Option<&NewNamespaces> {
         self.namespaces.as_ref()
     }
@@ -87,15 +87,15 @@ impl NewNetwork {
     }
 }
 
-fn make(
+fn create(
     endpoint: Option<&Endpoint>,
     users: Option<IdMap>,
     sender: &SyncSender<io::Result<NewNamespaces>>,
 ) -> Result<(), NetworkError> {
-    let (gate, opener) = gate::new().map_err(|errno| failed()(errno.into()))?;
-    let made = users.map(users::make_with_network).transpose()?;
-    let (users, owned) = made.map(|made| (made.users, made.network)).unzip();
-    netlink::furnish(endpoint, owned, |network| {
+    let (gate, opener) = gate::new().map_err(|errno| namespace_error()(errno.into()))?;
+    let created = users.map(userns::create_with_network).transpose()?;
+    let (users, owned) = created.map(|created| (created.users, created.network)).unzip();
+    netlink::set_up_namespace(endpoint, owned, |network| {
         let network = network.try_clone_to_owned();
         // The receiver outlives this thread.
         drop(sender.send(network.map(|network| NewNamespaces { network, users, gate })));
@@ -104,19 +104,19 @@ fn make(
     Ok(())
 }
 
-fn failed() -> impl FnOnce(io::Error) -> NetworkError {
+fn namespace_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("working in a network namespace")
 }
 
 fn outcome(worker: Worker) -> Result<(), NetworkError> {
-    let outcome = worker.map_err(failed())?.join();
-    outcome.unwrap_or_else(|_| Err(failed()(io::Error::other("the thread panicked"))))
+    let outcome = worker.map_err(namespace_error())?.join();
+    outcome.unwrap_or_else(|_| Err(namespace_error()(io::Error::other("the thread panicked"))))
 }
 
-impl Drop for NewNetwork {
+impl Drop for PendingNetwork {
     fn drop(&mut self) {
-        let made = self.worker.take().map(outcome);
-        let (Some(Ok(())), Some(endpoint)) = (made, &self.endpoint) else {
+        let created = self.worker.take().map(outcome);
+        let (Some(Ok(())), Some(endpoint)) = (created, &self.endpoint) else {
             return;
         };
         // Its address may be somebody else's soon.

@@ -10,7 +10,7 @@ use rustix::fs::{Dir, FileType, Mode, OFlags, ResolveFlags, XattrFlags, openat2}
 use rustix::io::Errno;
 
 use crate::error::ExecError;
-use crate::lsm::LABEL;
+use crate::lsm::SELINUX_XATTR;
 
 /// Directories in each other; with more the walk ends with an error. Each holds one descriptor of the daemon.
 const MAX_DEPTH: usize = 256;
@@ -23,10 +23,10 @@ const MAX_DEPTH: usize = 256;
 pub(super) fn relabel(path: &Path, label: &str) -> Result<(), ExecError> {
     let found = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
     let found = found.map_err(ExecError::path("opening", path))?;
-    let place = place(found.as_fd()).map_err(ExecError::path("opening", path))?;
-    if !berth_plan::may_be_relabelled(&place) {
-        let refused = io::Error::other("SELinux relabeling of it is not allowed");
-        return Err(ExecError::path("labelling", &place)(refused));
+    let resolved = real_path(found.as_fd()).map_err(ExecError::path("opening", path))?;
+    if !berth_plan::may_be_relabelled(&resolved) {
+        let error = io::Error::other("SELinux relabeling of it is not allowed");
+        return Err(ExecError::path("labelling", &resolved)(error));
     }
     match walk(found, label) {
         Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
@@ -35,19 +35,24 @@ pub(super) fn relabel(path: &Path, label: &str) -> Result<(), ExecError> {
 }
 
 /// Where a file is, without links on the way.
-fn place(file: BorrowedFd<'_>) -> Result<PathBuf, Errno> {
-    let link = rustix::fs::readlink(through(file), Vec::new())?;
+fn real_path(file: BorrowedFd<'_>) -> Result<PathBuf, Errno> {
+    let link = rustix::fs::readlink(proc_fd_path(file), Vec::new())?;
     Ok(PathBuf::from(OsString::from_vec(link.into_bytes())))
 }
 
 /// A path by which the kernel takes a descriptor that is open for nothing.
-fn through(file: BorrowedFd<'_>) -> String {
+fn proc_fd_path(file: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 /// One that is gone by now needs no label.
-fn set(file: BorrowedFd<'_>, label: &str) -> Result<(), Errno> {
-    match rustix::fs::setxattr(through(file), LABEL, label.as_bytes(), XattrFlags::empty()) {
+fn set_label(file: BorrowedFd<'_>, label: &str) -> Result<(), Errno> {
+    match rustix::fs::setxattr(
+        proc_fd_path(file),
+        SELINUX_XATTR,
+        label.as_bytes(),
+        XattrFlags::empty(),
+    ) {
         Err(Errno::NOENT) => Ok(()),
         result => result,
     }
@@ -58,10 +63,10 @@ fn walk(top: OwnedFd, label: &str) -> Result<(), Errno> {
     let mut next = Some(top);
     loop {
         if let Some(file) = next.take() {
-            match directory(&file)? {
+            match open_directory(&file)? {
                 Some(_) if open.len() == MAX_DEPTH => return Err(Errno::NAMETOOLONG),
                 Some(directory) => open.push(directory),
-                None => set(file.as_fd(), label)?,
+                None => set_label(file.as_fd(), label)?,
             }
         }
         let Some(last) = open.last_mut() else {
@@ -72,11 +77,11 @@ fn walk(top: OwnedFd, label: &str) -> Result<(), Errno> {
                 let entry = entry?;
                 let name = entry.file_name();
                 if ![c".", c".."].contains(&name) {
-                    next = below(last.fd()?, name)?;
+                    next = open_entry(last.fd()?, name)?;
                 }
             }
             None => {
-                set(last.fd()?, label)?;
+                set_label(last.fd()?, label)?;
                 open.pop();
             }
         }
@@ -84,7 +89,7 @@ fn walk(top: OwnedFd, label: &str) -> Result<(), Errno> {
 }
 
 /// A file in a directory; none when it is gone, or another file system's.
-fn below(directory: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Option<OwnedFd>, Errno> {
+fn open_entry(directory: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     match openat2(directory, name, flags, Mode::empty(), inside) {
@@ -94,7 +99,7 @@ fn below(directory: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Option<Owne
 }
 
 /// The entries of a directory; none for what is none.
-fn directory(file: &OwnedFd) -> Result<Option<Dir>, Errno> {
+fn open_directory(file: &OwnedFd) -> Result<Option<Dir>, Errno> {
     if FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode) != FileType::Directory {
         return Ok(None);
     }
@@ -112,13 +117,13 @@ mod tests {
 
     fn label_of(path: &Path) -> Option<String> {
         let mut label = [0; 64];
-        let length = rustix::fs::lgetxattr(path, LABEL, &mut label[..]).ok()?;
+        let length = rustix::fs::lgetxattr(path, SELINUX_XATTR, &mut label[..]).ok()?;
         String::from_utf8(label[..length].to_vec()).ok()
     }
 
     // Without SELinux the kernel keeps the attribute as it keeps any other.
     #[test]
-    fn all_below_is_labelled_and_no_link_is_followed() {
+    fn relabels_recursively_without_following_symlinks() {
         let (inside, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let at = |name: &str| inside.path().join(name);
         fs::create_dir_all(at("a/b")).unwrap();
@@ -127,13 +132,13 @@ mod tests {
         symlink(outside.path(), at("a/away")).unwrap();
         symlink(outside.path().join("file"), at("gone")).unwrap();
         rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
-        let way = outside.path().join("way");
-        symlink(inside.path(), &way).unwrap();
-        relabel(&way, "u:o:t:s0:c1,c2").unwrap();
+        let link = outside.path().join("way");
+        symlink(inside.path(), &link).unwrap();
+        relabel(&link, "u:o:t:s0:c1,c2").unwrap();
         for name in ["", "a", "a/b", "a/b/file", "a/away", "gone", "pipe"] {
             assert_eq!(label_of(&at(name)).as_deref(), Some("u:o:t:s0:c1,c2"), "{name:?}");
         }
-        for path in [outside.path().to_owned(), outside.path().join("file"), way] {
+        for path in [outside.path().to_owned(), outside.path().join("file"), link] {
             assert_eq!(label_of(&path), None, "{}", path.display());
         }
         relabel(&at("a/b/file"), "u:o:t:s0").unwrap();
@@ -142,11 +147,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_the_hosts_keeps_its_label() {
+    fn system_directories_are_not_relabelled() {
         let outside = tempfile::tempdir().unwrap();
-        let way = outside.path().join("way");
-        symlink("/usr", &way).unwrap();
-        for path in [&way, Path::new("/"), Path::new("/etc/../var")] {
+        let link = outside.path().join("way");
+        symlink("/usr", &link).unwrap();
+        for path in [&link, Path::new("/"), Path::new("/etc/../var")] {
             let error = relabel(path, "u:o:t").unwrap_err();
             let source = std::error::Error::source(&error).unwrap().to_string();
             assert_eq!(
@@ -160,21 +165,21 @@ mod tests {
     }
 
     #[test]
-    fn depth_has_a_bound() {
-        let place = tempfile::tempdir().unwrap();
-        let mut path = place.path().to_owned();
+    fn depth_is_limited() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut path = dir.path().to_owned();
         for _ in 0..MAX_DEPTH {
             path.push("d");
         }
         fs::create_dir_all(&path).unwrap();
-        let error = relabel(place.path(), "u:o:t").unwrap_err();
+        let error = relabel(dir.path(), "u:o:t").unwrap_err();
         assert!(
             std::error::Error::source(&error)
                 .unwrap()
                 .to_string()
                 .contains("too long")
         );
-        relabel(&place.path().join("d"), "u:o:t").unwrap();
+        relabel(&dir.path().join("d"), "u:o:t").unwrap();
         assert_eq!(label_of(&path).as_deref(), Some("u:o:t"));
     }
 }

@@ -10,7 +10,7 @@ use berth_plan::CgroupLayout;
 const NO_LIMIT: u64 = 1 << 60;
 
 /// Nanoseconds in a tick of `cpuacct.stat`: 100 a second on every architecture that containers run on.
-const TICK: u64 = 10_000_000;
+const NANOS_PER_TICK: u64 = 10_000_000;
 
 const NANOS_PER_MICRO: u64 = 1_000;
 
@@ -84,33 +84,35 @@ pub(crate) fn read(layout: &CgroupLayout, directory: &Path) -> Usage {
         CgroupLayout::V1 { .. } => {
             let file = |controller: &str, name: &str| {
                 let mount = layout.controller(controller);
-                mount.map_or_else(String::new, |mount| text(mount.join(directory).join(name)))
+                mount.map_or_else(String::new, |mount| {
+                    read_or_empty(mount.join(directory).join(name))
+                })
             };
-            version_one(&file)
+            read_v1(&file)
         }
         CgroupLayout::V2 { mount, .. } => {
             let directory = mount.join(directory);
-            version_two(&|name: &str| text(directory.join(name)))
+            read_v2(&|name: &str| read_or_empty(directory.join(name)))
         }
     }
 }
 
-fn text(path: PathBuf) -> String {
+fn read_or_empty(path: PathBuf) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-fn version_one(file: &dyn Fn(&str, &str) -> String) -> Usage {
-    let one = |controller: &str, name: &str| number(&file(controller, name));
-    let ticks = pairs(&file("cpuacct", "cpuacct.stat"));
-    let throttling = pairs(&file("cpu", "cpu.stat"));
+fn read_v1(file: &dyn Fn(&str, &str) -> String) -> Usage {
+    let one = |controller: &str, name: &str| parse_number(&file(controller, name));
+    let ticks = parse_pairs(&file("cpuacct", "cpuacct.stat"));
+    let throttling = parse_pairs(&file("cpu", "cpu.stat"));
     let of = |map: &BTreeMap<String, u64>, key: &str| map.get(key).copied().unwrap_or_default();
     let per_cpu = file("cpuacct", "cpuacct.usage_percpu");
     Usage {
         cpu: CpuUsage {
             total: one("cpuacct", "cpuacct.usage").unwrap_or_default(),
-            user: of(&ticks, "user").saturating_mul(TICK),
-            system: of(&ticks, "system").saturating_mul(TICK),
-            per_cpu: per_cpu.split_whitespace().filter_map(number).collect(),
+            user: of(&ticks, "user").saturating_mul(NANOS_PER_TICK),
+            system: of(&ticks, "system").saturating_mul(NANOS_PER_TICK),
+            per_cpu: per_cpu.split_whitespace().filter_map(parse_number).collect(),
             periods: of(&throttling, "nr_periods"),
             throttled_periods: of(&throttling, "nr_throttled"),
             throttled_time: of(&throttling, "throttled_time"),
@@ -120,17 +122,17 @@ fn version_one(file: &dyn Fn(&str, &str) -> String) -> Usage {
             max_usage: one("memory", "memory.max_usage_in_bytes"),
             failures: one("memory", "memory.failcnt"),
             limit: one("memory", "memory.limit_in_bytes").filter(|limit| *limit < NO_LIMIT),
-            stats: pairs(&file("memory", "memory.stat")),
+            stats: parse_pairs(&file("memory", "memory.stat")),
         },
         pids: one("pids", "pids.current").unwrap_or_default(),
         pids_limit: one("pids", "pids.max"),
-        io_bytes: devices(&file("blkio", "blkio.throttle.io_service_bytes_recursive")),
-        io_operations: devices(&file("blkio", "blkio.throttle.io_serviced_recursive")),
+        io_bytes: parse_blkio(&file("blkio", "blkio.throttle.io_service_bytes_recursive")),
+        io_operations: parse_blkio(&file("blkio", "blkio.throttle.io_serviced_recursive")),
     }
 }
 
-fn version_two(file: &dyn Fn(&str) -> String) -> Usage {
-    let cpu = pairs(&file("cpu.stat"));
+fn read_v2(file: &dyn Fn(&str) -> String) -> Usage {
+    let cpu = parse_pairs(&file("cpu.stat"));
     let of = |key: &str| cpu.get(key).copied().unwrap_or_default();
     let nanos = |key: &str| of(key).saturating_mul(NANOS_PER_MICRO);
     let io = file("io.stat");
@@ -145,48 +147,48 @@ fn version_two(file: &dyn Fn(&str) -> String) -> Usage {
             throttled_time: nanos("throttled_usec"),
         },
         memory: MemoryUsage {
-            usage: number(&file("memory.current")).unwrap_or_default(),
+            usage: parse_number(&file("memory.current")).unwrap_or_default(),
             max_usage: None,
             failures: None,
-            limit: number(&file("memory.max")),
-            stats: pairs(&file("memory.stat")),
+            limit: parse_number(&file("memory.max")),
+            stats: parse_pairs(&file("memory.stat")),
         },
-        pids: number(&file("pids.current")).unwrap_or_default(),
-        pids_limit: number(&file("pids.max")),
+        pids: parse_number(&file("pids.current")).unwrap_or_default(),
+        pids_limit: parse_number(&file("pids.max")),
         io_bytes: io_stat(&io, [("rbytes", "read"), ("wbytes", "write")]),
         io_operations: io_stat(&io, [("rios", "read"), ("wios", "write")]),
     }
 }
 
 /// One number; none for `max` and everything else.
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
 /// Lines of a name and a number.
-fn pairs(text: &str) -> BTreeMap<String, u64> {
+fn parse_pairs(text: &str) -> BTreeMap<String, u64> {
     let pair = |line: &str| {
         let (name, value) = line.split_once(' ')?;
-        Some((name.to_owned(), number(value)?))
+        Some((name.to_owned(), parse_number(value)?))
     };
     text.lines().filter_map(pair).collect()
 }
 
 fn device(text: &str) -> Option<(u64, u64)> {
     let (major, minor) = text.split_once(':')?;
-    Some((number(major)?, number(minor)?))
+    Some((parse_number(major)?, parse_number(minor)?))
 }
 
 /// `8:0 Read 4096`; the line of the total has no device.
-fn devices(text: &str) -> Vec<IoCount> {
+fn parse_blkio(text: &str) -> Vec<IoCount> {
     let count = |line: &str| {
-        let mut words = line.split_whitespace();
-        let (major, minor) = device(words.next()?)?;
+        let mut fields = line.split_whitespace();
+        let (major, minor) = device(fields.next()?)?;
         Some(IoCount {
             major,
             minor,
-            operation: words.next()?.to_owned(),
-            value: number(words.next()?)?,
+            operation: fields.next()?.to_owned(),
+            value: parse_number(fields.next()?)?,
         })
     };
     text.lines().filter_map(count).collect()
@@ -196,13 +198,13 @@ fn devices(text: &str) -> Vec<IoCount> {
 fn io_stat(text: &str, wanted: [(&str, &str); 2]) -> Vec<IoCount> {
     let mut counts = Vec::new();
     for line in text.lines() {
-        let mut words = line.split_whitespace();
-        let Some((major, minor)) = words.next().and_then(device) else {
+        let mut fields = line.split_whitespace();
+        let Some((major, minor)) = fields.next().and_then(device) else {
             continue;
         };
-        for (key, value) in words.filter_map(|word| word.split_once('=')) {
+        for (key, value) in fields.filter_map(|field| field.split_once('=')) {
             let operation = wanted.iter().find(|(name, _)| *name == key);
-            if let (Some((_, operation)), Some(value)) = (operation, number(value)) {
+            if let (Some((_, operation)), Some(value)) = (operation, parse_number(value)) {
                 counts.push(IoCount {
                     major,
                     minor,
@@ -220,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_version_one() {
+    fn parses_cgroup_v1_files() {
         let file = |_: &str, name: &str| {
             match name {
                 "cpuacct.usage" => "123456789\n",
@@ -239,7 +241,7 @@ mod tests {
             }
             .to_owned()
         };
-        let usage = version_one(&file);
+        let usage = read_v1(&file);
         assert_eq!(
             (usage.cpu.total, usage.cpu.user, usage.cpu.system),
             (123_456_789, 70_000_000, 30_000_000)
@@ -249,16 +251,16 @@ mod tests {
         assert_eq!((usage.memory.limit, usage.memory.max_usage), (None, Some(2000)));
         assert_eq!(usage.memory.stats["total_inactive_file"], 5);
         assert_eq!((usage.pids, usage.pids_limit), (3, None));
-        let words: Vec<_> = usage
+        let fields: Vec<_> = usage
             .io_bytes
             .iter()
             .map(|count| (count.operation.as_str(), count.value))
             .collect();
-        assert_eq!(words, [("Read", 4096), ("Write", 1)]);
+        assert_eq!(fields, [("Read", 4096), ("Write", 1)]);
     }
 
     #[test]
-    fn the_files_of_version_two() {
+    fn parses_cgroup_v2_files() {
         let file = |name: &str| {
             match name {
                 "cpu.stat" => {
@@ -274,7 +276,7 @@ mod tests {
             }
             .to_owned()
         };
-        let usage = version_two(&file);
+        let usage = read_v2(&file);
         assert_eq!((usage.cpu.total, usage.cpu.throttled_time), (500_000, 8_000));
         assert_eq!((usage.memory.usage, usage.memory.limit), (4096, Some(8_388_608)));
         assert_eq!((usage.pids, usage.pids_limit), (1, Some(10)));
@@ -286,14 +288,14 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_any_shape_are_survived() {
+    fn malformed_input_does_not_panic() {
         let seed = "8:0 Read 4096\ncpu 1 2\n:: = \n254:0 rbytes=99999999999999999999 =\nmax\n";
         for cut in 0..seed.len() {
             for text in [&seed[cut..], &seed[..cut]] {
-                pairs(text);
-                devices(text);
+                parse_pairs(text);
+                parse_blkio(text);
                 io_stat(text, [("rbytes", "read"), ("wbytes", "write")]);
-                number(text);
+                parse_number(text);
             }
         }
     }

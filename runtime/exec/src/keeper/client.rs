@@ -10,7 +10,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 
 use super::Keeper;
 use super::container::{Container, Phase};
-use super::descriptors::lasting;
+use super::descriptors::move_to_high_fd;
 use super::poller::{Source, Token};
 use crate::log::{Stream, frame_header};
 
@@ -19,7 +19,7 @@ const MAX_CLIENTS: usize = 2048;
 
 /// With more than this waiting for a client, in bytes, the output of its process is not read until it has caught up: the process
 /// waits as at a pipe, for as long as the client is there. All others go on.
-const FULL: usize = 256 * 1024;
+const BACKPRESSURE_BYTES: usize = 256 * 1024;
 
 /// A client that has closed both directions is seen to close one first. Only one that keeps the other open for this long
 /// has ended its input.
@@ -36,34 +36,34 @@ pub(super) struct Client {
     stderr: bool,
     /// It wants no frames.
     raw: bool,
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     /// When it closed its direction.
     half_closed: Option<Instant>,
-    input_over: bool,
+    input_closed: bool,
     /// Its process has ended: it goes when nothing waits for it any more.
-    leaving: bool,
+    draining: bool,
 }
 
 impl Client {
     /// Whether this process has to wait for it. What comes after the process under the same name owes it nothing.
-    pub(super) fn holds_up(&self, id: &str) -> bool {
-        self.id == id && !self.leaving && self.waiting.len() > FULL
+    pub(super) fn blocks_output_of(&self, id: &str) -> bool {
+        self.id == id && !self.draining && self.pending.len() > BACKPRESSURE_BYTES
     }
 
     fn wants(&self, stream: Stream) -> bool {
         match stream {
-            Stream::Stdout => self.stdout && !self.leaving,
-            Stream::Stderr => self.stderr && !self.leaving,
+            Stream::Stdout => self.stdout && !self.draining,
+            Stream::Stderr => self.stderr && !self.draining,
         }
     }
 
     /// Sends what waits, as far as there is room.
     fn flush(&mut self) -> Result<(), Errno> {
         let mut sent = 0;
-        while sent < self.waiting.len() {
+        while sent < self.pending.len() {
             match send(
                 &self.socket,
-                &self.waiting[sent..],
+                &self.pending[sent..],
                 SendFlags::NOSIGNAL | SendFlags::DONTWAIT,
             ) {
                 Ok(count) => sent += count,
@@ -72,7 +72,7 @@ impl Client {
                 Err(errno) => return Err(errno),
             }
         }
-        self.waiting.drain(..sent);
+        self.pending.drain(..sent);
         Ok(())
     }
 }
@@ -93,7 +93,7 @@ impl Keeper {
             SocketFlags::CLOEXEC,
             None,
         )?;
-        let ours = lasting(ours);
+        let ours = move_to_high_fd(ours);
         let number = self.next_client;
         self.next_client += 1;
         let token = self
@@ -107,19 +107,19 @@ impl Keeper {
             stdout,
             stderr,
             raw,
-            waiting: Vec::new(),
+            pending: Vec::new(),
             half_closed: None,
-            input_over: false,
-            leaving: false,
+            input_closed: false,
+            draining: false,
         };
         self.clients.insert(number, client);
-        self.listen_to(number);
+        self.update_interest(number);
         Ok(Some(theirs))
     }
 
-    pub(super) fn listen_to_clients(&mut self, id: &str) {
+    pub(super) fn update_client_interests(&mut self, id: &str) {
         for number in self.clients_of(id) {
-            self.listen_to(number);
+            self.update_interest(number);
         }
     }
 
@@ -127,12 +127,12 @@ impl Keeper {
         let of_id = self
             .clients
             .iter()
-            .filter(|(_, client)| client.id == id && !client.leaving);
+            .filter(|(_, client)| client.id == id && !client.draining);
         of_id.map(|(number, _)| *number).collect()
     }
 
     /// Waits for exactly what can be dealt with now.
-    fn listen_to(&mut self, number: u64) {
+    fn update_interest(&mut self, number: u64) {
         let Some(client) = self.clients.get(&number) else {
             return;
         };
@@ -140,13 +140,13 @@ impl Keeper {
             .containers
             .get(&client.id)
             .and_then(|container| container.input.as_ref());
-        let room = input.is_some_and(|input| input.waiting.is_empty() && !input.ending);
+        let accepts_input = input.is_some_and(|input| input.pending.is_empty() && !input.closing);
         let mut flags = EventFlags::empty();
         flags.set(
             EventFlags::IN,
-            client.stdin && room && !client.input_over && !client.leaving,
+            client.stdin && accepts_input && !client.input_closed && !client.draining,
         );
-        flags.set(EventFlags::OUT, !client.waiting.is_empty());
+        flags.set(EventFlags::OUT, !client.pending.is_empty());
         self.poller.change(client.socket.as_fd(), client.token, flags);
     }
 
@@ -175,24 +175,29 @@ impl Keeper {
         let Some(input) = &mut container.input else {
             return false;
         };
-        if !client.stdin || client.input_over || client.leaving || !input.waiting.is_empty() || input.ending {
+        if !client.stdin
+            || client.input_closed
+            || client.draining
+            || !input.pending.is_empty()
+            || input.closing
+        {
             return false;
         }
         match recv(&client.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
             Ok((0, _)) => {
-                client.input_over = true;
+                client.input_closed = true;
                 client.half_closed = Some(Instant::now());
                 let (id, once) = (client.id.clone(), input.kind == Stdin::Once);
                 if once {
-                    self.end_input(&id);
+                    self.close_input(&id);
                 } else {
-                    self.timed = true;
+                    self.has_deadlines = true;
                 }
-                self.listen_to(number);
+                self.update_interest(number);
                 false
             }
             Ok((count, _)) => {
-                input.waiting.extend_from_slice(&self.buffer[..count]);
+                input.pending.extend_from_slice(&self.buffer[..count]);
                 let id = client.id.clone();
                 self.write_input(&id);
                 true
@@ -202,7 +207,7 @@ impl Keeper {
     }
 
     /// Clients that have ended their input and stayed end that of their container. True while any may yet do so.
-    pub(super) fn end_half_closed(&mut self, now: Instant) -> bool {
+    pub(super) fn expire_half_closed(&mut self, now: Instant) -> bool {
         let mut pending = false;
         let mut ended = Vec::new();
         for client in self.clients.values_mut() {
@@ -217,13 +222,13 @@ impl Keeper {
             }
         }
         for id in ended {
-            self.end_input(&id);
+            self.close_input(&id);
         }
         pending
     }
 
     /// Gives a piece of output, which is in the buffer, to all that want it.
-    pub(super) fn hand_out(&mut self, id: &str, stream: Stream, count: usize) {
+    pub(super) fn broadcast_output(&mut self, id: &str, stream: Stream, count: usize) {
         let header = frame_header(stream, u32::try_from(count).unwrap_or(u32::MAX));
         for number in self.clients_of(id) {
             let Some(client) = self.clients.get_mut(&number) else {
@@ -233,9 +238,9 @@ impl Keeper {
                 continue;
             }
             if !client.raw {
-                client.waiting.extend_from_slice(&header);
+                client.pending.extend_from_slice(&header);
             }
-            client.waiting.extend_from_slice(&self.buffer[..count]);
+            client.pending.extend_from_slice(&self.buffer[..count]);
             self.flush_client(number);
         }
     }
@@ -247,19 +252,19 @@ impl Keeper {
         if client.flush().is_err() {
             return self.remove_client(number);
         }
-        if client.leaving && client.waiting.is_empty() {
+        if client.draining && client.pending.is_empty() {
             return self.remove_client(number);
         }
         let id = client.id.clone();
-        self.listen_to(number);
-        self.regulate(&id);
+        self.update_interest(number);
+        self.apply_backpressure(&id);
     }
 
     /// The container has ended, or will never be: its clients go as soon as they have got everything.
-    pub(super) fn end_clients(&mut self, id: &str) {
+    pub(super) fn drain_clients(&mut self, id: &str) {
         for number in self.clients_of(id) {
             if let Some(client) = self.clients.get_mut(&number) {
-                client.leaving = true;
+                client.draining = true;
                 client.half_closed = None;
             }
             self.flush_client(number);
@@ -270,16 +275,16 @@ impl Keeper {
         let Some(client) = self.clients.remove(&number) else {
             return;
         };
-        self.poller.forget(client.socket.as_fd(), client.token);
+        self.poller.unwatch(client.socket.as_fd(), client.token);
         let once = |container: &Container| {
             let runs = matches!(container.phase, Phase::Starting { .. } | Phase::Running);
             let input = container.input.as_ref();
             runs && input.is_some_and(|input| input.kind == Stdin::Once)
         };
-        let is_heard = client.stdin && !client.leaving;
-        if is_heard && self.containers.get(&client.id).is_some_and(once) {
-            self.end_input(&client.id);
+        let feeds_stdin = client.stdin && !client.draining;
+        if feeds_stdin && self.containers.get(&client.id).is_some_and(once) {
+            self.close_input(&client.id);
         }
-        self.regulate(&client.id);
+        self.apply_backpressure(&client.id);
     }
 }

@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
 use super::log_file::LogFile;
 use super::poller::{Poller, Token};
-use crate::log::{Lines, Stream};
-use crate::protocol::{Ended, Failure};
+use crate::log::{LineSplitter, Stream};
+use crate::protocol::{ExitRecord, StartFailure};
 use crate::reap::{self, Status};
 use crate::sys;
 
@@ -19,7 +19,7 @@ const SIGKILL: i32 = 9;
 
 /// How long a killed process that is in the way of a start may take to end; all else waits meanwhile. Then the start is
 /// refused.
-const LONGEST_END: Timespec = Timespec {
+const EXIT_TIMEOUT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
@@ -31,11 +31,11 @@ pub(super) enum Phase {
     Starting {
         /// The request to be answered; none when whoever asked is gone.
         number: Option<u64>,
-        report: Watched,
+        report: WatchedFd,
         /// It has got as far as the command.
         ready: bool,
         /// It is the process that becomes the command.
-        born: bool,
+        is_final_process: bool,
         /// The step that failed, and why.
         fault: Option<(u32, i32)>,
         deadline: Instant,
@@ -43,21 +43,21 @@ pub(super) enum Phase {
     Running,
     /// It never ran; only its process is left.
     Failed,
-    Ended(Ended),
+    Exited(ExitRecord),
 }
 
 /// A descriptor in the poller.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedFd {
     pub(super) fd: OwnedFd,
     /// None while nothing is expected of it.
     pub(super) token: Option<Token>,
 }
 
-impl Watched {
-    pub(super) fn forget(&mut self, poller: &mut Poller) {
+impl WatchedFd {
+    pub(super) fn unwatch(&mut self, poller: &mut Poller) {
         if let Some(token) = self.token.take() {
-            poller.forget(self.fd.as_fd(), token);
+            poller.unwatch(self.fd.as_fd(), token);
         }
     }
 }
@@ -66,15 +66,15 @@ impl Watched {
 #[derive(Debug)]
 pub(super) struct Output {
     /// None after its end.
-    pub(super) pipe: Option<Watched>,
-    pub(super) lines: Lines,
+    pub(super) pipe: Option<WatchedFd>,
+    pub(super) lines: LineSplitter,
 }
 
 impl Output {
-    pub(super) fn new(stream: Stream, pipe: Option<Watched>) -> Self {
+    pub(super) fn new(stream: Stream, pipe: Option<WatchedFd>) -> Self {
         Self {
             pipe,
-            lines: Lines::new(stream),
+            lines: LineSplitter::new(stream),
         }
     }
 }
@@ -82,12 +82,12 @@ impl Output {
 /// The container's input.
 #[derive(Debug)]
 pub(super) struct Input {
-    pub(super) pipe: Watched,
+    pub(super) pipe: WatchedFd,
     pub(super) kind: Stdin,
     /// What the pipe had no room for; no more is taken from clients meanwhile, so this is at most one piece.
-    pub(super) waiting: Vec<u8>,
+    pub(super) pending: Vec<u8>,
     /// Close it as soon as nothing waits.
-    pub(super) ending: bool,
+    pub(super) closing: bool,
 }
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ pub(super) struct Container {
     pub(super) started_at: u64,
     pub(super) phase: Phase,
     /// None after it has been reaped.
-    pub(super) process: Option<Watched>,
+    pub(super) process: Option<WatchedFd>,
     /// The first is standard output.
     pub(super) outputs: [Output; 2],
     pub(super) input: Option<Input>,
@@ -106,23 +106,23 @@ pub(super) struct Container {
     pub(super) has_terminal: bool,
     pub(super) terminal: Option<OwnedFd>,
     /// The container that it was added to.
-    pub(super) inside: Option<String>,
+    pub(super) parent_container: Option<String>,
     pub(super) log: Option<LogFile>,
     /// The answer to its start, when its process has ended.
-    pub(super) failed: Option<(Option<u64>, Failure)>,
+    pub(super) failed: Option<(Option<u64>, StartFailure)>,
     /// Nobody wants to know about its end.
     pub(super) forgotten: bool,
     pub(super) oom_counter: Option<PathBuf>,
     /// What the counter said at first.
     pub(super) oom_before: u64,
     /// The time since the boot at which it is killed.
-    pub(super) runs_until: Option<Duration>,
+    pub(super) kill_deadline: Option<Duration>,
     /// While it runs with a deadline.
     pub(super) watchdog: Option<sys::Watchdog>,
 }
 
 impl Container {
-    pub(super) fn lives(&self) -> bool {
+    pub(super) fn is_alive(&self) -> bool {
         self.process.is_some()
     }
 
@@ -140,7 +140,7 @@ impl Container {
         let Some(process) = &self.process else {
             return false;
         };
-        if signal == SIGKILL && self.inside.is_some() {
+        if signal == SIGKILL && self.parent_container.is_some() {
             self.kill_group();
         }
         sys::signal_process(process.fd.as_fd(), signal).is_ok()
@@ -160,8 +160,8 @@ impl Container {
     }
 
     /// A container with a deadline must not outlive the keeper, so one without a watchdog is killed.
-    pub(super) fn guard(&mut self) {
-        if let Some(process) = self.process.as_ref().filter(|_| self.runs_until.is_some()) {
+    pub(super) fn start_watchdog(&mut self) {
+        if let Some(process) = self.process.as_ref().filter(|_| self.kill_deadline.is_some()) {
             self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())
                 .inspect_err(|_| self.kill())
                 .ok();
@@ -169,19 +169,19 @@ impl Container {
     }
 
     /// A deadline never comes nearer, and none is set for a container that has started without one.
-    pub(super) fn postpone(&mut self, deadline: Option<Duration>) {
-        self.runs_until = self.runs_until.zip(deadline).map(|(old, new)| old.max(new));
+    pub(super) fn extend_deadline(&mut self, deadline: Option<Duration>) {
+        self.kill_deadline = self.kill_deadline.zip(deadline).map(|(old, new)| old.max(new));
         if let Some(watchdog) = self.watchdog.take_if(|_| deadline.is_none()) {
-            watchdog.dismiss();
+            watchdog.disarm();
         }
     }
 
     /// Nobody hears the answer to its start any more. A container is taken back then, as whoever comes next will: what
     /// was never told to be there is not there. What was added to one runs to its own end.
-    pub(super) fn orphan(&mut self) {
+    pub(super) fn abandon_start(&mut self) {
         if let Phase::Starting { number, .. } = &mut self.phase {
             *number = None;
-            if self.inside.is_none() {
+            if self.parent_container.is_none() {
                 self.forgotten = true;
                 self.kill();
             }
@@ -192,13 +192,13 @@ impl Container {
     }
 
     /// Waits a moment for the end of a process that has been killed.
-    pub(super) fn wait_for_end(&self) {
+    pub(super) fn wait_for_exit(&self) {
         let Some(process) = &self.process else {
             return;
         };
-        let mut ends = [PollFd::new(&process.fd, PollFlags::IN)];
+        let mut fds = [PollFd::new(&process.fd, PollFlags::IN)];
         // One that does not end in time is in the way of the next of its name, which says so.
-        let _ = poll(&mut ends, Some(&LONGEST_END));
+        let _ = poll(&mut fds, Some(&EXIT_TIMEOUT));
     }
 
     pub(super) fn reap(&self) -> Option<Status> {
@@ -207,7 +207,7 @@ impl Container {
 
     pub(super) fn drop_process(&mut self, poller: &mut Poller) {
         if let Some(mut process) = self.process.take() {
-            process.forget(poller);
+            process.unwatch(poller);
         }
     }
 
@@ -215,19 +215,19 @@ impl Container {
     pub(super) fn drop_streams(&mut self, poller: &mut Poller) {
         for output in &mut self.outputs {
             if let Some(mut pipe) = output.pipe.take() {
-                pipe.forget(poller);
+                pipe.unwatch(poller);
             }
         }
         self.drop_input(poller);
         self.terminal = None;
         if let Phase::Starting { report, .. } = &mut self.phase {
-            report.forget(poller);
+            report.unwatch(poller);
         }
     }
 
     pub(super) fn drop_input(&mut self, poller: &mut Poller) {
         if let Some(mut input) = self.input.take() {
-            input.pipe.forget(poller);
+            input.pipe.unwatch(poller);
         }
     }
 
@@ -237,10 +237,10 @@ impl Container {
             return false;
         };
         log.append(records);
-        log.lacks_lines()
+        log.has_unreported_loss()
     }
 
-    pub(super) fn was_killed_for_memory(&self) -> bool {
+    pub(super) fn was_oom_killed(&self) -> bool {
         reap::oom_kills(self.oom_counter.as_deref()) > self.oom_before
     }
 }

@@ -11,22 +11,24 @@ use super::Keeper;
 use super::container::{Container, Phase};
 use super::poller::{Source, Token};
 use crate::channel;
-use crate::protocol::{Ask, MAX_MESSAGE, Message, Request, Response, VERSION, decode, encode};
+use crate::protocol::{
+    KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
+};
 use crate::run_step::window;
 
 /// Messages that wait for a slow daemon; at the bound the connection is given up, and a new one learns everything.
-const MAX_WAITING: usize = 16 * 1024;
+const MAX_QUEUED_MESSAGES: usize = 16 * 1024;
 
 /// Requests taken in one turn; the rest waits in the socket for the next one.
-const REQUESTS: usize = 16;
+const MAX_REQUESTS_PER_POLL: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Daemon {
     socket: OwnedFd,
     token: Token,
-    waiting: VecDeque<(Vec<u8>, Option<OwnedFd>)>,
+    send_queue: VecDeque<(Vec<u8>, Option<OwnedFd>)>,
     /// It has said hello in our language.
-    greeted: bool,
+    handshake_done: bool,
 }
 
 impl Keeper {
@@ -40,23 +42,23 @@ impl Keeper {
             return;
         }
         self.notify_daemon(&Message::Replaced);
-        self.lose_daemon();
+        self.disconnect_daemon();
         if let Ok(token) = self.poller.watch_input(socket.as_fd(), Source::Daemon) {
             self.daemon = Some(Daemon {
                 socket,
                 token,
-                waiting: VecDeque::new(),
-                greeted: false,
+                send_queue: VecDeque::new(),
+                handshake_done: false,
             });
         }
     }
 
-    fn lose_daemon(&mut self) {
+    fn disconnect_daemon(&mut self) {
         if let Some(daemon) = self.daemon.take() {
-            self.poller.forget(daemon.socket.as_fd(), daemon.token);
+            self.poller.unwatch(daemon.socket.as_fd(), daemon.token);
         }
         // The numbers of the next one's requests are others.
-        self.containers.values_mut().for_each(Container::orphan);
+        self.containers.values_mut().for_each(Container::abandon_start);
         if self.containers.is_empty() {
             // Nobody will ever start what they wait for.
             self.clients.clear();
@@ -67,54 +69,54 @@ impl Keeper {
         if flags.contains(EventFlags::OUT) {
             self.flush_daemon();
         }
-        for _ in 0..REQUESTS {
+        for _ in 0..MAX_REQUESTS_PER_POLL {
             let Some(daemon) = &self.daemon else {
                 return;
             };
-            let mut buffer = [0; MAX_MESSAGE];
+            let mut buffer = [0; MAX_MESSAGE_BYTES];
             match channel::receive(daemon.socket.as_fd(), &mut buffer, RecvFlags::DONTWAIT) {
-                Ok((0, _)) => return self.lose_daemon(),
+                Ok((0, _)) => return self.disconnect_daemon(),
                 Ok((count, descriptors)) => match decode(&buffer[..count]) {
-                    Some(request) => self.request(request, descriptors),
-                    None => return self.lose_daemon(),
+                    Some(request) => self.handle_request(request, descriptors),
+                    None => return self.disconnect_daemon(),
                 },
                 Err(Errno::AGAIN) => return,
-                Err(_) => return self.lose_daemon(),
+                Err(_) => return self.disconnect_daemon(),
             }
         }
     }
 
-    fn request(&mut self, request: Request, descriptors: Vec<OwnedFd>) {
+    fn handle_request(&mut self, request: Request, descriptors: Vec<OwnedFd>) {
         let Request { number, ask } = request;
-        let greeted = self.daemon.as_ref().is_some_and(|daemon| daemon.greeted);
+        let handshake_done = self.daemon.as_ref().is_some_and(|daemon| daemon.handshake_done);
         match ask {
-            Ask::Hello {
+            KeeperCommand::Hello {
                 version,
                 deadlines,
                 gates,
             } => {
-                let additions = [
+                let features = [
                     deadlines.then_some(Message::KeepsDeadlines),
                     gates.then_some(Message::KnowsGates),
                 ];
-                self.greet(number, version, additions.into_iter().flatten());
+                self.handle_hello(number, version, features.into_iter().flatten());
             }
-            _ if !greeted => self.lose_daemon(),
-            Ask::Start => self.start(number, descriptors, false, None),
-            Ask::StartUntil { deadline } => self.start(number, descriptors, false, Some(deadline)),
-            Ask::StartGated { deadline } => self.start(number, descriptors, true, deadline),
-            Ask::Postpone { id, deadline } => {
+            _ if !handshake_done => self.disconnect_daemon(),
+            KeeperCommand::Start => self.start(number, descriptors, false, None),
+            KeeperCommand::StartUntil { deadline } => self.start(number, descriptors, false, Some(deadline)),
+            KeeperCommand::StartGated { deadline } => self.start(number, descriptors, true, deadline),
+            KeeperCommand::Postpone { id, deadline } => {
                 if let Some(container) = self.containers.get_mut(&id) {
-                    container.postpone(deadline);
+                    container.extend_deadline(deadline);
                 }
-                self.answer(number, Response::Done);
+                self.respond(number, Response::Done);
             }
-            Ask::Signal { id, signal } => {
+            KeeperCommand::Signal { id, signal } => {
                 let sent = self
                     .containers
                     .get(&id)
                     .is_some_and(|container| container.signal(signal));
-                self.answer(
+                self.respond(
                     number,
                     if sent {
                         Response::Done
@@ -123,11 +125,11 @@ impl Keeper {
                     },
                 );
             }
-            Ask::Forget { id } => {
+            KeeperCommand::Forget { id } => {
                 self.forget(&id);
-                self.answer(number, Response::Done);
+                self.respond(number, Response::Done);
             }
-            Ask::Attach {
+            KeeperCommand::Attach {
                 id,
                 stdin,
                 stdout,
@@ -136,34 +138,34 @@ impl Keeper {
                 patient,
             } => match self.attach(&id, [stdin, stdout, stderr, raw]) {
                 Ok(Some(socket)) => {
-                    let answer = if patient {
+                    let response = if patient {
                         Response::Attached
                     } else {
                         Response::Done
                     };
-                    self.answer_with(number, answer, Some(socket));
+                    self.respond_with_fd(number, response, Some(socket));
                 }
-                Ok(None) | Err(_) => self.answer(number, Response::TooManyClients),
+                Ok(None) | Err(_) => self.respond(number, Response::TooManyClients),
             },
-            Ask::Resize { id, rows, columns } => {
-                let answer = self.resize(&id, rows, columns);
-                self.answer(number, answer);
+            KeeperCommand::Resize { id, rows, columns } => {
+                let response = self.resize(&id, rows, columns);
+                self.respond(number, response);
             }
-            Ask::End => self.end(),
+            KeeperCommand::End => self.shut_down(),
         }
     }
 
-    fn greet(&mut self, number: u64, version: u32, additions: impl Iterator<Item = Message>) {
+    fn handle_hello(&mut self, number: u64, version: u32, features: impl Iterator<Item = Message>) {
         if version == VERSION {
-            additions.for_each(|addition| self.notify_daemon(&addition));
-            for known in self.known() {
-                self.notify_daemon(&Message::Known(known));
+            features.for_each(|feature| self.notify_daemon(&feature));
+            for state in self.container_states() {
+                self.notify_daemon(&Message::Known(state));
             }
             if let Some(daemon) = &mut self.daemon {
-                daemon.greeted = true;
+                daemon.handshake_done = true;
             }
         }
-        self.answer(number, Response::Version(VERSION));
+        self.respond(number, Response::Version(VERSION));
     }
 
     /// A container that still runs is forgotten at its end; one that never was has no more clients.
@@ -171,17 +173,17 @@ impl Keeper {
         match self.containers.get_mut(id) {
             Some(container) => match container.phase {
                 Phase::Starting { .. } | Phase::Running | Phase::Failed => container.forgotten = true,
-                Phase::Ended(_) => {
-                    self.take_out(id);
+                Phase::Exited(_) => {
+                    self.remove_container(id);
                 }
             },
             // What one that has been said is still on its way to slow clients.
-            None => self.end_clients(id),
+            None => self.drain_clients(id),
         }
     }
 
     fn resize(&self, id: &str, rows: u16, columns: u16) -> Response {
-        let Some(container) = self.containers.get(id).filter(|container| container.lives()) else {
+        let Some(container) = self.containers.get(id).filter(|container| container.is_alive()) else {
             return Response::NotRunning;
         };
         let Some(terminal) = &container.terminal else {
@@ -193,26 +195,32 @@ impl Keeper {
         }
     }
 
-    fn end(&mut self) {
-        self.ending = true;
+    fn shut_down(&mut self) {
+        self.shutting_down = true;
         for container in self.containers.values() {
             container.kill();
         }
     }
 
-    pub(super) fn answer(&mut self, number: u64, answer: Response) {
-        self.answer_with(number, answer, None);
+    pub(super) fn respond(&mut self, number: u64, response: Response) {
+        self.respond_with_fd(number, response, None);
     }
 
     /// The answer to a start, if whoever asked is still there.
-    pub(super) fn answer_to(&mut self, number: Option<u64>, answer: Response) {
+    pub(super) fn respond_to_start(&mut self, number: Option<u64>, response: Response) {
         if let Some(number) = number {
-            self.answer(number, answer);
+            self.respond(number, response);
         }
     }
 
-    fn answer_with(&mut self, number: u64, answer: Response, descriptor: Option<OwnedFd>) {
-        self.send(encode(&Message::Response { number, answer }), descriptor);
+    fn respond_with_fd(&mut self, number: u64, response: Response, descriptor: Option<OwnedFd>) {
+        self.send(
+            encode(&Message::Response {
+                number,
+                answer: response,
+            }),
+            descriptor,
+        );
     }
 
     /// Tells the daemon, if there is one. What is not told now is told to the next one.
@@ -224,10 +232,10 @@ impl Keeper {
         let Some(daemon) = &mut self.daemon else {
             return;
         };
-        if daemon.waiting.len() >= MAX_WAITING {
-            return self.lose_daemon();
+        if daemon.send_queue.len() >= MAX_QUEUED_MESSAGES {
+            return self.disconnect_daemon();
         }
-        daemon.waiting.push_back((bytes, descriptor));
+        daemon.send_queue.push_back((bytes, descriptor));
         self.flush_daemon();
     }
 
@@ -235,16 +243,16 @@ impl Keeper {
         let Some(daemon) = &mut self.daemon else {
             return;
         };
-        while let Some((bytes, descriptor)) = daemon.waiting.front() {
+        while let Some((bytes, descriptor)) = daemon.send_queue.front() {
             let descriptors: Vec<_> = descriptor.iter().map(AsFd::as_fd).collect();
             match channel::send(daemon.socket.as_fd(), bytes, &descriptors, SendFlags::DONTWAIT) {
-                Ok(()) => drop(daemon.waiting.pop_front()),
+                Ok(()) => drop(daemon.send_queue.pop_front()),
                 Err(Errno::AGAIN) => break,
-                Err(_) => return self.lose_daemon(),
+                Err(_) => return self.disconnect_daemon(),
             }
         }
         let mut flags = EventFlags::IN;
-        flags.set(EventFlags::OUT, !daemon.waiting.is_empty());
+        flags.set(EventFlags::OUT, !daemon.send_queue.is_empty());
         self.poller.change(daemon.socket.as_fd(), daemon.token, flags);
     }
 }

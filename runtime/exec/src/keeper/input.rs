@@ -19,8 +19,8 @@ impl Keeper {
         };
         let mut written = 0;
         let mut broken = false;
-        while written < input.waiting.len() {
-            match rustix::io::write(&input.pipe.fd, &input.waiting[written..]) {
+        while written < input.pending.len() {
+            match rustix::io::write(&input.pipe.fd, &input.pending[written..]) {
                 Ok(count) => written += count,
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
@@ -31,11 +31,11 @@ impl Keeper {
                 }
             }
         }
-        input.waiting.drain(..written);
-        if broken || (input.ending && input.waiting.is_empty()) {
+        input.pending.drain(..written);
+        if broken || (input.closing && input.pending.is_empty()) {
             container.drop_input(&mut self.poller);
-        } else if input.waiting.is_empty() {
-            input.pipe.forget(&mut self.poller);
+        } else if input.pending.is_empty() {
+            input.pipe.unwatch(&mut self.poller);
         } else if input.pipe.token.is_none() {
             let source = Source::Input(id.to_owned());
             match self.poller.watch(input.pipe.fd.as_fd(), source, EventFlags::OUT) {
@@ -43,16 +43,16 @@ impl Keeper {
                 Err(_) => container.drop_input(&mut self.poller),
             }
         }
-        self.listen_to_clients(id);
+        self.update_client_interests(id);
     }
 
     /// No more input: the container sees its end after what waits. A terminal has none.
-    pub(super) fn end_input(&mut self, id: &str) {
+    pub(super) fn close_input(&mut self, id: &str) {
         if let Some(container) = self.containers.get_mut(id)
             && !container.has_terminal
             && let Some(input) = &mut container.input
         {
-            input.ending = true;
+            input.closing = true;
             self.write_input(id);
         }
     }

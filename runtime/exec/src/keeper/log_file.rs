@@ -11,15 +11,15 @@ use berth_plan::LogLimit;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use super::descriptors::lasting;
-use crate::log::{LineCount, Lines, Stream, ends, rfc3339};
+use super::descriptors::move_to_high_fd;
+use crate::log::{LineCount, LineSplitter, Stream, count_newlines, rfc3339};
 
 /// The permission bits of a new log.
 const MODE: u32 = 0o640;
 
 /// How often a log that lacks lines tries to say so while its container is silent. Without room each try may take the disk some
 /// time.
-const AGAIN: Duration = Duration::from_secs(1);
+const NOTICE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file that is written, and those before it.
 #[derive(Debug)]
@@ -34,15 +34,15 @@ pub(super) struct LogFile {
     /// The last record was cut: the next one begins a new line, so that no more than one is lost.
     torn: bool,
     /// Lines that are missing at the end, until the log itself says so.
-    lost: Option<Lost>,
+    lost: Option<LostLines>,
 }
 
 /// Lines that could not be written.
 #[derive(Debug)]
-struct Lost {
+struct LostLines {
     lines: u64,
     reason: io::Error,
-    tried: Instant,
+    last_attempt: Instant,
 }
 
 impl LogFile {
@@ -57,7 +57,7 @@ impl LogFile {
         // What cannot be read is as good as whole.
         let _ = file.read_at(&mut last, size.saturating_sub(1));
         Ok(Self {
-            lines: limit.map(|_| LineCount::of(&file, size)).unwrap_or_default(),
+            lines: limit.map(|_| LineCount::load(&file, size)).unwrap_or_default(),
             file,
             path: path.to_owned(),
             limit,
@@ -74,50 +74,54 @@ impl LogFile {
             return self.write(records);
         };
         // A batch goes into one file as far as that has room.
-        let (mut begun, mut place) = (0, 0);
-        let mut taken = self.size;
+        let (mut start, mut offset) = (0, 0);
+        let mut used = self.size;
         for record in records.split_inclusive(|byte| *byte == b'\n') {
-            if taken >= limit.max_size {
-                self.write(&records[begun..place]);
-                begun = place;
+            if used >= limit.max_size {
+                self.write(&records[start..offset]);
+                start = offset;
                 if self.size >= limit.max_size {
-                    self.next_file(limit);
+                    self.rotate(limit);
                 }
-                taken = self.size;
+                used = self.size;
             }
-            place += record.len();
-            taken += u64::try_from(record.len()).unwrap_or(u64::MAX);
+            offset += record.len();
+            used += u64::try_from(record.len()).unwrap_or(u64::MAX);
         }
-        self.write(&records[begun..]);
+        self.write(&records[start..]);
     }
 
     /// Whether lines are missing of which the log does not tell yet.
-    pub(super) fn lacks_lines(&self) -> bool {
+    pub(super) fn has_unreported_loss(&self) -> bool {
         self.lost.is_some()
     }
 
     /// Tells of missing lines, if that was not tried just now. False while it is still to be done.
-    pub(super) fn settle(&mut self, now: Instant) -> bool {
-        if self.lost.as_ref().is_some_and(|lost| now < lost.tried + AGAIN) {
+    pub(super) fn retry_loss_notice(&mut self, now: Instant) -> bool {
+        if self
+            .lost
+            .as_ref()
+            .is_some_and(|lost| now < lost.last_attempt + NOTICE_RETRY_INTERVAL)
+        {
             return false;
         }
         // Nobody reads one that was removed.
-        self.tell_lost() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
+        self.write_loss_notice() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
     }
 
     fn write(&mut self, records: &[u8]) {
         if records.is_empty() {
             return;
         }
-        if self.tell_lost() {
-            self.lost = self.put(records).err();
+        if self.write_loss_notice() {
+            self.lost = self.write_records(records).err();
         } else if let Some(lost) = &mut self.lost {
-            lost.lines += ends(records);
+            lost.lines += count_newlines(records);
         }
     }
 
     /// Puts a record in the place of the missing ones. False while there is no room for it.
-    fn tell_lost(&mut self) -> bool {
+    fn write_loss_notice(&mut self) -> bool {
         let Some(mut lost) = self.lost.take() else {
             return true;
         };
@@ -127,17 +131,17 @@ impl LogFile {
         );
         let text = format!("berth: {} {are} missing here: {reason}\n", lost.lines);
         let mut record = Vec::new();
-        Lines::new(Stream::Stderr).push(text.as_bytes(), &rfc3339(SystemTime::now()), &mut record);
-        let told = self.put(&record).is_ok();
-        if !told {
-            lost.tried = Instant::now();
+        LineSplitter::new(Stream::Stderr).push(text.as_bytes(), &rfc3339(SystemTime::now()), &mut record);
+        let written = self.write_records(&record).is_ok();
+        if !written {
+            lost.last_attempt = Instant::now();
             self.lost = Some(lost);
         }
-        told
+        written
     }
 
     /// Writes records as far as there is room. The error has those that are lost, the one that was cut too.
-    fn put(&mut self, records: &[u8]) -> Result<(), Lost> {
+    fn write_records(&mut self, records: &[u8]) -> Result<(), LostLines> {
         let (end, mut result) = if self.torn {
             self.write_some(b"\n")
         } else {
@@ -151,12 +155,12 @@ impl LogFile {
         self.torn = whole.last().map_or(self.torn && end == 0, |last| *last != b'\n');
         if self.limit.is_some() {
             self.size += (end + written) as u64;
-            self.lines.here += end as u64 + ends(whole);
+            self.lines.in_file += end as u64 + count_newlines(whole);
         }
-        result.map_err(|reason| Lost {
-            lines: ends(rest),
+        result.map_err(|reason| LostLines {
+            lines: count_newlines(rest),
             reason,
-            tried: Instant::now(),
+            last_attempt: Instant::now(),
         })
     }
 
@@ -175,11 +179,11 @@ impl LogFile {
     }
 
     /// The file is full. What cannot be renamed or made stays as it is: the log grows then, and nothing is lost.
-    fn next_file(&mut self, limit: LogLimit) {
+    fn rotate(&mut self, limit: LogLimit) {
         if limit.max_files < 2 {
             // Without room for another one it is emptied.
             if self.replace().is_err() && self.file.set_len(0).is_ok() {
-                self.begin(self.lines.next(&self.file));
+                self.reset(self.lines.next(&self.file));
             }
             return;
         }
@@ -202,12 +206,12 @@ impl LogFile {
         let lines = self.lines.next(&file);
         fs::rename(&name, &self.path)?;
         self.file = file;
-        self.begin(lines);
+        self.reset(lines);
         Ok(())
     }
 
     /// The file is an empty one.
-    fn begin(&mut self, lines: LineCount) {
+    fn reset(&mut self, lines: LineCount) {
         (self.lines, self.size, self.torn) = (lines, 0, false);
     }
 }
@@ -215,7 +219,7 @@ impl LogFile {
 impl Drop for LogFile {
     fn drop(&mut self) {
         if self.limit.is_some() {
-            self.lines.keep(&self.file);
+            self.lines.save(&self.file);
         }
     }
 }
@@ -226,7 +230,7 @@ fn open(path: &Path) -> std::io::Result<File> {
     // What is no file must not hold all others up.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
-    Ok(lasting(file.into()).into())
+    Ok(move_to_high_fd(file.into()).into())
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {
@@ -246,62 +250,62 @@ mod tests {
     }
 
     /// The lines of a file, and of records what they say.
-    fn told(path: &Path) -> Vec<String> {
-        let said = |line: &str| {
+    fn messages(path: &Path) -> Vec<String> {
+        let message = |line: &str| {
             let record: serde_json::Value = serde_json::from_str(line).ok()?;
             Some(record.get("log")?.as_str()?.to_owned())
         };
         let text = fs::read_to_string(path).unwrap();
         text.lines()
-            .map(|line| said(line).unwrap_or_else(|| line.to_owned()))
+            .map(|line| message(line).unwrap_or_else(|| line.to_owned()))
             .collect()
     }
 
     #[test]
-    fn a_log_tells_of_lines_that_found_no_room() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("log");
+    fn log_reports_lines_dropped_on_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         let mut log = LogFile::open(&path, None).unwrap();
         log.append(b"1\n");
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"2\n3\n");
         log.append(b"4\n");
-        assert!(log.lacks_lines() && !log.settle(Instant::now() + AGAIN));
+        assert!(log.has_unreported_loss() && !log.retry_loss_notice(Instant::now() + NOTICE_RETRY_INTERVAL));
         log.file = open(&path).unwrap();
-        assert!(!log.settle(Instant::now()), "it was tried just now");
+        assert!(!log.retry_loss_notice(Instant::now()), "it was tried just now");
         log.append(b"5\n");
-        assert!(!log.lacks_lines());
+        assert!(!log.has_unreported_loss());
         let missing = "berth: 3 lines are missing here: No space left on device (os error 28)\n";
-        assert_eq!(told(&path), ["1", missing, "5"]);
+        assert_eq!(messages(&path), ["1", missing, "5"]);
         // A silent container has nothing to append.
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"6\n");
         log.file = open(&path).unwrap();
-        assert!(log.settle(Instant::now() + AGAIN) && told(&path).len() == 4);
-        assert!(told(&path)[3].contains("1 line is missing here"));
+        assert!(log.retry_loss_notice(Instant::now() + NOTICE_RETRY_INTERVAL) && messages(&path).len() == 4);
+        assert!(messages(&path)[3].contains("1 line is missing here"));
     }
 
     #[test]
-    fn a_record_that_was_cut_is_one_of_the_lost_and_spoils_no_other() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("log");
+    fn torn_record_counts_as_lost_and_corrupts_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         fs::write(&path, "whole\ncu").unwrap();
         let mut log = LogFile::open(&path, None).unwrap();
         log.append(b"1\n");
-        assert_eq!(told(&path), ["whole", "cu", "1"]);
+        assert_eq!(messages(&path), ["whole", "cu", "1"]);
         // Takes a page, and then nothing.
         let (_reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).unwrap();
-        let room = rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
+        let space = rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
         log.file = File::from(writer);
-        log.append("12345\n".repeat(room).as_bytes());
-        assert_eq!(log.lost.as_ref().unwrap().lines, (room - room / 6) as u64);
-        assert_eq!(log.torn, room % 6 > 0);
+        log.append("12345\n".repeat(space).as_bytes());
+        assert_eq!(log.lost.as_ref().unwrap().lines, (space - space / 6) as u64);
+        assert_eq!(log.torn, space % 6 > 0);
     }
 
     #[test]
-    fn each_file_knows_how_many_lines_there_were_before() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("log");
+    fn each_file_records_preceding_line_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         let before = |number| lines_before(&File::open(numbered(&path, number)).unwrap());
         let limit = Some(LogLimit {
             max_size: 4,
@@ -320,9 +324,9 @@ mod tests {
     }
 
     #[test]
-    fn full_files_are_renamed_and_the_oldest_goes() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("log");
+    fn rotation_renames_full_files_and_drops_oldest() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         let limit = |max_files| {
             Some(LogLimit {
                 max_size: 4,
@@ -338,12 +342,12 @@ mod tests {
         let mut log = LogFile::open(&path, limit(3)).unwrap();
         log.append(b"7\n8\n9\na\nb\n");
         assert_eq!(contents(&path), ["a\nb\n", "8\n9\n", "6\n7\n"]);
-        let alone = place.path().join("alone");
+        let alone = dir.path().join("alone");
         let mut log = LogFile::open(&alone, limit(1)).unwrap();
         log.append(b"1\n2\n3\n");
         assert_eq!(contents(&alone), ["3\n"]);
-        let mut endless = LogFile::open(&place.path().join("endless"), None).unwrap();
+        let mut endless = LogFile::open(&dir.path().join("endless"), None).unwrap();
         endless.append(b"1\n2\n3\n");
-        assert_eq!(contents(&place.path().join("endless")), ["1\n2\n3\n"]);
+        assert_eq!(contents(&dir.path().join("endless")), ["1\n2\n3\n"]);
     }
 }

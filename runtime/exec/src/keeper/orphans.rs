@@ -13,21 +13,21 @@ pub(super) struct OrphanGroups(Vec<Pid>);
 
 impl OrphanGroups {
     /// After the end of a stage that came to nothing. True when somebody is left, who is to be asked for until he is not.
-    pub(super) fn look_for(&mut self, stage: i32) -> bool {
+    pub(super) fn track(&mut self, stage: i32) -> bool {
         let group = Pid::from_raw(stage);
-        self.0.extend(group.filter(|group| is_left(*group)));
+        self.0.extend(group.filter(|group| reap_or_kill(*group)));
         !self.0.is_empty()
     }
 
     /// Whether some are still there.
-    pub(super) fn remain(&mut self) -> bool {
-        self.0.retain(|group| is_left(*group));
+    pub(super) fn poll(&mut self) -> bool {
+        self.0.retain(|group| reap_or_kill(*group));
         !self.0.is_empty()
     }
 }
 
 /// Ends what is in the group; false when nothing is.
-fn is_left(group: Pid) -> bool {
+fn reap_or_kill(group: Pid) -> bool {
     loop {
         match waitid(
             WaitId::Pgid(Some(group)),
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_left_in_a_group_is_ended_and_taken() {
+    fn orphans_are_killed_and_reaped() {
         let mut orphan_groups = OrphanGroups::default();
         let mut child = std::process::Command::new("sleep")
             .arg("1000")
@@ -60,14 +60,14 @@ mod tests {
             .spawn()
             .unwrap();
         let group = i32::try_from(child.id()).unwrap();
-        assert!(orphan_groups.look_for(group));
-        let end = Instant::now() + Duration::from_secs(20);
-        while orphan_groups.remain() {
-            assert!(Instant::now() < end, "it is still there");
+        assert!(orphan_groups.track(group));
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while orphan_groups.poll() {
+            assert!(Instant::now() < deadline, "it is still there");
             std::thread::yield_now();
         }
-        let taken = child.wait().unwrap_err();
-        assert_eq!(taken.raw_os_error(), Some(libc::ECHILD));
-        assert!(!orphan_groups.look_for(group));
+        let error = child.wait().unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ECHILD));
+        assert!(!orphan_groups.track(group));
     }
 }

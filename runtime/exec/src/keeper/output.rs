@@ -12,16 +12,16 @@ use crate::log::{Stream, rfc3339};
 
 /// What is still read of an output after the end of its container, in pieces: more than a pipe holds. A process
 /// elsewhere that has been handed the pipe could go on for ever.
-const LAST_PIECES: usize = 32;
+const MAX_DRAIN_CHUNKS: usize = 32;
 
 impl Keeper {
     /// One piece of output.
     pub(super) fn read_output(&mut self, id: &str, stream: Stream) {
-        self.take_piece(id, stream);
+        self.read_chunk(id, stream);
     }
 
     /// Reads one piece; false when there is none now.
-    fn take_piece(&mut self, id: &str, stream: Stream) -> bool {
+    fn read_chunk(&mut self, id: &str, stream: Stream) -> bool {
         let Some(container) = self.containers.get_mut(id) else {
             return false;
         };
@@ -44,8 +44,8 @@ impl Keeper {
         let mut records = Vec::new();
         let time = rfc3339(SystemTime::now());
         container.output(stream).lines.push(bytes, &time, &mut records);
-        self.timed |= container.append(&records);
-        self.hand_out(id, stream, count);
+        self.has_deadlines |= container.append(&records);
+        self.broadcast_output(id, stream, count);
         true
     }
 
@@ -58,17 +58,17 @@ impl Keeper {
         let Some(mut pipe) = output.pipe.take() else {
             return;
         };
-        pipe.forget(&mut self.poller);
+        pipe.unwatch(&mut self.poller);
         let mut records = Vec::new();
         output.lines.finish(&rfc3339(SystemTime::now()), &mut records);
-        self.timed |= container.append(&records);
+        self.has_deadlines |= container.append(&records);
     }
 
     /// Everything that a container said before it ended.
     pub(super) fn finish_output(&mut self, id: &str) {
         for stream in Stream::BOTH {
-            for _ in 0..LAST_PIECES {
-                if !self.take_piece(id, stream) {
+            for _ in 0..MAX_DRAIN_CHUNKS {
+                if !self.read_chunk(id, stream) {
                     break;
                 }
             }
@@ -81,8 +81,8 @@ impl Keeper {
     }
 
     /// Outputs of a container are read unless a client has too much waiting.
-    pub(super) fn regulate(&mut self, id: &str) {
-        let full = self.clients.values().any(|client| client.holds_up(id));
+    pub(super) fn apply_backpressure(&mut self, id: &str) {
+        let full = self.clients.values().any(|client| client.blocks_output_of(id));
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
@@ -91,7 +91,7 @@ impl Keeper {
                 continue;
             };
             match (full, pipe.token) {
-                (true, Some(_)) => pipe.forget(&mut self.poller),
+                (true, Some(_)) => pipe.unwatch(&mut self.poller),
                 (false, None) => {
                     let source = Source::Output(id.to_owned(), stream);
                     // Without memory for it the output stays unread until a client reads the next piece.

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use crate::log::Stream;
 
 /// Events taken at a time; the rest comes with the next call.
-const BATCH: usize = 64;
+const MAX_EVENTS: usize = 64;
 
 /// What a descriptor belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Poller {
         let _ = epoll::modify(&self.epoll, fd, EventData::new_u64(token.0), flags);
     }
 
-    pub(super) fn forget(&mut self, fd: BorrowedFd<'_>, token: Token) {
+    pub(super) fn unwatch(&mut self, fd: BorrowedFd<'_>, token: Token) {
         // Closing alone would not do: a stage may have a copy.
         let _ = epoll::delete(&self.epoll, fd);
         self.sources.remove(&token.0);
@@ -89,15 +89,15 @@ impl Poller {
     /// What has happened; nothing after the timeout.
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Result<Vec<(Source, EventFlags)>, Errno> {
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-        let mut events = Vec::with_capacity(BATCH);
+        let mut events = Vec::with_capacity(MAX_EVENTS);
         match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno),
         }
-        let known = |event: &epoll::Event| {
+        let resolve = |event: &epoll::Event| {
             let number = event.data.u64();
             Some((self.sources.get(&number)?.clone(), event.flags))
         };
-        Ok(events.iter().filter_map(known).collect())
+        Ok(events.iter().filter_map(resolve).collect())
     }
 }

@@ -13,30 +13,33 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, socketpair}
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
-use super::container::{Container, Input, Output, Phase, Watched};
-use super::descriptors::lasting;
+use super::container::{Container, Input, Output, Phase, WatchedFd};
+use super::descriptors::move_to_high_fd;
 use super::log_file::LogFile;
 use super::poller::{Poller, Source};
 use super::{Keeper, since_boot};
 use crate::channel::{self, Received};
 use crate::log::{self, Stream};
-use crate::prepare::{PlanInputs, Prepared, Refusal, own_namespaces, prepare};
-use crate::protocol::{Failure, KeeperStep, MAX_ID, MAX_SAID, Response, StageMessage, decode_stage_message};
+use crate::prepare::{PlanInputs, PrepareError, PreparedPlan, own_namespaces, prepare};
+use crate::protocol::{
+    KeeperStep, MAX_ID_BYTES, MAX_STAGE_MESSAGE_BYTES, Response, StageMessage, StartFailure,
+    decode_stage_message,
+};
 use crate::reexec::{self, Reexec};
 use crate::stage::{self, Launch};
 use crate::sys::{Fork, Namespaces};
 
 /// The longest plan that is read, in bytes: some thousand environment variables. A longer one is refused.
-const MAX_PLAN: u64 = 8 * 1024 * 1024;
+const MAX_PLAN_BYTES: u64 = 8 * 1024 * 1024;
 
 /// The most containers at a time; the next start is refused.
 const MAX_CONTAINERS: usize = 4096;
 
 /// Messages of a report that are read in one turn: whoever sends more has to wait for everybody else's.
-const MESSAGES: usize = 32;
+const MAX_MESSAGES_PER_POLL: usize = 32;
 
 /// How long a stage may take; then it is killed. It waits for nothing but disks.
-pub(crate) const START_DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Keeper {
     pub(super) fn start(
@@ -48,116 +51,123 @@ impl Keeper {
     ) {
         let result = read_plan(descriptors, is_gated).and_then(|start| self.launch(number, start, deadline));
         if let Err(failure) = result {
-            self.answer(number, Response::Failed(failure));
+            self.respond(number, Response::Failed(failure));
         }
     }
 
-    fn launch(&mut self, number: u64, start: Start, deadline: Option<Duration>) -> Result<(), Failure> {
-        let Start {
+    fn launch(
+        &mut self,
+        number: u64,
+        start: StartRequest,
+        deadline: Option<Duration>,
+    ) -> Result<(), StartFailure> {
+        let StartRequest {
             plan,
-            written,
-            mut given,
+            plan_file,
+            mut inputs,
         } = start;
-        if plan.id.is_empty() || plan.id.len() > MAX_ID {
-            return Err(Failure::plan("the id is empty or too long"));
+        if plan.id.is_empty() || plan.id.len() > MAX_ID_BYTES {
+            return Err(StartFailure::plan("the id is empty or too long"));
         }
-        self.clear_away(&plan.id);
+        self.reap_forgotten(&plan.id);
         if deadline.is_some_and(|deadline| deadline <= since_boot()) {
-            return Err(Failure::plan("its deadline has passed"));
+            return Err(StartFailure::plan("its deadline has passed"));
         }
         if self.containers.contains_key(&plan.id) {
-            return Err(Failure::plan("a container of this id is there already"));
+            return Err(StartFailure::plan("a container of this id is there already"));
         }
         if self.containers.len() >= MAX_CONTAINERS {
-            return Err(Failure::plan(format!(
+            return Err(StartFailure::plan(format!(
                 "there are {MAX_CONTAINERS} containers already"
             )));
         }
-        if let Some(inside) = plan.enters() {
-            given.container = Some(self.process_of(inside)?);
+        if let Some(inside) = plan.exec_target() {
+            inputs.container = Some(self.pidfd_of(inside)?);
         }
-        if let Some(Some(other)) = plan.users_of() {
-            given.users = Some(self.process_of(other)?);
+        if let Some(Some(other)) = plan.user_namespace() {
+            inputs.users = Some(self.pidfd_of(other)?);
         }
         for (kind, other) in reexec::joined(&plan) {
-            given.joined.push((kind, self.process_of(other)?));
+            inputs.joined.push((kind, self.pidfd_of(other)?));
         }
-        if given.gate.is_some() && reexec::is_traced(&plan) {
-            return Err(Failure::plan("a stage that begins anew takes no gate"));
+        if inputs.gate.is_some() && reexec::may_be_traced(&plan) {
+            return Err(StartFailure::plan("a stage that begins anew takes no gate"));
         }
-        let anew = reexec::is_traced(&plan).then(|| Reexec::new(written.as_fd(), &given, self.open_files));
-        let anew = anew
+        let reexec =
+            reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
+        let reexec = reexec
             .transpose()
             .map_err(|errno| keeper_failed(KeeperStep::Clone, errno))?;
-        let prepared = prepare(&plan, given).map_err(refused)?;
-        let mut container = self.bear(number, &plan, prepared, anew)?;
-        container.runs_until = deadline;
+        let prepared = prepare(&plan, inputs).map_err(prepare_failure)?;
+        let mut container = self.spawn_stage(number, &plan, prepared, reexec)?;
+        container.kill_deadline = deadline;
         let id = plan.id;
-        let waits = container.input.is_some();
+        let has_stdin = container.input.is_some();
         self.containers.insert(id.clone(), container);
-        self.timed = true;
-        if waits {
-            self.listen_to_clients(&id);
+        self.has_deadlines = true;
+        if has_stdin {
+            self.update_client_interests(&id);
         }
         Ok(())
     }
 
     /// One that nobody wants any more and that is dying makes room for the next of its id.
-    fn clear_away(&mut self, id: &str) {
+    fn reap_forgotten(&mut self, id: &str) {
         if let Some(dying) = self.containers.get(id).filter(|container| container.forgotten) {
-            dying.wait_for_end();
-            self.process_ended(id);
+            dying.wait_for_exit();
+            self.on_process_exit(id);
         }
     }
 
     /// The first process of a container that runs.
-    fn process_of(&self, id: &str) -> Result<OwnedFd, Failure> {
+    fn pidfd_of(&self, id: &str) -> Result<OwnedFd, StartFailure> {
         let container = self.containers.get(id);
-        let runs =
-            |container: &&Container| matches!(container.phase, Phase::Running) && container.inside.is_none();
+        let runs = |container: &&Container| {
+            matches!(container.phase, Phase::Running) && container.parent_container.is_none()
+        };
         let process = container
             .filter(runs)
             .and_then(|container| container.process.as_ref());
-        let not_running = || Failure::NotRunning { id: id.to_owned() };
+        let not_running = || StartFailure::NotRunning { id: id.to_owned() };
         let copy = process.ok_or_else(not_running)?.fd.try_clone();
         copy.map_err(copy_failed)
     }
 
     /// Makes the process and everything that the keeper has of it.
-    fn bear(
+    fn spawn_stage(
         &mut self,
         number: u64,
         plan: &Plan,
-        prepared: Prepared,
-        anew: Option<Reexec>,
-    ) -> Result<Container, Failure> {
+        prepared: PreparedPlan,
+        reexec: Option<Reexec>,
+    ) -> Result<Container, StartFailure> {
         let failed = |doing: KeeperStep| move |errno: Errno| keeper_failed(doing, errno);
         let log = open_log(plan).map_err(failed(KeeperStep::Log))?;
         let has_terminal = plan.has_terminal();
         let streams = streams(plan.stdin, has_terminal, plan.root_on_host());
         let Streams { ours, theirs } = streams.map_err(failed(KeeperStep::Streams))?;
-        let (report, said) = report_socket().map_err(failed(KeeperStep::Streams))?;
-        let born_in = birth_cgroup(plan).map_err(failed(KeeperStep::BirthCgroup))?;
+        let (report, stage_report) = report_socket().map_err(failed(KeeperStep::Streams))?;
+        let cgroup = initial_cgroup(plan).map_err(failed(KeeperStep::BirthCgroup))?;
         let [stdin, stdout, stderr] = theirs;
         let namespaces = namespaces(plan);
-        let born = !prepared.is_born_later();
+        let is_final_process = !prepared.forks_again();
         let launch = Launch {
             prepared,
             stdin,
             stdout,
             stderr,
-            report: said,
+            report: stage_report,
             open_files: self.open_files,
-            anew,
+            reexec,
         };
         let fork = Fork {
             namespaces,
-            cgroup: born_in.as_ref().map(AsFd::as_fd),
+            cgroup: cgroup.as_ref().map(AsFd::as_fd),
             last_descriptor: launch.last_descriptor(),
             child: &|| stage::run(&launch),
         };
-        let made = fork.run(&mut self.child_stack);
-        let pid = made.map_err(failed(KeeperStep::Clone))?;
+        let spawned = fork.run(&mut self.child_stack);
+        let pid = spawned.map_err(failed(KeeperStep::Clone))?;
         // The other ends are the stage's alone from here on.
         drop(launch);
         let process = SpawnedProcess {
@@ -179,9 +189,9 @@ impl Keeper {
                 number: Some(number),
                 report: watched.report,
                 ready: false,
-                born,
+                is_final_process,
                 fault: None,
-                deadline: Instant::now() + START_DEADLINE,
+                deadline: Instant::now() + START_TIMEOUT,
             },
             process: Some(watched.process),
             outputs: [
@@ -192,34 +202,34 @@ impl Keeper {
             stdin: plan.stdin,
             has_terminal,
             terminal: None,
-            inside: plan.enters().map(ToOwned::to_owned),
+            parent_container: plan.exec_target().map(ToOwned::to_owned),
             log,
             failed: None,
             forgotten: false,
             oom_before: crate::reap::oom_kills(plan.oom_counter.as_deref()),
             oom_counter: plan.oom_counter.clone(),
-            runs_until: None,
+            kill_deadline: None,
             watchdog: None,
         })
     }
 
     /// A stage says how far it is, or what went wrong, and closes its end when it is the command.
     pub(super) fn read_report(&mut self, id: &str) {
-        let mut buffer = [0; MAX_SAID];
-        for _ in 0..MESSAGES {
+        let mut buffer = [0; MAX_STAGE_MESSAGE_BYTES];
+        for _ in 0..MAX_MESSAGES_PER_POLL {
             let Some(Phase::Starting { report, .. }) = self.phase_of(id) else {
                 return;
             };
             match channel::receive_from(report.fd.as_fd(), &mut buffer, RecvFlags::DONTWAIT) {
-                Ok(message) if message.length == 0 => return self.stage_is_done(id),
+                Ok(message) if message.length == 0 => return self.finish_start(id),
                 Ok(message) => {
-                    let said = decode_stage_message(&buffer[..message.length]);
-                    if self.stage_said(id, said, message).is_none() {
-                        return self.stage_is_done(id);
+                    let decoded = decode_stage_message(&buffer[..message.length]);
+                    if self.on_stage_message(id, decoded, message).is_none() {
+                        return self.finish_start(id);
                     }
                 }
                 Err(Errno::AGAIN) => return,
-                Err(_) => return self.stage_is_done(id),
+                Err(_) => return self.finish_start(id),
             }
         }
     }
@@ -231,10 +241,13 @@ impl Keeper {
     /// None when it makes no sense, or cannot be dealt with: then it counts as killed.
     /// Once it is among the processes of a container, these may make it say what they like: then it counts for itself
     /// alone, and brings neither processes nor terminals any more.
-    fn stage_said(&mut self, id: &str, said: Option<StageMessage>, message: Received) -> Option<()> {
+    fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: Received) -> Option<()> {
         let container = self.containers.get_mut(id)?;
         let Phase::Starting {
-            ready, fault, born, ..
+            ready,
+            fault,
+            is_final_process: born,
+            ..
         } = &mut container.phase
         else {
             return None;
@@ -244,10 +257,10 @@ impl Keeper {
             // Somebody who has taken hold of it: what it says itself still counts.
             return Some(());
         }
-        match said? {
+        match decoded? {
             StageMessage::Ready if born => *ready = true,
             StageMessage::Failed { step, errno } => *fault = Some((step, errno)),
-            StageMessage::Entered(pid) if !born => self.take_over(id, pid)?,
+            StageMessage::Entered(pid) if !born => self.adopt_successor(id, pid)?,
             StageMessage::Terminal if !has_terminal => {
                 self.take_terminal(id, message.descriptors.into_iter().next()?)
                     .ok()?;
@@ -258,7 +271,7 @@ impl Keeper {
     }
 
     /// Another process goes on for the one that was born here; both are children of the keeper.
-    fn take_over(&mut self, id: &str, pid: i32) -> Option<()> {
+    fn adopt_successor(&mut self, id: &str, pid: i32) -> Option<()> {
         let pid = Pid::from_raw(pid)?;
         // A child stays what its number means until it is reaped, and only this loop reaps.
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok();
@@ -271,11 +284,15 @@ impl Keeper {
         };
         let container = self.containers.get_mut(id)?;
         container.pid = pid.as_raw_nonzero().get();
-        if let Phase::Starting { born, .. } = &mut container.phase {
+        if let Phase::Starting {
+            is_final_process: born,
+            ..
+        } = &mut container.phase
+        {
             *born = true;
         }
         let mut helper = container.process.replace(process)?;
-        helper.forget(&mut self.poller);
+        helper.unwatch(&mut self.poller);
         let number = self.next_helper;
         self.next_helper += 1;
         helper.token = self
@@ -302,13 +319,13 @@ impl Keeper {
         if container.stdin != Stdin::Null {
             container.input = Some(new_input(copy()?, container.stdin));
         }
-        container.terminal = Some(lasting(master));
-        self.listen_to_clients(id);
+        container.terminal = Some(move_to_high_fd(master));
+        self.update_client_interests(id);
         Ok(())
     }
 
     /// Nothing more will be said.
-    pub(super) fn stage_is_done(&mut self, id: &str) {
+    pub(super) fn finish_start(&mut self, id: &str) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
@@ -324,27 +341,27 @@ impl Keeper {
             return;
         };
         let late = Instant::now() >= *deadline;
-        report.forget(&mut self.poller);
+        report.unwatch(&mut self.poller);
         let number = *number;
         let failure = match (*fault, *ready) {
-            (Some((stage::BEFORE_STEPS, errno)), _) => Failure::Keeper {
+            (Some((stage::BEFORE_STEPS, errno)), _) => StartFailure::Keeper {
                 doing: KeeperStep::Clone,
                 errno,
             },
-            (Some((step, errno)), _) => Failure::Step {
+            (Some((step, errno)), _) => StartFailure::Step {
                 step: usize::try_from(step).unwrap_or(usize::MAX),
                 errno,
             },
             (None, true) => {
                 container.phase = Phase::Running;
-                container.guard();
-                let answer = Response::Started {
+                container.start_watchdog();
+                let response = Response::Started {
                     pid: container.pid,
                     at: container.started_at,
                 };
-                return self.answer_to(number, answer);
+                return self.respond_to_start(number, response);
             }
-            (None, false) => Failure::Died { signal: None, late },
+            (None, false) => StartFailure::Died { signal: None, late },
         };
         // Answered when the process is gone, so that nothing of it is in the way of those who undo the rest.
         container.kill();
@@ -360,7 +377,7 @@ fn open_log(plan: &Plan) -> Result<Option<LogFile>, Errno> {
 
 /// What a process is born with.
 fn namespaces(plan: &Plan) -> Namespaces {
-    if plan.enters().is_some() || plan.users_of().is_some() {
+    if plan.exec_target().is_some() || plan.user_namespace().is_some() {
         return Namespaces::NONE;
     }
     own_namespaces(plan)
@@ -388,10 +405,10 @@ struct SpawnedProcess {
 
 /// The same, in the poller.
 struct WatchedProcess {
-    process: Watched,
-    report: Watched,
+    process: WatchedFd,
+    report: WatchedFd,
     input: Option<OwnedFd>,
-    outputs: [Option<Watched>; 2],
+    outputs: [Option<WatchedFd>; 2],
 }
 
 impl SpawnedProcess {
@@ -416,13 +433,13 @@ impl SpawnedProcess {
 
 fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
     Input {
-        pipe: Watched {
-            fd: lasting(pipe),
+        pipe: WatchedFd {
+            fd: move_to_high_fd(pipe),
             token: None,
         },
         kind,
-        waiting: Vec::new(),
-        ending: false,
+        pending: Vec::new(),
+        closing: false,
     }
 }
 
@@ -463,23 +480,23 @@ fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
 }
 
 /// What comes with a start.
-struct Start {
+struct StartRequest {
     plan: Plan,
     /// The plan's file.
-    written: OwnedFd,
-    given: PlanInputs,
+    plan_file: OwnedFd,
+    inputs: PlanInputs,
 }
 
-fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<Start, Failure> {
+fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<StartRequest, StartFailure> {
     let mut descriptors = descriptors.into_iter();
     let gate = is_gated.then(|| descriptors.next()).flatten();
-    let Some(written) = descriptors.next() else {
-        return Err(Failure::plan("the plan is missing"));
+    let Some(plan_file) = descriptors.next() else {
+        return Err(StartFailure::plan("the plan is missing"));
     };
-    Ok(Start {
-        plan: parse_plan(written.try_clone().map_err(copy_failed)?)?,
-        written,
-        given: PlanInputs {
+    Ok(StartRequest {
+        plan: parse_plan(plan_file.try_clone().map_err(copy_failed)?)?,
+        plan_file,
+        inputs: PlanInputs {
             gate,
             root: descriptors.next(),
             network: descriptors.next(),
@@ -490,49 +507,51 @@ fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<Start, Failure
 }
 
 /// Reads a plan from the beginning of its file.
-pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, Failure> {
+pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
     let mut file = File::from(file);
-    let length = file.metadata().map_or(0, |known| known.len().min(MAX_PLAN));
+    let length = file
+        .metadata()
+        .map_or(0, |metadata| metadata.len().min(MAX_PLAN_BYTES));
     // One more, so that its end is seen without another piece.
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
     let read = file
         .rewind()
-        .and_then(|()| file.take(MAX_PLAN + 1).read_to_end(&mut bytes));
+        .and_then(|()| file.take(MAX_PLAN_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| {
         keeper_failed(
             KeeperStep::Plan,
             Errno::from_io_error(&error).unwrap_or(Errno::IO),
         )
     })?;
-    if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_PLAN) {
-        return Err(Failure::plan("the plan is too long"));
+    if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_PLAN_BYTES) {
+        return Err(StartFailure::plan("the plan is too long"));
     }
-    serde_json::from_slice(&bytes).map_err(|error| Failure::plan(error.to_string()))
+    serde_json::from_slice(&bytes).map_err(|error| StartFailure::plan(error.to_string()))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
-fn copy_failed(error: std::io::Error) -> Failure {
+fn copy_failed(error: std::io::Error) -> StartFailure {
     keeper_failed(
         KeeperStep::Clone,
         Errno::from_io_error(&error).unwrap_or(Errno::IO),
     )
 }
 
-fn keeper_failed(doing: KeeperStep, errno: Errno) -> Failure {
-    Failure::Keeper {
+fn keeper_failed(doing: KeeperStep, errno: Errno) -> StartFailure {
+    StartFailure::Keeper {
         doing,
         errno: errno.raw_os_error(),
     }
 }
 
-fn refused(refusal: Refusal) -> Failure {
-    match refusal {
-        Refusal::Plan(reason) => Failure::plan(reason),
-        Refusal::Step(step, reason) => Failure::Malformed {
+fn prepare_failure(error: PrepareError) -> StartFailure {
+    match error {
+        PrepareError::Plan(reason) => StartFailure::plan(reason),
+        PrepareError::Step(step, reason) => StartFailure::Malformed {
             step,
             reason: reason.to_owned(),
         },
-        Refusal::Open(step, errno) => Failure::Step {
+        PrepareError::Open(step, errno) => StartFailure::Step {
             step,
             errno: errno.raw_os_error(),
         },
@@ -557,17 +576,17 @@ fn input_pipe(kind: Stdin) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> 
     }
 }
 
-fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<Watched, Errno> {
-    let fd = lasting(fd);
+fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<WatchedFd, Errno> {
+    let fd = move_to_high_fd(fd);
     let token = poller.watch(fd.as_fd(), source, EventFlags::IN)?;
-    Ok(Watched {
+    Ok(WatchedFd {
         fd,
         token: Some(token),
     })
 }
 
 /// The cgroup that the process is to be born in, if the plan names one.
-fn birth_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
+fn initial_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path| rustix::fs::open(path, flags, Mode::empty());
     plan.born_in.as_ref().map(open).transpose()

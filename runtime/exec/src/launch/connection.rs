@@ -11,28 +11,30 @@ use std::time::{Duration, SystemTime};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, SendFlags, Shutdown, shutdown};
 
-use super::{Exit, Report, exit, lock};
+use super::{Exit, KeeperEvent, exit, lock};
 use crate::channel;
 use crate::error::ExecError;
-use crate::protocol::{Ask, Known, MAX_MESSAGE, Message, Request, Response, VERSION, decode, encode};
+use crate::protocol::{
+    ContainerRecord, KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
+};
 
 /// How long an answer may take: longer than the keeper gives a start. Then the request counts as failed.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the keeper may leave a message in the socket, or the greeting unanswered.
-const SOCKET_DEADLINE: Duration = Duration::from_secs(10);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the keeper may take to kill everything and end.
-const END_DEADLINE: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The exit code of a container whose end nobody saw.
-const UNSEEN: i32 = 255;
+const UNKNOWN_EXIT_CODE: i32 = 255;
 
 type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 
 /// What a keeper knows beyond the first form of its protocol.
 #[derive(Debug, Default)]
-pub(super) struct Additions {
+pub(super) struct KeeperFeatures {
     pub(super) deadlines: bool,
     pub(super) gates: bool,
 }
@@ -44,37 +46,37 @@ pub(super) struct Connection {
     lost: AtomicBool,
     replaced: AtomicBool,
     closed: AtomicBool,
-    pub(super) knows: Additions,
+    pub(super) features: KeeperFeatures,
     /// Who waits for which answer. One slot each, so the reader never waits for them.
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
     /// Containers whose end is still to be reported.
     running: Mutex<BTreeSet<String>>,
     /// Ends with the reader.
-    ended: Mutex<Receiver<()>>,
+    reader_done: Mutex<Receiver<()>>,
 }
 
 impl Connection {
     /// Greets the keeper behind the socket.
-    pub(super) fn greet(
+    pub(super) fn handshake(
         socket: OwnedFd,
-        reports: SyncSender<Report>,
-    ) -> Result<(Arc<Self>, Vec<Known>), ExecError> {
+        reports: SyncSender<KeeperEvent>,
+    ) -> Result<(Arc<Self>, Vec<ContainerRecord>), ExecError> {
         let failed = || ExecError::io("greeting the keeper");
-        set_socket_timeout(&socket, Timeout::Send, Some(SOCKET_DEADLINE)).map_err(failed())?;
-        set_socket_timeout(&socket, Timeout::Recv, Some(SOCKET_DEADLINE)).map_err(failed())?;
+        set_socket_timeout(&socket, Timeout::Send, Some(SOCKET_TIMEOUT)).map_err(failed())?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(SOCKET_TIMEOUT)).map_err(failed())?;
         send(
             &socket,
             0,
-            Ask::Hello {
+            KeeperCommand::Hello {
                 version: VERSION,
                 deadlines: true,
                 gates: true,
             },
             &[],
         )?;
-        let (known, knows) = hear(&socket)?;
+        let (state, features) = read_handshake(&socket)?;
         set_socket_timeout(&socket, Timeout::Recv, None).map_err(failed())?;
-        let running = known.iter().filter(|known| known.exit.is_none());
+        let running = state.iter().filter(|state| state.exit.is_none());
         let (end, ended) = sync_channel(0);
         let connection = Arc::new(Self {
             socket,
@@ -82,10 +84,10 @@ impl Connection {
             lost: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            knows,
+            features,
             pending: Mutex::new(BTreeMap::new()),
-            running: Mutex::new(running.map(|known| known.id.clone()).collect()),
-            ended: Mutex::new(ended),
+            running: Mutex::new(running.map(|state| state.id.clone()).collect()),
+            reader_done: Mutex::new(ended),
         });
         let reader = Arc::clone(&connection);
         thread::Builder::new()
@@ -95,7 +97,7 @@ impl Connection {
                 drop(end);
             })
             .map_err(ExecError::io("starting a thread"))?;
-        Ok((connection, known))
+        Ok((connection, state))
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -107,19 +109,19 @@ impl Connection {
     }
 
     /// The end of this container is to be reported from now on.
-    pub(super) fn expect(&self, id: &str) {
+    pub(super) fn track(&self, id: &str) {
         lock(&self.running).insert(id.to_owned());
     }
 
     /// It never ran.
-    pub(super) fn unexpect(&self, id: &str) {
+    pub(super) fn untrack(&self, id: &str) {
         lock(&self.running).remove(id);
     }
 
     /// Sends a request and waits for its answer.
-    pub(super) fn ask(
+    pub(super) fn request(
         &self,
-        ask: Ask,
+        ask: KeeperCommand,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<ResponseWithDescriptor, ExecError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -130,33 +132,33 @@ impl Connection {
         } else {
             send(&self.socket, number, ask, descriptors)
         };
-        let answer = sent.and_then(|()| {
+        let response = sent.and_then(|()| {
             receiver
-                .recv_timeout(ANSWER_DEADLINE)
+                .recv_timeout(RESPONSE_TIMEOUT)
                 .map_err(|error| match error {
                     RecvTimeoutError::Disconnected => ExecError::KeeperGone,
                     RecvTimeoutError::Timeout => ExecError::Timeout {
-                        seconds: ANSWER_DEADLINE.as_secs(),
+                        seconds: RESPONSE_TIMEOUT.as_secs(),
                     },
                 })
         });
         lock(&self.pending).remove(&number);
-        answer
+        response
     }
 
     /// Sends a request whose answer nobody waits for.
-    pub(super) fn send(&self, ask: Ask) -> Result<(), ExecError> {
+    pub(super) fn send(&self, ask: KeeperCommand) -> Result<(), ExecError> {
         send(&self.socket, self.next.fetch_add(1, Ordering::Relaxed), ask, &[])
     }
 
     /// Has the keeper kill everything and end, and waits for that.
-    pub(super) fn end(&self) -> Result<(), ExecError> {
+    pub(super) fn stop_keeper(&self) -> Result<(), ExecError> {
         self.closed.store(true, Ordering::Release);
-        self.send(Ask::End)?;
-        match lock(&self.ended).recv_timeout(END_DEADLINE) {
+        self.send(KeeperCommand::End)?;
+        match lock(&self.reader_done).recv_timeout(SHUTDOWN_TIMEOUT) {
             Ok(()) | Err(RecvTimeoutError::Disconnected) => Ok(()),
             Err(RecvTimeoutError::Timeout) => Err(ExecError::Timeout {
-                seconds: END_DEADLINE.as_secs(),
+                seconds: SHUTDOWN_TIMEOUT.as_secs(),
             }),
         }
     }
@@ -168,8 +170,8 @@ impl Connection {
         let _ = shutdown(&self.socket, Shutdown::Both);
     }
 
-    fn read(&self, reports: &SyncSender<Report>) {
-        let mut buffer = vec![0; MAX_MESSAGE];
+    fn read(&self, reports: &SyncSender<KeeperEvent>) {
+        let mut buffer = vec![0; MAX_MESSAGE_BYTES];
         while let Ok((count @ 1.., descriptors)) =
             channel::receive(self.socket.as_fd(), &mut buffer, RecvFlags::empty())
         {
@@ -177,24 +179,27 @@ impl Connection {
                 tracing::error!("a message of the keeper is not understood");
                 break;
             };
-            self.take(message, descriptors, reports);
+            self.handle_message(message, descriptors, reports);
         }
-        self.lose(reports);
+        self.on_disconnect(reports);
     }
 
-    fn take(&self, message: Message, descriptors: Vec<OwnedFd>, reports: &SyncSender<Report>) {
+    fn handle_message(&self, message: Message, descriptors: Vec<OwnedFd>, reports: &SyncSender<KeeperEvent>) {
         match message {
-            Message::Response { number, answer } => {
+            Message::Response {
+                number,
+                answer: response,
+            } => {
                 let waiting = lock(&self.pending).remove(&number);
                 if let Some(waiting) = waiting {
                     // Whoever has given up needs no answer.
-                    let _ = waiting.try_send((answer, descriptors.into_iter().next()));
+                    let _ = waiting.try_send((response, descriptors.into_iter().next()));
                 }
             }
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
                 // Without anybody to report to, the keeper still knows.
-                let _ = reports.send(Report::Exited {
+                let _ = reports.send(KeeperEvent::Exited {
                     id,
                     exit: exit(ended),
                 });
@@ -205,36 +210,47 @@ impl Connection {
     }
 
     /// A keeper that has died takes the ends of its containers with it.
-    fn lose(&self, reports: &SyncSender<Report>) {
+    fn on_disconnect(&self, reports: &SyncSender<KeeperEvent>) {
         self.lost.store(true, Ordering::Release);
         lock(&self.pending).clear();
-        let left = std::mem::take(&mut *lock(&self.running));
+        let running = std::mem::take(&mut *lock(&self.running));
         if self.closed.load(Ordering::Acquire) || self.was_replaced() {
             return;
         }
-        tracing::error!(containers = left.len(), "the connection to the keeper has ended");
-        for id in left {
-            let unseen = Exit {
-                code: UNSEEN,
+        tracing::error!(
+            containers = running.len(),
+            "the connection to the keeper has ended"
+        );
+        for id in running {
+            let unknown_exit = Exit {
+                code: UNKNOWN_EXIT_CODE,
                 signal: None,
                 oom_killed: false,
                 finished_at: SystemTime::now(),
             };
-            let _ = reports.send(Report::Exited { id, exit: unseen });
+            let _ = reports.send(KeeperEvent::Exited {
+                id,
+                exit: unknown_exit,
+            });
         }
     }
 }
 
-fn send(socket: &OwnedFd, number: u64, ask: Ask, descriptors: &[BorrowedFd<'_>]) -> Result<(), ExecError> {
+fn send(
+    socket: &OwnedFd,
+    number: u64,
+    ask: KeeperCommand,
+    descriptors: &[BorrowedFd<'_>],
+) -> Result<(), ExecError> {
     let bytes = encode(&Request { number, ask });
     // A keeper that ends meanwhile is the same as one that is gone.
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
 /// What the keeper says to a greeting: its containers, and what it can do.
-fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, Additions), ExecError> {
-    let mut buffer = vec![0; MAX_MESSAGE];
-    let (mut known, mut knows) = (Vec::new(), Additions::default());
+fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatures), ExecError> {
+    let mut buffer = vec![0; MAX_MESSAGE_BYTES];
+    let (mut containers, mut features) = (Vec::new(), KeeperFeatures::default());
     loop {
         let received = channel::receive(socket.as_fd(), &mut buffer, RecvFlags::empty());
         let (count, _) = received.map_err(|_| ExecError::KeeperGone)?;
@@ -242,13 +258,13 @@ fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, Additions), ExecError> {
             return Err(ExecError::KeeperGone);
         }
         match decode(&buffer[..count]) {
-            Some(Message::Known(one)) => known.push(one),
-            Some(Message::KeepsDeadlines) => knows.deadlines = true,
-            Some(Message::KnowsGates) => knows.gates = true,
+            Some(Message::Known(one)) => containers.push(one),
+            Some(Message::KeepsDeadlines) => features.deadlines = true,
+            Some(Message::KnowsGates) => features.gates = true,
             Some(Message::Response {
                 answer: Response::Version(VERSION),
                 ..
-            }) => return Ok((known, knows)),
+            }) => return Ok((containers, features)),
             Some(Message::Response {
                 answer: Response::Version(found),
                 ..

@@ -2,44 +2,44 @@
 
 use berth_plan::{Plan, StageStep};
 
-use crate::error::{ExecError, LaunchError, Unusable};
-use crate::protocol::Failure;
+use crate::error::{ExecError, LaunchError, NotExecutable};
+use crate::protocol::StartFailure;
 
-pub(super) fn launch_error(plan: &Plan, failure: Failure) -> LaunchError {
+pub(super) fn launch_error(plan: &Plan, failure: StartFailure) -> LaunchError {
     let name = |step: usize| plan.stage.get(step).map(ToString::to_string).unwrap_or_default();
     match failure {
-        Failure::Plan { reason } => LaunchError::Malformed {
+        StartFailure::Plan { reason } => LaunchError::Malformed {
             step: "the plan".to_owned(),
             reason,
         },
-        Failure::Malformed { step, reason } => LaunchError::Malformed {
+        StartFailure::Malformed { step, reason } => LaunchError::Malformed {
             step: name(step),
             reason,
         },
-        Failure::Step { step, errno } => match plan.stage.get(step) {
+        StartFailure::Step { step, errno } => match plan.stage.get(step) {
             Some(StageStep::Exec(command)) => exec_error(command.name(), errno),
             Some(StageStep::WorkingDirectory {
                 path,
                 existing: false,
-            }) if errno == libc::ENOTDIR => LaunchError::NoDirectory(path.clone()),
+            }) if errno == libc::ENOTDIR => LaunchError::NotADirectory(path.clone()),
             _ => LaunchError::Stage {
                 step: name(step),
                 source: std::io::Error::from_raw_os_error(errno),
             },
         },
-        Failure::Keeper { doing, errno } => LaunchError::Stage {
+        StartFailure::Keeper { doing, errno } => LaunchError::Stage {
             step: doing.text().to_owned(),
             source: std::io::Error::from_raw_os_error(errno),
         },
-        Failure::NotRunning { id } => ExecError::NotRunning { id }.into(),
-        Failure::Died { late: true, .. } => LaunchError::Late,
-        Failure::Died { signal, late: false } => LaunchError::Died(signal),
+        StartFailure::NotRunning { id } => ExecError::NotRunning { id }.into(),
+        StartFailure::Died { late: true, .. } => LaunchError::StartTimeout,
+        StartFailure::Died { signal, late: false } => LaunchError::Died(signal),
     }
 }
 
 fn exec_error(name: &str, errno: i32) -> LaunchError {
     let unusable = |known_format| {
-        LaunchError::PermissionDenied(Unusable {
+        LaunchError::PermissionDenied(NotExecutable {
             name: name.to_owned(),
             known_format,
         })
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_become_words() {
+    fn failures_map_to_messages() {
         let plan = Plan {
             version: PLAN_VERSION,
             id: "a".to_owned(),
@@ -81,9 +81,9 @@ mod tests {
                 }),
             ],
         };
-        let step = |step, errno| launch_error(&plan, Failure::Step { step, errno });
-        let died = |signal, late| launch_error(&plan, Failure::Died { signal, late });
-        for (error, words) in [
+        let step = |step, errno| launch_error(&plan, StartFailure::Step { step, errno });
+        let died = |signal, late| launch_error(&plan, StartFailure::Died { signal, late });
+        for (error, message) in [
             (step(0, libc::EPERM), "pivot to the root file system"),
             (step(1, libc::ENOEXEC), "exec: \"run\": exec format error"),
             (step(1, libc::EACCES), "exec: \"run\": permission denied"),
@@ -92,7 +92,7 @@ mod tests {
                 "exec: \"run\": executable file not found in $PATH",
             ),
             (step(1, libc::E2BIG), "exec \"run\""),
-            (launch_error(&plan, Failure::plan("no")), "the plan: no"),
+            (launch_error(&plan, StartFailure::plan("no")), "the plan: no"),
             (died(None, false), "the process ended while it started"),
             (
                 died(Some(9), false),
@@ -100,7 +100,7 @@ mod tests {
             ),
             (died(Some(9), true), "the process did not start within 30 s"),
         ] {
-            assert_eq!(error.to_string(), words);
+            assert_eq!(error.to_string(), message);
         }
         // A step that is not there is no reason to panic.
         assert!(matches!(step(7, libc::EPERM), LaunchError::Stage { .. }));

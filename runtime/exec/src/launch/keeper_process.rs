@@ -19,22 +19,22 @@ use rustix::net::{
 };
 
 use super::connection::Connection;
-use super::{HostConfig, Report, groups};
+use super::{HostConfig, KeeperEvent, cgroups};
 use crate::error::ExecError;
 use crate::host;
-use crate::keeper::NAME;
-use crate::keepers::{LivingKeeper, SOCKET};
+use crate::keeper::PROCESS_NAME;
+use crate::keeper_discovery::{RunningKeeper, SOCKET_NAME};
 use crate::memfd::seal;
-use crate::protocol::Known;
+use crate::protocol::ContainerRecord;
 
 /// What makes an executable a keeper.
-const MODE: &str = "__keeper";
+const KEEPER_ARG: &str = "__keeper";
 
 /// Permission bits of everybody but the owner.
-const OTHERS: u32 = 0o077;
+const GROUP_OTHER_BITS: u32 = 0o077;
 
 /// A keeper may end just when it is found; then the next one is found or started.
-const TRIES: u32 = 3;
+const MAX_CONNECT_ATTEMPTS: u32 = 3;
 
 /// Connections that wait while the keeper is busy: one daemon at a time has one.
 const BACKLOG: i32 = 8;
@@ -44,7 +44,7 @@ const BACKLOG: i32 = 8;
 pub(super) struct KeeperProcess {
     child: Option<Child>,
     /// One whose socket somebody has deleted, until it is connected to.
-    lost: Option<LivingKeeper>,
+    lost: Option<RunningKeeper>,
 }
 
 /// The directory of the socket, checked and held open.
@@ -54,7 +54,7 @@ struct SocketDirectory {
 }
 
 impl KeeperProcess {
-    pub(super) fn new(lost: Option<LivingKeeper>) -> Self {
+    pub(super) fn new(lost: Option<RunningKeeper>) -> Self {
         Self { child: None, lost }
     }
 
@@ -62,28 +62,28 @@ impl KeeperProcess {
     pub(super) fn connect(
         &mut self,
         config: &HostConfig,
-        reports: &SyncSender<Report>,
-    ) -> Result<(Arc<Connection>, Vec<Known>), ExecError> {
-        let place = SocketDirectory::open(&config.run_dir)?;
+        reports: &SyncSender<KeeperEvent>,
+    ) -> Result<(Arc<Connection>, Vec<ContainerRecord>), ExecError> {
+        let socket_dir = SocketDirectory::open(&config.run_dir)?;
         let mut outcome = Err(ExecError::KeeperGone);
-        for _ in 0..TRIES {
-            let found = match (place.connect()?, self.lost.take()) {
+        for _ in 0..MAX_CONNECT_ATTEMPTS {
+            let found = match (socket_dir.connect()?, self.lost.take()) {
                 (None, Some(lost)) => {
                     tracing::warn!(
                         process = lost.pid(),
                         "the keeper's socket was deleted: it is found without"
                     );
-                    place.connect_to(lost.address())?
+                    socket_dir.connect_to(lost.address())?
                 }
                 (found, _) => found,
             };
             let socket = match found {
                 Some(socket) => socket,
-                None => self.start(&place, &config.executable)?,
+                None => self.start(&socket_dir, &config.executable)?,
             };
-            outcome = Connection::greet(socket, reports.clone());
-            if let Ok((_, known)) = &outcome {
-                self.settle(config, known);
+            outcome = Connection::handshake(socket, reports.clone());
+            if let Ok((_, state)) = &outcome {
+                self.move_to_own_cgroup(config, state);
             }
             if !matches!(outcome, Err(ExecError::KeeperGone)) {
                 break;
@@ -95,27 +95,30 @@ impl KeeperProcess {
     /// Gives the keeper a control group of its own. Otherwise it would be in that of the engine's service, and a service manager
     /// that stops or restarts the service would end it, and all containers with it. One that was there before and holds
     /// nothing that runs may stay where it is.
-    fn settle(&self, config: &HostConfig, known: &[Known]) {
-        let mut running = known.iter().filter(|known| known.exit.is_none());
+    fn move_to_own_cgroup(&self, config: &HostConfig, state: &[ContainerRecord]) {
+        let mut running = state.iter().filter(|state| state.exit.is_none());
         let child = self.child.as_ref().map(Child::id);
-        let Some(keeper) = child.or_else(|| running.find_map(|known| parent_of(known.pid))) else {
+        let Some(keeper) = child.or_else(|| running.find_map(|state| parent_of(state.pid))) else {
             return;
         };
-        let settled = groups::of_keeper(&config.cgroup_parent)
-            .and_then(|groups| groups.iter().try_for_each(|group| host::settle(group, keeper)));
-        if let Err(error) = settled {
+        let moved = cgroups::keeper_cgroups(&config.cgroup_parent).and_then(|groups| {
+            groups
+                .iter()
+                .try_for_each(|group| host::move_to_cgroup(group, keeper))
+        });
+        if let Err(error) = moved {
             tracing::warn!(%error, "the keeper stays in the control group of the engine, whose end may end all containers");
         }
     }
 
-    fn start(&mut self, place: &SocketDirectory, executable: &Path) -> Result<OwnedFd, ExecError> {
+    fn start(&mut self, socket_dir: &SocketDirectory, executable: &Path) -> Result<OwnedFd, ExecError> {
         self.reap();
-        let listener = place.listen()?;
+        let listener = socket_dir.listen()?;
         let program = sealed_copy(executable).map_err(ExecError::path("copying", executable))?;
         let path = format!("/proc/self/fd/{}", program.as_raw_fd());
         let child = Command::new(&path)
-            .arg0(OsStr::from_bytes(NAME.to_bytes()))
-            .arg(MODE)
+            .arg0(OsStr::from_bytes(PROCESS_NAME.to_bytes()))
+            .arg(KEEPER_ARG)
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::from(listener))
@@ -125,7 +128,7 @@ impl KeeperProcess {
             .map_err(ExecError::path("starting the keeper from", executable))?;
         self.child = Some(child);
         // The socket listens already, so this cannot come too early.
-        place.connect()?.ok_or(ExecError::KeeperGone)
+        socket_dir.connect()?.ok_or(ExecError::KeeperGone)
     }
 
     /// Whether the keeper was started here: it held nothing before.
@@ -147,7 +150,7 @@ impl KeeperProcess {
         if let Some(mut child) = self.child.take() {
             child.wait().map_err(ExecError::io("waiting for the keeper"))?;
         }
-        let path = config.run_dir.join(SOCKET);
+        let path = config.run_dir.join(SOCKET_NAME);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(ExecError::path("removing", &path)(error))
@@ -174,20 +177,23 @@ impl SocketDirectory {
             .open(run_dir)
             .map_err(failed())?;
         let found = directory.metadata().map_err(failed())?;
-        if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & OTHERS != 0 {
+        if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & GROUP_OTHER_BITS != 0 {
             return Err(ExecError::RunDirectory {
                 path: run_dir.to_owned(),
             });
         }
         Ok(Self {
             directory,
-            path: run_dir.join(SOCKET),
+            path: run_dir.join(SOCKET_NAME),
         })
     }
 
     /// By the open directory: paths of sockets have 107 bytes at most, those of directories many more.
     fn address(&self) -> Result<SocketAddrUnix, Errno> {
-        SocketAddrUnix::new(format!("/proc/self/fd/{}/{SOCKET}", self.directory.as_raw_fd()))
+        SocketAddrUnix::new(format!(
+            "/proc/self/fd/{}/{SOCKET_NAME}",
+            self.directory.as_raw_fd()
+        ))
     }
 
     /// None when nobody listens.
@@ -214,7 +220,7 @@ impl SocketDirectory {
 
     fn listen(&self) -> Result<OwnedFd, ExecError> {
         let failed = || ExecError::path("listening on", &self.path);
-        match rustix::fs::unlinkat(self.directory.as_fd(), SOCKET, rustix::fs::AtFlags::empty()) {
+        match rustix::fs::unlinkat(self.directory.as_fd(), SOCKET_NAME, rustix::fs::AtFlags::empty()) {
             Err(Errno::NOENT) => {}
             result => result.map_err(failed())?,
         }
@@ -251,9 +257,9 @@ fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
         return Ok(shared.into());
     }
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    let memory = match rustix::fs::memfd_create(NAME, flags | MemfdFlags::EXEC) {
+    let memory = match rustix::fs::memfd_create(PROCESS_NAME, flags | MemfdFlags::EXEC) {
         // Kernels before 6.3 make every such file executable, and do not know the flag.
-        Err(Errno::INVAL) => rustix::fs::memfd_create(NAME, flags)?,
+        Err(Errno::INVAL) => rustix::fs::memfd_create(PROCESS_NAME, flags)?,
         memory => memory?,
     };
     let mut copy = File::from(memory);

@@ -9,15 +9,15 @@ use berth_plan::{Endpoint, HostStep, Plan, ServicePort};
 
 use super::{Launcher, lock};
 use crate::conntrack;
-use crate::dns_sockets::{NameSockets, open_names, open_neighbour};
+use crate::dns_sockets::{DnsSockets, open_dns_sockets, open_on_bridge};
+use crate::endpoint_registry::NetnsOwner;
 use crate::error::ExecError;
 use crate::firewall;
 use crate::host;
 use crate::netlink;
 use crate::nft::{self, NetworkConfig};
-use crate::places::Inside;
 use crate::ports::RelaySocket;
-use crate::published_ports::PortRow;
+use crate::published_ports::PublishedRange;
 use crate::service_sockets::{ServiceSocket, open_services};
 
 impl Launcher {
@@ -28,20 +28,20 @@ impl Launcher {
     pub fn add_network(&self, network: &NetworkConfig) -> Result<(), ExecError> {
         let mut networks = lock(&self.networks);
         let name = &network.bridge.name;
-        let new = self.bridges.make(network)?;
+        let new = self.bridges.ensure(network)?;
         let table = &self.config.table;
-        let known = networks.iter().position(|other| other.bridge.name == *name);
-        let replaced = known.map(|place| (place, networks.remove(place)));
+        let existing = networks.iter().position(|other| other.bridge.name == *name);
+        let replaced = existing.map(|index| (index, networks.remove(index)));
         networks.push(network.clone());
-        let ruled = if replaced.is_some() {
+        let applied = if replaced.is_some() {
             nft::ensure_networks(table, &networks)
         } else {
             nft::add_network(table, &networks)
         };
-        if let Err(error) = ruled {
+        if let Err(error) = applied {
             networks.pop();
-            if let Some((place, before)) = replaced {
-                networks.insert(place, before);
+            if let Some((index, before)) = replaced {
+                networks.insert(index, before);
             }
             // One that was there may have running containers on it.
             if new {
@@ -49,7 +49,7 @@ impl Launcher {
             }
             return Err(error.into());
         }
-        if let Err(error) = firewall::admit(table, &networks) {
+        if let Err(error) = firewall::allow_networks(table, &networks) {
             tracing::warn!(%error, network = name, "the host's firewall may drop packets of the network");
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn taken_subnets(&self) -> Result<Vec<netlink::Taken>, ExecError> {
+    pub fn taken_subnets(&self) -> Result<Vec<netlink::UsedSubnet>, ExecError> {
         Ok(lock(&self.bridges.subnets).taken()?)
     }
 
@@ -94,15 +94,15 @@ impl Launcher {
     /// When it does not run any more, or the kernel refuses.
     pub fn join(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
         let namespace = netlink::namespace_of(pid)?;
-        self.forget_old_flows(endpoint.addresses());
+        self.flush_stale_flows(endpoint.addresses());
         netlink::join(namespace.as_fd(), endpoint)?;
-        self.places.add(id, pid, endpoint.clone());
+        self.endpoints.add(id, pid, endpoint.clone());
         Ok(())
     }
 
     /// These are the places of a container that ran before this launcher was there.
-    pub fn keep_places(&self, id: &str, pid: u32, endpoints: Vec<Endpoint>) {
-        self.places.set(id, Inside::Container(pid), endpoints);
+    pub fn adopt_endpoints(&self, id: &str, pid: u32, endpoints: Vec<Endpoint>) {
+        self.endpoints.set(id, NetnsOwner::Container(pid), endpoints);
     }
 
     /// Opens the sockets of a resolver for all containers of a bridge. It has a place of its own there, as a container has, so
@@ -110,10 +110,10 @@ impl Launcher {
     ///
     /// # Errors
     /// When the bridge is not there or the kernel refuses.
-    pub fn open_neighbour(&self, endpoint: &Endpoint) -> Result<NameSockets, ExecError> {
-        let (sockets, namespace) = open_neighbour(endpoint)?;
-        let inside = Inside::Engine(Arc::new(namespace));
-        self.places
+    pub fn open_bridge_resolver(&self, endpoint: &Endpoint) -> Result<DnsSockets, ExecError> {
+        let (sockets, namespace) = open_on_bridge(endpoint)?;
+        let inside = NetnsOwner::Engine(Arc::new(namespace));
+        self.endpoints
             .set(&endpoint.host_interface, inside, vec![endpoint.clone()]);
         Ok(sockets)
     }
@@ -122,8 +122,8 @@ impl Launcher {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn close_neighbour(&self, host_interface: &str) -> Result<(), ExecError> {
-        self.places.remove(host_interface);
+    pub fn close_bridge_resolver(&self, host_interface: &str) -> Result<(), ExecError> {
+        self.endpoints.remove(host_interface);
         Ok(netlink::disconnect(host_interface)?)
     }
 
@@ -134,24 +134,24 @@ impl Launcher {
     pub fn leave(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
         // The address may be somebody else's soon.
         let addresses: Vec<_> = endpoint.addresses().collect();
-        self.places.leave(endpoint);
+        self.endpoints.remove_endpoint(endpoint);
         self.published.unpublish_addresses(&addresses)?;
         netlink::disconnect(&endpoint.host_interface)?;
-        addresses.into_iter().for_each(conntrack::forget);
+        addresses.into_iter().for_each(conntrack::flush_flows);
         Ok(())
     }
 
     /// The flows of their last owners are not those of the next.
-    pub(super) fn forget_old_flows(&self, addresses: impl IntoIterator<Item = IpAddr>) {
-        let recent = self.left.take(addresses, Instant::now());
-        recent.into_iter().for_each(conntrack::forget);
+    pub(super) fn flush_stale_flows(&self, addresses: impl IntoIterator<Item = IpAddr>) {
+        let recent = self.released_addresses.take(addresses, Instant::now());
+        recent.into_iter().for_each(conntrack::flush_flows);
     }
 
     /// Takes the ports of a running container again after a restart of the daemon.
     ///
     /// # Errors
     /// When a port has been taken by somebody else meanwhile; the others are taken.
-    pub fn readopt(&self, plan: &Plan) -> Result<(), ExecError> {
+    pub fn restore_ports(&self, plan: &Plan) -> Result<(), ExecError> {
         let mut taken = Vec::new();
         let mut outcome = Ok(());
         for step in &plan.host {
@@ -161,7 +161,7 @@ impl Launcher {
             }
         }
         lock(&self.ports).insert(plan.id.clone(), taken);
-        outcome.and(self.lead(&plan.host))
+        outcome.and(self.forward_ports(&plan.host))
     }
 
     /// Reserves ports for a running container that has none, and has them lead to it.
@@ -172,13 +172,13 @@ impl Launcher {
         let taken = steps.iter().filter_map(|step| host::reserve(step).transpose());
         let taken: Vec<_> = taken.collect::<Result<_, _>>()?;
         let mut rows = steps.iter().filter_map(host::published);
-        rows.try_for_each(|row: PortRow| row.check_free())?;
-        self.lead(steps)?;
+        rows.try_for_each(|row: PublishedRange| row.check_free())?;
+        self.forward_ports(steps)?;
         lock(&self.ports).insert(id.to_owned(), taken);
         Ok(())
     }
 
-    fn lead(&self, steps: &[HostStep]) -> Result<(), ExecError> {
+    fn forward_ports(&self, steps: &[HostStep]) -> Result<(), ExecError> {
         let published: Vec<_> = steps.iter().filter_map(host::published).collect();
         if published.is_empty() {
             return Ok(());
@@ -188,8 +188,8 @@ impl Launcher {
 
     /// Whether a port of the host belongs to a long row that is published, which no sockets hold.
     #[must_use]
-    pub fn is_in_row(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
-        self.published.is_in_row(protocol, address, port)
+    pub fn is_in_published_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
+        self.published.is_in_range(protocol, address, port)
     }
 
     /// Gives back the ports of a container that nothing leads to any more.
@@ -202,7 +202,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When it does not run any more, or the kernel refuses.
-    pub fn reroute(
+    pub fn set_default_route(
         &self,
         pid: u32,
         endpoint: &Endpoint,
@@ -210,16 +210,16 @@ impl Launcher {
     ) -> Result<(), ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         still_runs()?;
-        Ok(netlink::reroute(namespace.as_fd(), endpoint)?)
+        Ok(netlink::set_default_route(namespace.as_fd(), endpoint)?)
     }
 
     /// Opens the sockets of the resolver of a running container again, as after a restart of the daemon.
     ///
     /// # Errors
     /// When it does not run any more, or the kernel refuses.
-    pub fn reopen_names(&self, pid: u32) -> Result<NameSockets, ExecError> {
+    pub fn reopen_dns_sockets(&self, pid: u32) -> Result<DnsSockets, ExecError> {
         let namespace = netlink::namespace_of(pid)?;
-        Ok(open_names(namespace.as_fd())?)
+        Ok(open_dns_sockets(namespace.as_fd())?)
     }
 
     /// Opens the sockets of services that a running container is linked to again, as after a restart of the daemon.
@@ -252,7 +252,7 @@ impl Launcher {
     }
 
     /// The sockets of the resolver of a container that has just started, if its plan asks for one. They are given once.
-    pub fn take_names(&self, id: &str) -> Option<NameSockets> {
-        lock(&self.names).remove(id)
+    pub fn take_dns_sockets(&self, id: &str) -> Option<DnsSockets> {
+        lock(&self.dns_sockets).remove(id)
     }
 }

@@ -9,18 +9,18 @@ use super::route;
 use super::socket::Socket;
 
 /// The worker takes microseconds. Without a cable, or behind a bridge that looks for loops first, no waiting helps.
-const PATIENCE: Duration = Duration::from_millis(100);
-const PAUSE: Duration = Duration::from_micros(50);
+const CARRIER_TIMEOUT: Duration = Duration::from_millis(100);
+const INITIAL_BACKOFF: Duration = Duration::from_micros(50);
 
 /// Waits until these interfaces of one namespace carry packets; kernels since 6.8 see to it when they are asked. One that does
 /// not in time, or is gone, is no error: packets are repeated.
 pub(super) fn wait_for(socket: &mut Socket, interfaces: &[u32]) {
-    let end = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CARRIER_TIMEOUT;
     for &index in interfaces {
-        let mut pause = PAUSE;
-        while matches!(route::is_operational(socket, index), Ok(false)) && Instant::now() < end {
-            thread::sleep(pause);
-            pause *= 2;
+        let mut backoff = INITIAL_BACKOFF;
+        while matches!(route::is_operational(socket, index), Ok(false)) && Instant::now() < deadline {
+            thread::sleep(backoff);
+            backoff *= 2;
         }
     }
 }

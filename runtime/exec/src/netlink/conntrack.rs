@@ -26,10 +26,10 @@ const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_DST_PORT: u16 = 3;
 
 /// Compare the source address of the tuple and nothing else.
-const SOURCE_ONLY: u32 = 1;
+const FILTER_SOURCE_ADDRESS: u32 = 1;
 
 /// Compare protocol and target port.
-const TARGET_PORT: u32 = (1 << 3) | (1 << 5);
+const FILTER_DESTINATION_PORT: u32 = (1 << 3) | (1 << 5);
 
 const IPPROTO_UDP: u8 = 17;
 
@@ -41,7 +41,7 @@ const AF_INET6: u8 = 10;
 ///
 /// # Errors
 /// When the kernel does not track connections or refuses.
-pub fn forget_flows(address: IpAddr) -> Result<(), NetworkError> {
+pub fn flush_flows(address: IpAddr) -> Result<(), NetworkError> {
     let (family, kind, octets) = match address {
         IpAddr::V4(address) => (AF_INET, CTA_IP_V4_SRC, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, CTA_IP_V6_SRC, address.octets().to_vec()),
@@ -49,8 +49,8 @@ pub fn forget_flows(address: IpAddr) -> Result<(), NetworkError> {
     let doing = format!("forgetting the flows of {address}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     for (tuple, orig, reply) in [
-        (CTA_TUPLE_ORIG, SOURCE_ONLY, 0),
-        (CTA_TUPLE_REPLY, 0, SOURCE_ONLY),
+        (CTA_TUPLE_ORIG, FILTER_SOURCE_ADDRESS, 0),
+        (CTA_TUPLE_REPLY, 0, FILTER_SOURCE_ADDRESS),
     ] {
         let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)
             .fixed(&[family, 0, 0, 0])
@@ -71,20 +71,20 @@ pub fn forget_flows(address: IpAddr) -> Result<(), NetworkError> {
 }
 
 /// Ports whose flows are forgotten without a look at which have any: the kernel goes through its whole table for each.
-const FEW: usize = 16;
+const MAX_UNCHECKED_PORTS: usize = 16;
 
 /// Forgets the flows of datagrams that came for these ports of this host. Those that began while a port led nowhere would go on
 /// to lead nowhere.
 ///
 /// # Errors
 /// When the kernel does not track connections or refuses.
-pub(crate) fn forget_datagrams(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), NetworkError> {
+pub(crate) fn flush_udp_flows(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), NetworkError> {
     let mut ports = Cow::Borrowed(ports);
-    if ports.len() > FEW {
+    if ports.len() > MAX_UNCHECKED_PORTS {
         let used = ports_with_flows(ipv6)?;
         ports = Cow::Owned(ports.intersection(&used).copied().collect());
     }
-    ports.iter().try_for_each(|port| forget_datagrams_of(*port, ipv6))
+    ports.iter().try_for_each(|port| flush_udp_port(*port, ipv6))
 }
 
 /// The ports that datagrams which the kernel remembers were sent to.
@@ -103,7 +103,7 @@ fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
     Ok(flows.iter().filter_map(|flow| port(&flow.payload)).collect())
 }
 
-fn forget_datagrams_of(port: u16, ipv6: bool) -> Result<(), NetworkError> {
+fn flush_udp_port(port: u16, ipv6: bool) -> Result<(), NetworkError> {
     let doing = format!("forgetting the flows of UDP port {port}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)
@@ -117,7 +117,7 @@ fn forget_datagrams_of(port: u16, ipv6: bool) -> Result<(), NetworkError> {
         })
         .nested(CTA_FILTER, |filter| {
             filter
-                .attribute(CTA_FILTER_ORIG_FLAGS, &TARGET_PORT.to_ne_bytes())
+                .attribute(CTA_FILTER_ORIG_FLAGS, &FILTER_DESTINATION_PORT.to_ne_bytes())
                 .attribute(CTA_FILTER_REPLY_FLAGS, &0_u32.to_ne_bytes())
         });
     match socket.request(request) {

@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::message::{Message, attribute, text, word};
+use super::message::{Message, attribute, read_u32, text};
+pub(super) use super::route_lookup::RTM_NEWROUTE;
 use super::socket::{Reply, Socket};
-pub(super) use super::ways::RTM_NEWROUTE;
 
 pub(super) const RTM_NEWLINK: u16 = 16;
 pub(super) const RTM_DELLINK: u16 = 17;
@@ -118,7 +118,7 @@ pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::R
 }
 
 /// Makes a pair for a port of `bridge`, whose other end is `peer` in another namespace. Neither is up. Tells the indices of this end and of the other, each in its namespace; a kernel that does not tell them is asked by name.
-pub(crate) fn add_pair(
+pub(crate) fn add_veth_pair(
     socket: &mut Socket,
     name: &str,
     bridge: &Link,
@@ -126,7 +126,7 @@ pub(crate) fn add_pair(
     peer_mac: [u8; 6],
     namespace: BorrowedFd<'_>,
 ) -> io::Result<Option<(u32, u32)>> {
-    let answers = socket.get(
+    let replies = socket.get(
         Message::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL | NLM_F_ECHO)
             .fixed(&interface(0, 0, 0))
             .text(IFLA_IFNAME, name)
@@ -144,15 +144,15 @@ pub(crate) fn add_pair(
                 })
             }),
     )?;
-    Ok(answers.iter().find_map(read_pair))
+    Ok(replies.iter().find_map(read_pair))
 }
 
-fn read_pair(answer: &Reply) -> Option<(u32, u32)> {
-    if answer.kind != RTM_NEWLINK {
+fn read_pair(reply: &Reply) -> Option<(u32, u32)> {
+    if reply.kind != RTM_NEWLINK {
         return None;
     }
-    let peer = attribute(answer.payload.get(16..)?, IFLA_LINK)?;
-    Some((word(&answer.payload, 4)?, word(peer, 0)?))
+    let peer = attribute(reply.payload.get(16..)?, IFLA_LINK)?;
+    Some((read_u32(&reply.payload, 4)?, read_u32(peer, 0)?))
 }
 
 /// Whether a port of a bridge sends a frame back where it came from, and whether it reaches no other port.
@@ -169,7 +169,7 @@ pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: 
 
 /// Has an interface get no address of IPv6 by itself. A port of a bridge needs none, and with a thousand of them each new one costs
 /// the kernel a walk along the others.
-pub(crate) fn without_own_address(socket: &mut Socket, index: u32) -> io::Result<()> {
+pub(crate) fn disable_ipv6_addr_gen(socket: &mut Socket, index: u32) -> io::Result<()> {
     let message = Message::new(RTM_SETLINK, 0).fixed(&interface(0, index, 0));
     socket.request(message.nested(IFLA_AF_SPEC, |families| {
         families.nested(u16::from(AF_INET6), |ipv6| {
@@ -200,7 +200,7 @@ pub(crate) fn up(index: u32) -> Message {
 
 /// Tells the bridge of a port whose hardware address is behind it. That address may be used again, and its last port may still
 /// be there.
-pub(crate) fn learn(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io::Result<()> {
+pub(crate) fn add_fdb_entry(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io::Result<()> {
     let [p0, p1, p2, p3] = port.to_ne_bytes();
     let [s0, s1] = NUD_NOARP.to_ne_bytes();
     let neighbour = [AF_BRIDGE, 0, 0, 0, p0, p1, p2, p3, s0, s1, NTF_MASTER, 0];
@@ -209,7 +209,7 @@ pub(crate) fn learn(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io::Result<
 }
 
 /// The neighbours learn at once, when the interface comes up, that its address, which may be used again, is here now.
-pub(crate) fn announced(index: u32) -> Message {
+pub(crate) fn arp_notify_message(index: u32) -> Message {
     Message::new(RTM_NEWLINK, 0)
         .fixed(&interface(0, index, 0))
         .nested(IFLA_AF_SPEC, |families| {
@@ -231,16 +231,16 @@ pub(crate) fn link(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> 
         .fixed(&interface(0, 0, 0))
         .text(IFLA_IFNAME, name);
     match socket.get(request) {
-        Ok(answers) => Ok(answers.iter().find_map(read_link)),
+        Ok(replies) => Ok(replies.iter().find_map(read_link)),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Looks an interface up by number.
-pub(crate) fn link_at(socket: &mut Socket, index: u32) -> io::Result<Option<Link>> {
+pub(crate) fn link_by_index(socket: &mut Socket, index: u32) -> io::Result<Option<Link>> {
     match socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0))) {
-        Ok(answers) => Ok(answers.iter().find_map(read_link)),
+        Ok(replies) => Ok(replies.iter().find_map(read_link)),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
     }
@@ -248,41 +248,41 @@ pub(crate) fn link_at(socket: &mut Socket, index: u32) -> io::Result<Option<Link
 
 /// Whether an interface carries packets, as far as the kernel tells.
 pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool> {
-    let answers = socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0)))?;
-    let state = answers
+    let replies = socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0)))?;
+    let state = replies
         .iter()
-        .find_map(|answer| attribute(answer.payload.get(16..)?, IFLA_OPERSTATE)?.first());
+        .find_map(|reply| attribute(reply.payload.get(16..)?, IFLA_OPERSTATE)?.first());
     Ok(state.is_none_or(|state| *state == IF_OPER_UP))
 }
 
 /// The ports of all bridges, without their kinds. A list of all interfaces would cost the kernel the square of the number of
 /// containers, 250 ms at 1,000, and no network can change meanwhile.
 pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
-    let answers = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(AF_BRIDGE, 0, 0)))?;
-    Ok(answers.iter().filter_map(read_link).collect())
+    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(AF_BRIDGE, 0, 0)))?;
+    Ok(replies.iter().filter_map(read_link).collect())
 }
 
 /// All interfaces.
 #[cfg(test)]
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
-    let answers = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(0, 0, 0)))?;
-    Ok(answers.iter().filter_map(read_link).collect())
+    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(0, 0, 0)))?;
+    Ok(replies.iter().filter_map(read_link).collect())
 }
 
-fn read_link(answer: &Reply) -> Option<Link> {
-    if answer.kind != RTM_NEWLINK {
+fn read_link(reply: &Reply) -> Option<Link> {
+    if reply.kind != RTM_NEWLINK {
         return None;
     }
-    let parts = answer.payload.get(16..)?;
+    let parts = reply.payload.get(16..)?;
     let kind = attribute(parts, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
     Some(Link {
-        index: word(&answer.payload, 4)?,
+        index: read_u32(&reply.payload, 4)?,
         name: text(attribute(parts, IFLA_IFNAME)?),
         kind: kind.map(text).unwrap_or_default(),
         mac: attribute(parts, IFLA_ADDRESS).unwrap_or_default().to_vec(),
-        mtu: word(attribute(parts, IFLA_MTU)?, 0)?,
-        master: attribute(parts, IFLA_MASTER).and_then(|master| word(master, 0)),
-        is_up: word(&answer.payload, 8)? & IFF_UP != 0,
+        mtu: read_u32(attribute(parts, IFLA_MTU)?, 0)?,
+        master: attribute(parts, IFLA_MASTER).and_then(|master| read_u32(master, 0)),
+        is_up: read_u32(&reply.payload, 8)? & IFF_UP != 0,
     })
 }
 
@@ -293,14 +293,14 @@ pub(crate) fn add_address(
     address: Ipv4Addr,
     prefix_len: u8,
 ) -> io::Result<()> {
-    match socket.request(address_of(index, address, prefix_len)) {
+    match socket.request(add_address_message(index, address, prefix_len)) {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
         result => result,
     }
 }
 
 /// Gives an interface that does not have it an address.
-pub(crate) fn address_of(index: u32, address: Ipv4Addr, prefix_len: u8) -> Message {
+pub(crate) fn add_address_message(index: u32, address: Ipv4Addr, prefix_len: u8) -> Message {
     let host_bits = u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
     let broadcast = Ipv4Addr::from(u32::from(address) | host_bits);
     let mut fixed = [AF_INET, prefix_len, 0, 0, 0, 0, 0, 0];
@@ -336,23 +336,23 @@ pub(crate) fn remove_address(
 
 /// The IPv4 addresses of all interfaces.
 pub(crate) fn addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
-    let answers = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
-    Ok(answers.iter().filter_map(read_address).collect())
+    let replies = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
+    Ok(replies.iter().filter_map(read_address).collect())
 }
 
-pub(super) fn read_address(answer: &Reply) -> Option<LinkAddress> {
-    if answer.kind != RTM_NEWADDR {
+pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
+    if reply.kind != RTM_NEWADDR {
         return None;
     }
-    let parts = answer.payload.get(8..)?;
+    let parts = reply.payload.get(8..)?;
     let octets: [u8; 4] = attribute(parts, IFA_LOCAL)
         .or_else(|| attribute(parts, IFA_ADDRESS))?
         .try_into()
         .ok()?;
     Some(LinkAddress {
-        index: word(&answer.payload, 4)?,
+        index: read_u32(&reply.payload, 4)?,
         address: Ipv4Addr::from(octets),
-        prefix_len: *answer.payload.get(1)?,
+        prefix_len: *reply.payload.get(1)?,
     })
 }
 

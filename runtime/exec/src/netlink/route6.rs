@@ -28,11 +28,11 @@ pub(crate) fn add_address(
     address: Ipv6Addr,
     prefix_len: u8,
 ) -> io::Result<()> {
-    socket.request(address_of(index, address, prefix_len))
+    socket.request(add_address_message(index, address, prefix_len))
 }
 
 /// As [`add_address`].
-pub(crate) fn address_of(index: u32, address: Ipv6Addr, prefix_len: u8) -> Message {
+pub(crate) fn add_address_message(index: u32, address: Ipv6Addr, prefix_len: u8) -> Message {
     let mut fixed = [AF_INET6, prefix_len, IFA_F_NODAD, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
     Message::new(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE)

@@ -4,10 +4,10 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use super::error::NetworkError;
-use super::message::{Message, attribute, word};
+use super::message::{Message, attribute, read_u32};
 use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
-use super::socket::{Changes, Family, Reply, Socket};
-use super::ways::{RTA_DST, RTM_GETROUTE};
+use super::route_lookup::{RTA_DST, RTM_GETROUTE};
+use super::socket::{Family, InterfaceMonitor, Reply, Socket};
 use super::{bridge_mac, masked};
 
 const RTA_TABLE: u16 = 15;
@@ -16,7 +16,7 @@ const RT_TABLE_MAIN: u32 = 254;
 
 /// A subnet that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Taken {
+pub struct UsedSubnet {
     /// An address of it.
     pub address: Ipv4Addr,
     /// The length of its prefix, in bits; not 0.
@@ -27,57 +27,57 @@ pub struct Taken {
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn taken_subnets() -> Result<Vec<Taken>, NetworkError> {
+pub fn taken_subnets() -> Result<Vec<UsedSubnet>, NetworkError> {
     HostSubnets::default().taken()
 }
 
 /// The host's addresses and routes. What is added comes by the kernel's notifications; after a removal all is read again, since the
 /// kernel does not tell of the routes that go with an address or an interface.
 #[derive(Debug, Default)]
-pub(crate) struct HostSubnets(Option<Known>);
+pub(crate) struct HostSubnets(Option<SubnetCache>);
 
 #[derive(Debug)]
-struct Known {
-    changes: Changes,
+struct SubnetCache {
+    changes: InterfaceMonitor,
     addresses: Vec<LinkAddress>,
     routes: Vec<Route>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Route {
-    to: Taken,
+    destination: UsedSubnet,
     /// Its interface, if it has exactly one.
     link: Option<u32>,
 }
 
 impl HostSubnets {
     pub(super) fn addresses(&mut self) -> io::Result<&[LinkAddress]> {
-        Ok(&self.now()?.addresses)
+        Ok(&self.refresh()?.addresses)
     }
 
     /// See [`taken_subnets`].
-    pub(crate) fn taken(&mut self) -> Result<Vec<Taken>, NetworkError> {
-        let known = self
-            .now()
+    pub(crate) fn taken(&mut self) -> Result<Vec<UsedSubnet>, NetworkError> {
+        let cache = self
+            .refresh()
             .map_err(NetworkError::kernel("listing the routes of the host"))?;
-        let addresses = known.addresses.iter().map(|found| Taken {
+        let addresses = cache.addresses.iter().map(|found| UsedSubnet {
             address: found.address,
             prefix_len: found.prefix_len,
         });
-        let all = addresses.chain(known.routes.iter().map(|route| route.to));
+        let all = addresses.chain(cache.routes.iter().map(|route| route.destination));
         Ok(all.filter(|subnet| subnet.prefix_len > 0).collect())
     }
 
-    fn now(&mut self) -> io::Result<&Known> {
-        let known = self.0.take().and_then(Known::follow);
-        Ok(self.0.insert(known.map_or_else(Known::read, Ok)?))
+    fn refresh(&mut self) -> io::Result<&SubnetCache> {
+        let cache = self.0.take().and_then(SubnetCache::apply_changes);
+        Ok(self.0.insert(cache.map_or_else(SubnetCache::read, Ok)?))
     }
 }
 
-impl Known {
+impl SubnetCache {
     fn read() -> io::Result<Self> {
         // First, so that no change falls between.
-        let changes = Changes::hear_with_routes()?;
+        let changes = InterfaceMonitor::subscribe_with_routes()?;
         let mut socket = Socket::open(Family::Route)?;
         let mut fixed = [0; 12];
         fixed[0] = AF_INET;
@@ -90,14 +90,14 @@ impl Known {
     }
 
     /// Takes in what was added since; none if something may have gone.
-    fn follow(mut self) -> Option<Self> {
+    fn apply_changes(mut self) -> Option<Self> {
         for change in self.changes.take()? {
             if let Some(address) = route::read_address(&change) {
                 add(&mut self.addresses, address);
             } else if let Some(route) = read_route(&change) {
                 add(&mut self.routes, route);
             } else if matches!(change.kind, RTM_NEWLINK | RTM_DELLINK) {
-                let (link, flags) = (word(&change.payload, 4)?, word(&change.payload, 8)?);
+                let (link, flags) = (read_u32(&change.payload, 4)?, read_u32(&change.payload, 8)?);
                 let is_down = change.kind == RTM_DELLINK || flags & IFF_UP == 0;
                 if is_down
                     && self
@@ -125,7 +125,7 @@ fn add<T: PartialEq>(all: &mut Vec<T>, one: T) {
 ///
 /// # Errors
 /// When the kernel refuses.
-pub fn subnet_of_bridge(name: &str) -> Result<Option<Taken>, NetworkError> {
+pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> {
     let failed = || NetworkError::kernel(format!("looking up the bridge {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
     let Some(link) = route::link(&mut socket, name).map_err(failed())? else {
@@ -135,27 +135,27 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<Taken>, NetworkError> {
     let mut own = addresses.iter().filter(|found| found.index == link.index);
     // The mark is made of the address.
     let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
-    Ok(marked.map(|found| Taken {
+    Ok(marked.map(|found| UsedSubnet {
         address: masked(found.address, found.prefix_len),
         prefix_len: found.prefix_len,
     }))
 }
 
-fn read_route(answer: &Reply) -> Option<Route> {
-    if answer.kind != RTM_NEWROUTE {
+fn read_route(reply: &Reply) -> Option<Route> {
+    if reply.kind != RTM_NEWROUTE {
         return None;
     }
-    let parts = answer.payload.get(12..)?;
-    let table = attribute(parts, RTA_TABLE).and_then(|table| word(table, 0));
+    let parts = reply.payload.get(12..)?;
+    let table = attribute(parts, RTA_TABLE).and_then(|table| read_u32(table, 0));
     if table != Some(RT_TABLE_MAIN) {
         return None;
     }
     let octets: [u8; 4] = attribute(parts, RTA_DST)?.try_into().ok()?;
     Some(Route {
-        to: Taken {
+        destination: UsedSubnet {
             address: Ipv4Addr::from(octets),
-            prefix_len: *answer.payload.get(1)?,
+            prefix_len: *reply.payload.get(1)?,
         },
-        link: attribute(parts, RTA_OIF).and_then(|link| word(link, 0)),
+        link: attribute(parts, RTA_OIF).and_then(|link| read_u32(link, 0)),
     })
 }

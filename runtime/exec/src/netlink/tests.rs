@@ -2,10 +2,10 @@
 //! the host of the test run is not touched. Needs root, and says so when it is not.
 
 mod firewall;
-mod furnished;
+mod ipv6;
+mod namespace_setup;
+mod route_lookup;
 mod sets;
-mod six;
-mod ways;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
@@ -18,16 +18,16 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 
 use super::{
-    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, connect, disconnect,
-    ensure_bridge, forget_flows, furnish, inside, remove_bridge, route, setting,
+    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, connect, container_netns,
+    disconnect, ensure_bridge, flush_flows, remove_bridge, route, set_up_namespace, sysctl,
 };
-use crate::nft::{self, Published};
+use crate::nft::{self, PortForward};
 
 const TABLE: &str = "berth-test";
-const DEADLINE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Long enough for a packet on a machine that is busy: what is dropped is dropped at once.
-const REFUSAL: Duration = Duration::from_millis(400);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(400);
 
 fn bridge() -> BridgeConfig {
     BridgeConfig {
@@ -56,13 +56,13 @@ fn endpoint(bridge: &BridgeConfig, last: u8) -> Endpoint {
 }
 
 /// Runs `test` on a thread whose network is empty but for `lo`; everything goes away with it.
-fn on_a_host(test: impl FnOnce() + Send) {
+fn in_host_netns(test: impl FnOnce() + Send) {
     thread::scope(|scope| {
         let host = scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).expect("these tests need root");
             let mut socket = Socket::open(Family::Route).unwrap();
             route::set_up(&mut socket, route::LOOPBACK).unwrap();
-            setting::set("net/ipv4/ip_forward", "0").unwrap();
+            sysctl::set("net/ipv4/ip_forward", "0").unwrap();
             test();
         });
         if let Err(panic) = host.join() {
@@ -72,8 +72,8 @@ fn on_a_host(test: impl FnOnce() + Send) {
 }
 
 /// A namespace with nothing but `lo`.
-fn lonely() -> Result<OwnedFd, NetworkError> {
-    inside::apart(|| furnish(None, None, |_| ()))
+fn loopback_only_namespace() -> Result<OwnedFd, NetworkError> {
+    container_netns::on_temporary_thread(|| set_up_namespace(None, None, |_| ()))
 }
 
 /// Runs `work` inside of a container's network.
@@ -101,20 +101,24 @@ fn serve(namespace: &OwnedFd, port: u16) {
             let _ = write!(stream, "{peer}");
         }
     });
-    is_ready.recv_timeout(DEADLINE).unwrap();
+    is_ready.recv_timeout(TIMEOUT).unwrap();
 }
 
 /// Who the server at this address says that we are.
-fn ask(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), DEADLINE)?;
-    stream.set_read_timeout(Some(DEADLINE))?;
+fn observed_source(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)
 }
 
-fn is_out_of_reach(address: Ipv4Addr, port: u16) -> bool {
-    TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), REFUSAL).is_err()
+fn is_unreachable(address: Ipv4Addr, port: u16) -> bool {
+    TcpStream::connect_timeout(
+        &SocketAddr::V4(SocketAddrV4::new(address, port)),
+        UNREACHABLE_TIMEOUT,
+    )
+    .is_err()
 }
 
 fn published(
@@ -122,8 +126,8 @@ fn published(
     host_port: u16,
     address: impl Into<IpAddr>,
     port: u16,
-) -> Published {
-    Published {
+) -> PortForward {
+    PortForward {
         protocol: Protocol::Tcp,
         host_address: host_address.into(),
         host_port,
@@ -143,10 +147,10 @@ fn interfaces() -> Vec<String> {
 }
 
 #[test]
-fn a_published_port_is_reached_from_everywhere() {
+fn published_port_is_reachable_from_host_and_containers() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
-        on_a_host(|| {
-            setting::set_if_there(
+        in_host_netns(|| {
+            sysctl::set_if_exists(
                 "net/bridge/bridge-nf-call-iptables",
                 bridged_packets_pass_netfilter,
             )
@@ -162,39 +166,43 @@ fn a_published_port_is_reached_from_everywhere() {
             nft::publish(TABLE, &[port]).unwrap();
 
             let gateway = bridge.address;
-            assert_eq!(ask(web.address, 80).unwrap(), "172.29.0.1", "host to container");
             assert_eq!(
-                ask(Ipv4Addr::LOCALHOST, 8000).unwrap(),
+                observed_source(web.address, 80).unwrap(),
+                "172.29.0.1",
+                "host to container"
+            );
+            assert_eq!(
+                observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap(),
                 "172.29.0.1",
                 "host by localhost"
             );
             assert_eq!(
-                ask(Ipv4Addr::new(127, 1, 2, 3), 8000).unwrap(),
+                observed_source(Ipv4Addr::new(127, 1, 2, 3), 8000).unwrap(),
                 "172.29.0.1",
                 "host by 127/8"
             );
             assert_eq!(
-                ask(gateway, 8000).unwrap(),
+                observed_source(gateway, 8000).unwrap(),
                 "172.29.0.1",
                 "host by the bridge's address"
             );
-            let direct = inside(&other, || ask(web.address, 80)).unwrap();
+            let direct = inside(&other, || observed_source(web.address, 80)).unwrap();
             assert_eq!(direct, "172.29.0.3", "container to container");
-            let by_host = inside(&other, || ask(gateway, 8000)).unwrap();
+            let by_host = inside(&other, || observed_source(gateway, 8000)).unwrap();
             assert_eq!(by_host, "172.29.0.1", "container to container by the host");
-            let itself = inside(&namespace, || ask(gateway, 8000)).unwrap();
+            let itself = inside(&namespace, || observed_source(gateway, 8000)).unwrap();
             assert_eq!(itself, "172.29.0.1", "container to itself by the host");
 
             nft::unpublish(TABLE, &[port]).unwrap();
-            assert!(is_out_of_reach(Ipv4Addr::LOCALHOST, 8000));
-            assert!(is_out_of_reach(gateway, 8000));
+            assert!(is_unreachable(Ipv4Addr::LOCALHOST, 8000));
+            assert!(is_unreachable(gateway, 8000));
         });
     }
 }
 
 #[test]
-fn a_port_of_one_address_is_not_a_port_of_another() {
-    on_a_host(|| {
+fn port_is_published_only_on_its_host_address() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
@@ -204,21 +212,21 @@ fn a_port_of_one_address_is_not_a_port_of_another() {
         serve(&namespace, 81);
         let local = published(Ipv4Addr::LOCALHOST, 8000, web.address, 80);
         nft::publish(TABLE, &[local]).unwrap();
-        ask(Ipv4Addr::LOCALHOST, 8000).unwrap();
-        assert!(is_out_of_reach(bridge.address, 8000));
+        observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
+        assert!(is_unreachable(bridge.address, 8000));
         let everywhere = published(Ipv4Addr::UNSPECIFIED, 8001, web.address, 81);
         nft::publish(TABLE, &[local, everywhere]).unwrap();
         assert_eq!(nft::list_published(TABLE).unwrap(), [everywhere, local]);
-        ask(bridge.address, 8001).unwrap();
+        observed_source(bridge.address, 8001).unwrap();
 
-        let stranger = published(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
+        let conflicting = published(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
         let fresh = published(Ipv4Addr::LOCALHOST, 8002, Ipv4Addr::new(172, 29, 0, 9), 80);
-        let error = nft::publish(TABLE, &[fresh, stranger]).unwrap_err();
+        let error = nft::publish(TABLE, &[fresh, conflicting]).unwrap_err();
         assert_eq!(
             error.to_string(),
             "Bind for 127.0.0.1:8000 failed: port is already allocated"
         );
-        nft::unpublish(TABLE, &[stranger]).unwrap();
+        nft::unpublish(TABLE, &[conflicting]).unwrap();
         assert_eq!(
             nft::list_published(TABLE).unwrap(),
             [everywhere, local],
@@ -238,8 +246,8 @@ fn a_port_of_one_address_is_not_a_port_of_another() {
 }
 
 #[test]
-fn the_outside_sees_published_ports_and_nothing_else() {
-    on_a_host(|| {
+fn external_hosts_reach_only_published_ports() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
@@ -258,17 +266,17 @@ fn the_outside_sees_published_ports_and_nothing_else() {
         serve(&outside, 80);
         nft::publish(TABLE, &[published(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
 
-        let seen = inside(&outside, || ask(uplink.address, 8000)).unwrap();
+        let seen = inside(&outside, || observed_source(uplink.address, 8000)).unwrap();
         assert_eq!(seen, "198.51.100.2", "the source is kept");
-        assert!(inside(&outside, || is_out_of_reach(web.address, 80)));
-        let seen = inside(&namespace, || ask(neighbour.address, 80)).unwrap();
+        assert!(inside(&outside, || is_unreachable(web.address, 80)));
+        let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
         assert_eq!(seen, "198.51.100.1", "the container hides behind the host");
     });
 }
 
 #[test]
-fn a_network_may_go_out_with_its_own_addresses() {
-    on_a_host(|| {
+fn network_without_masquerade_keeps_source_address() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         let network = nft::NetworkConfig {
@@ -287,18 +295,18 @@ fn a_network_may_go_out_with_its_own_addresses() {
         let (namespace, outside) = (connect(&web).unwrap(), connect(&neighbour).unwrap());
         serve(&namespace, 80);
         serve(&outside, 80);
-        let seen = inside(&namespace, || ask(neighbour.address, 80)).unwrap();
+        let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
         assert_eq!(seen, web.address.to_string(), "and the answer came back");
         assert!(
-            inside(&outside, || is_out_of_reach(web.address, 80)),
+            inside(&outside, || is_unreachable(web.address, 80)),
             "not published"
         );
     });
 }
 
 #[test]
-fn the_hosts_loopback_is_out_of_reach() {
-    on_a_host(|| {
+fn containers_cannot_reach_host_loopback() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
@@ -311,21 +319,21 @@ fn the_hosts_loopback_is_out_of_reach() {
                 .attribute(2, &Ipv4Addr::LOCALHOST.octets());
             let mut socket = Socket::open(Family::Route).unwrap();
             socket.request(delete_address).unwrap();
-            setting::set("net/ipv4/conf/eth0/route_localnet", "1").unwrap();
+            sysctl::set("net/ipv4/conf/eth0/route_localnet", "1").unwrap();
         });
         let private = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = private.local_addr().unwrap().port();
-        assert!(inside(&namespace, || is_out_of_reach(Ipv4Addr::LOCALHOST, port)));
+        assert!(inside(&namespace, || is_unreachable(Ipv4Addr::LOCALHOST, port)));
         nft::remove_table(TABLE).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let reached = inside(&namespace, || TcpStream::connect_timeout(&address, DEADLINE));
+        let reached = inside(&namespace, || TcpStream::connect_timeout(&address, TIMEOUT));
         reached.expect("it is the table that keeps the packets away");
     });
 }
 
 #[test]
-fn datagrams_are_published_and_their_flows_forgotten() {
-    on_a_host(|| {
+fn udp_port_moves_to_new_container_after_conntrack_flush() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
@@ -335,13 +343,13 @@ fn datagrams_are_published_and_their_flows_forgotten() {
             let socket = inside(namespace, || {
                 UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap()
             });
-            socket.set_read_timeout(Some(DEADLINE)).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             socket
         });
         let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let mut buffer = [0; 16];
         for (endpoint, receiver) in [&first, &second].into_iter().zip(&receivers) {
-            let port = Published {
+            let port = PortForward {
                 protocol: Protocol::Udp,
                 ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
             };
@@ -350,14 +358,14 @@ fn datagrams_are_published_and_their_flows_forgotten() {
             assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
             nft::unpublish(TABLE, &[port]).unwrap();
             // Without this the second round's datagram follows the first round's flow.
-            forget_flows(endpoint.address.into()).unwrap();
+            flush_flows(endpoint.address.into()).unwrap();
         }
     });
 }
 
 #[test]
-fn a_sender_that_never_pauses_is_heard_when_its_port_comes_back() {
-    on_a_host(|| {
+fn publishing_udp_port_redirects_existing_flow() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
@@ -366,14 +374,14 @@ fn a_sender_that_never_pauses_is_heard_when_its_port_comes_back() {
         let receiver = inside(&namespace, || {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap()
         });
-        receiver.set_read_timeout(Some(DEADLINE)).unwrap();
+        receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
         let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = Published {
+        let port = PortForward {
             protocol: Protocol::Udp,
             ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
         // Of many ports only those are looked at that have a flow.
-        let more = (5290..5310).map(|host_port| Published { host_port, ..port });
+        let more = (5290..5310).map(|host_port| PortForward { host_port, ..port });
         for ports in [vec![port], more.collect()] {
             // Its flow begins while nobody has the port.
             client.send_to(b"lost", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
@@ -381,14 +389,14 @@ fn a_sender_that_never_pauses_is_heard_when_its_port_comes_back() {
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
             assert_eq!(receiver.recv(&mut [0; 16]).unwrap(), 5);
             nft::unpublish(TABLE, &ports).unwrap();
-            forget_flows(endpoint.address.into()).unwrap();
+            flush_flows(endpoint.address.into()).unwrap();
         }
     });
 }
 
 #[test]
-fn the_host_is_reached_from_every_network_that_may_leave() {
-    on_a_host(|| {
+fn default_gateway_is_reachable_except_from_internal_networks() {
+    in_host_netns(|| {
         let own = bridge();
         let [open, closed] = [31, 32].map(|network: u8| BridgeConfig {
             name: format!("berthtest{network}"),
@@ -413,7 +421,7 @@ fn the_host_is_reached_from_every_network_that_may_leave() {
         let port = host.local_addr().unwrap().port();
         let reaches = |bridge: &BridgeConfig| {
             let namespace = connect(&endpoint(bridge, 2)).unwrap();
-            inside(&namespace, || !is_out_of_reach(own.address, port))
+            inside(&namespace, || !is_unreachable(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
         // The same when they come one after the other.
@@ -421,23 +429,23 @@ fn the_host_is_reached_from_every_network_that_may_leave() {
         for count in 1..=networks.len() {
             nft::add_network(TABLE, &networks[..count]).unwrap();
         }
-        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks).unwrap());
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
     });
 }
 
 #[test]
 fn the_first_packet_of_a_container_arrives() {
-    on_a_host(|| {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         let host = UdpSocket::bind((bridge.address, 0)).unwrap();
-        host.set_read_timeout(Some(DEADLINE)).unwrap();
+        host.set_read_timeout(Some(TIMEOUT)).unwrap();
         for last in 2..=100 {
             let namespace = connect(&endpoint(&bridge, last)).unwrap();
             inside(&namespace, || {
                 // A second question for the hardware address would hide that the first was lost.
-                setting::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
+                sysctl::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
                 let container = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
                 container.send_to(&[last], host.local_addr().unwrap()).unwrap();
             });
@@ -449,7 +457,7 @@ fn the_first_packet_of_a_container_arrives() {
 }
 
 /// The longest packet of the container's interface, and of the bridge.
-fn longest_packets(bridge: &BridgeConfig) -> (u32, u32) {
+fn mtus(bridge: &BridgeConfig) -> (u32, u32) {
     let namespace = connect(&endpoint(bridge, 2)).unwrap();
     let mtu = |name: &str| {
         let link = route::link(&mut Socket::open(Family::Route).unwrap(), name);
@@ -461,44 +469,44 @@ fn longest_packets(bridge: &BridgeConfig) -> (u32, u32) {
 }
 
 #[test]
-fn packets_fit_the_way_out() {
-    on_a_host(|| {
+fn mtu_follows_default_route() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
-        assert_eq!(longest_packets(&bridge), (1500, 1500), "without a way out");
+        assert_eq!(mtus(&bridge), (1500, 1500), "without a way out");
         // A cloud's network, and a default route by it.
-        let way_out = BridgeConfig {
+        let uplink = BridgeConfig {
             name: "cloud".to_owned(),
             address: Ipv4Addr::new(10, 9, 8, 2),
             prefix_len: 24,
             mtu: Some(1450),
         };
-        ensure_bridge(&way_out).unwrap();
+        ensure_bridge(&uplink).unwrap();
         let mut socket = Socket::open(Family::Route).unwrap();
-        let out = super::index(&mut socket, &way_out.name).unwrap();
+        let out = super::index(&mut socket, &uplink.name).unwrap();
         socket
             .request(route::default_route(Ipv4Addr::new(10, 9, 8, 1), out))
             .unwrap();
         ensure_bridge(&bridge).unwrap();
-        assert_eq!(longest_packets(&bridge), (1450, 1450));
+        assert_eq!(mtus(&bridge), (1450, 1450));
         let chosen = BridgeConfig {
             mtu: Some(1280),
             ..bridge
         };
         ensure_bridge(&chosen).unwrap();
-        assert_eq!(longest_packets(&chosen), (1280, 1280));
+        assert_eq!(mtus(&chosen), (1280, 1280));
     });
 }
 
 #[test]
-fn nothing_stays_behind() {
-    on_a_host(|| {
+fn teardown_removes_interfaces_and_table() {
+    in_host_netns(|| {
         let bridge = bridge();
         for _ in 0..2 {
             ensure_bridge(&bridge).unwrap();
             nft::ensure_table(TABLE, &bridge).unwrap();
         }
-        assert_eq!(setting::get("net/ipv4/ip_forward").unwrap().unwrap(), "1");
+        assert_eq!(sysctl::get("net/ipv4/ip_forward").unwrap().unwrap(), "1");
         let namespace = connect(&endpoint(&bridge, 2)).unwrap();
         assert_eq!(interfaces().len(), 2);
         disconnect(&endpoint(&bridge, 2).host_interface).unwrap();
@@ -510,7 +518,7 @@ fn nothing_stays_behind() {
         }
         assert_eq!(interfaces(), [] as [String; 0]);
         assert_eq!(
-            setting::get("net/ipv4/ip_forward").unwrap().unwrap(),
+            sysctl::get("net/ipv4/ip_forward").unwrap().unwrap(),
             "1",
             "others may rely on it by now"
         );
@@ -528,7 +536,7 @@ fn nothing_stays_behind() {
 
 #[test]
 fn engines_share_a_host() {
-    on_a_host(|| {
+    in_host_netns(|| {
         let one = bridge();
         let two = BridgeConfig {
             name: "berthtest1".to_owned(),
@@ -554,21 +562,21 @@ fn engines_share_a_host() {
             &[published(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)],
         )
         .unwrap();
-        ask(Ipv4Addr::LOCALHOST, 8000).unwrap();
-        ask(Ipv4Addr::LOCALHOST, 8001).unwrap();
-        assert!(inside(&namespaces[0], || is_out_of_reach(second.address, 80)));
-        let by_host = inside(&namespaces[0], || ask(one.address, 8001)).unwrap();
+        observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
+        observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
+        assert!(inside(&namespaces[0], || is_unreachable(second.address, 80)));
+        let by_host = inside(&namespaces[0], || observed_source(one.address, 8001)).unwrap();
         assert_eq!(by_host, "172.30.0.1", "a published port of the other engine");
 
         nft::remove_table("one").unwrap();
-        ask(Ipv4Addr::LOCALHOST, 8001).unwrap();
+        observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
         nft::remove_table("two").unwrap();
     });
 }
 
 #[test]
-fn a_bridge_of_somebody_elses_stays() {
-    on_a_host(|| {
+fn external_bridge_is_not_removed() {
+    in_host_netns(|| {
         let bridge = bridge();
         let mut socket = Socket::open(Family::Route).unwrap();
         route::add_bridge(&mut socket, &bridge.name, [0x0a, 1, 2, 3, 4, 5]).unwrap();
@@ -595,14 +603,14 @@ fn a_bridge_of_somebody_elses_stays() {
 }
 
 #[test]
-fn a_bridge_that_cannot_be_made_ready_is_not_left_behind() {
-    on_a_host(|| {
+fn new_bridge_is_removed_when_setup_fails() {
+    in_host_netns(|| {
         // This thread sees no settings of interfaces.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let own = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
         mount_change(c"/", own).unwrap();
-        let place = c"/proc/sys/net/ipv4/conf";
-        mount(c"none", place, c"tmpfs", MountFlags::RDONLY, None).unwrap();
+        let target = c"/proc/sys/net/ipv4/conf";
+        mount(c"none", target, c"tmpfs", MountFlags::RDONLY, None).unwrap();
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap_err();
         let mut socket = Socket::open(Family::Route).unwrap();
@@ -615,8 +623,8 @@ fn a_bridge_that_cannot_be_made_ready_is_not_left_behind() {
 }
 
 #[test]
-fn a_restart_takes_over_the_interface_of_the_run_before() {
-    on_a_host(|| {
+fn restart_replaces_stale_veth() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         let before = connect(&endpoint(&bridge, 2)).unwrap();
@@ -624,14 +632,14 @@ fn a_restart_takes_over_the_interface_of_the_run_before() {
         again.host_interface = endpoint(&bridge, 2).host_interface;
         let after = connect(&again).unwrap();
         serve(&after, 80);
-        assert_eq!(ask(again.address, 80).unwrap(), "172.29.0.1");
+        assert_eq!(observed_source(again.address, 80).unwrap(), "172.29.0.1");
         drop(before);
     });
 }
 
 #[test]
-fn what_is_somebody_elses_is_refused() {
-    on_a_host(|| {
+fn conflicting_bridges_and_tables_are_rejected() {
+    in_host_netns(|| {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap();
         let moved = BridgeConfig {
@@ -673,7 +681,7 @@ fn what_is_somebody_elses_is_refused() {
                 NetworkError::Name { .. }
             ));
         }
-        nft::make_foreign_table("filter").unwrap();
+        nft::create_foreign_table("filter").unwrap();
         for error in [
             nft::ensure_table("filter", &bridge).unwrap_err(),
             nft::remove_table("filter").unwrap_err(),
@@ -684,11 +692,11 @@ fn what_is_somebody_elses_is_refused() {
 }
 
 #[test]
-fn a_lonely_container_has_only_itself() {
-    on_a_host(|| {
-        let namespace = lonely().unwrap();
+fn container_without_network_has_only_loopback() {
+    in_host_netns(|| {
+        let namespace = loopback_only_namespace().unwrap();
         serve(&namespace, 80);
-        let seen = inside(&namespace, || ask(Ipv4Addr::LOCALHOST, 80)).unwrap();
+        let seen = inside(&namespace, || observed_source(Ipv4Addr::LOCALHOST, 80)).unwrap();
         assert_eq!(seen, "127.0.0.1");
         assert!(inside(&namespace, || {
             UdpSocket::bind("0.0.0.0:0")

@@ -9,13 +9,13 @@ use crate::netlink::{Message, mask};
 const REGISTER: u32 = 1;
 
 /// The words of 32 bits of register 1.
-const FIRST_WORD: u32 = 8;
-const SECOND_WORD: u32 = 9;
-const THIRD_WORD: u32 = 10;
+const REG32_00: u32 = 8;
+const REG32_01: u32 = 9;
+const REG32_02: u32 = 10;
 
 /// Behind an IPv6 address in register 1.
-const FIFTH_WORD: u32 = 12;
-const SIXTH_WORD: u32 = 13;
+const REG32_04: u32 = 12;
+const REG32_05: u32 = 13;
 
 const EXPRESSION: u16 = 1;
 const EXPRESSION_NAME: u16 = 1;
@@ -70,21 +70,21 @@ pub(super) enum Expression {
     /// The packet is IPv6.
     Ipv6,
     /// It came in by this interface, or did not.
-    CameFrom(String, Test),
+    InputInterface(String, Comparison),
     /// These fields together are a key of this set.
     In(Vec<Field>, Set),
     /// They are not.
     NotIn(Vec<Field>, Set),
     /// It came in by a virtual interface: a bridge, a tunnel. A device has no kind.
-    CameFromVirtual,
+    InputIsVirtual,
     /// It goes out by a virtual interface.
-    GoesToVirtual,
+    OutputIsVirtual,
     /// Its source is in this network.
     From([u8; 4], u32),
     /// Its destination is in this network.
     To([u8; 4], u32),
     /// Its destination is in this IPv6 network, whose length is in bits, or is not.
-    To6(Ipv6Addr, u8, Test),
+    To6(Ipv6Addr, u8, Comparison),
     /// Its destination is an address of the host.
     ToHost,
     /// It belongs to a connection that was let through.
@@ -92,13 +92,13 @@ pub(super) enum Expression {
     /// Its destination was translated.
     Translated,
     /// Translates the destination by protocol and port, when this map has them.
-    TranslateByPort(&'static str),
+    DnatByPort(&'static str),
     /// Translates the destination by address, protocol and port, when this map has them.
-    TranslateByAddress(&'static str),
+    DnatByAddress(&'static str),
     /// The same for IPv6.
-    TranslateByPort6(&'static str),
+    DnatByPort6(&'static str),
     /// The same for IPv6.
-    TranslateByAddress6(&'static str),
+    DnatByAddress6(&'static str),
     /// Gives it the address of the interface by which it goes out.
     Masquerade,
     /// Lets it pass this chain.
@@ -110,23 +110,23 @@ pub(super) enum Expression {
 /// The family of a subnet, and its length in bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Prefix {
-    Four(u8),
-    Six(u8),
+    V4(u8),
+    V6(u8),
 }
 
 impl Prefix {
     /// A whole address.
-    pub(super) const ADDRESS6: Self = Self::Six(128);
+    pub(super) const ADDRESS6: Self = Self::V6(128);
 
     fn mask(self) -> Vec<u8> {
         match self {
-            Self::Four(length) => mask(length).to_be_bytes().to_vec(),
-            Self::Six(length) => (!u128::MAX.unbounded_shr(length.into())).to_be_bytes().to_vec(),
+            Self::V4(length) => mask(length).to_be_bytes().to_vec(),
+            Self::V6(length) => (!u128::MAX.unbounded_shr(length.into())).to_be_bytes().to_vec(),
         }
     }
 
     /// The first address of the subnet that has this one, which is of the same family.
-    pub(super) fn cut(self, address: IpAddr) -> Vec<u8> {
+    pub(super) fn network_address(self, address: IpAddr) -> Vec<u8> {
         let bytes = match address {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
@@ -156,16 +156,16 @@ impl Field {
     /// The number that `nft` has for its type.
     pub(super) fn kind(self) -> u32 {
         match self {
-            Self::Source(Prefix::Four(_)) | Self::Destination(Prefix::Four(_)) => 7,
-            Self::Source(Prefix::Six(_)) | Self::Destination(Prefix::Six(_)) => 8,
+            Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 7,
+            Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) => 8,
             Self::In | Self::Out => 41,
         }
     }
 
     pub(super) fn bytes(self) -> u32 {
         match self {
-            Self::Source(Prefix::Four(_)) | Self::Destination(Prefix::Four(_)) => 4,
-            Self::Source(Prefix::Six(_)) | Self::Destination(Prefix::Six(_)) | Self::In | Self::Out => 16,
+            Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 4,
+            Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) | Self::In | Self::Out => 16,
         }
     }
 
@@ -173,10 +173,10 @@ impl Field {
         let (offset, prefix) = match self {
             Self::In => return meta(list, META_IIFNAME, register),
             Self::Out => return meta(list, META_OIFNAME, register),
-            Self::Source(prefix @ Prefix::Four(_)) => (SOURCE_OFFSET, prefix),
-            Self::Source(prefix @ Prefix::Six(_)) => (SOURCE_OFFSET6, prefix),
-            Self::Destination(prefix @ Prefix::Four(_)) => (DESTINATION_OFFSET, prefix),
-            Self::Destination(prefix @ Prefix::Six(_)) => (DESTINATION_OFFSET6, prefix),
+            Self::Source(prefix @ Prefix::V4(_)) => (SOURCE_OFFSET, prefix),
+            Self::Source(prefix @ Prefix::V6(_)) => (SOURCE_OFFSET6, prefix),
+            Self::Destination(prefix @ Prefix::V4(_)) => (DESTINATION_OFFSET, prefix),
+            Self::Destination(prefix @ Prefix::V6(_)) => (DESTINATION_OFFSET6, prefix),
         };
         let list = payload(list, NETWORK_HEADER, offset, self.bytes(), register);
         if prefix == Prefix::ADDRESS6 {
@@ -188,14 +188,14 @@ impl Field {
 
 /// Whether a test asks for the value or for any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Test {
+pub(super) enum Comparison {
     /// The value.
     Is,
     /// Any other.
     IsNot,
 }
 
-impl Test {
+impl Comparison {
     fn operation(self) -> u32 {
         match self {
             Self::Is => EQUAL,
@@ -206,21 +206,21 @@ impl Test {
 
 impl Expression {
     /// Appends the expression to the list of a rule.
-    pub(super) fn put(&self, list: Message) -> Message {
+    pub(super) fn encode(&self, list: Message) -> Message {
         match self {
             Self::Ipv4 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
             Self::Ipv6 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV6]),
-            Self::CameFrom(name, test) => named(list, META_IIFNAME, name, *test),
-            Self::In(fields, set) => look_up(list, fields, *set, Test::Is),
-            Self::NotIn(fields, set) => look_up(list, fields, *set, Test::IsNot),
-            Self::CameFromVirtual => named(list, META_IIFKIND, NO_KIND, Test::IsNot),
-            Self::GoesToVirtual => named(list, META_OIFKIND, NO_KIND, Test::IsNot),
+            Self::InputInterface(name, test) => compare_name(list, META_IIFNAME, name, *test),
+            Self::In(fields, set) => set_lookup(list, fields, *set, Comparison::Is),
+            Self::NotIn(fields, set) => set_lookup(list, fields, *set, Comparison::IsNot),
+            Self::InputIsVirtual => compare_name(list, META_IIFKIND, NO_KIND, Comparison::IsNot),
+            Self::OutputIsVirtual => compare_name(list, META_OIFKIND, NO_KIND, Comparison::IsNot),
             Self::From(network, mask) => in_network(list, SOURCE_OFFSET, *network, *mask),
             Self::To(network, mask) => in_network(list, DESTINATION_OFFSET, *network, *mask),
             Self::To6(network, length, test) => {
-                let prefix = Prefix::Six(*length);
+                let prefix = Prefix::V6(*length);
                 let list = Field::Destination(prefix).load(list, REGISTER);
-                compare(list, test.operation(), &prefix.cut((*network).into()))
+                compare(list, test.operation(), &prefix.network_address((*network).into()))
             }
             Self::ToHost => {
                 let list = expression(list, "fib", |fib| {
@@ -232,28 +232,28 @@ impl Expression {
                 });
                 compare(list, EQUAL, &ROUTE_LOCAL.to_ne_bytes())
             }
-            Self::Established => tracked(list, CT_STATE, STATE_ESTABLISHED_OR_RELATED),
-            Self::Translated => tracked(list, CT_STATUS, STATUS_DESTINATION_TRANSLATED),
-            Self::TranslateByPort(map) => {
+            Self::Established => match_conntrack(list, CT_STATE, STATE_ESTABLISHED_OR_RELATED),
+            Self::Translated => match_conntrack(list, CT_STATUS, STATUS_DESTINATION_TRANSLATED),
+            Self::DnatByPort(map) => {
                 let list = meta(list, META_L4PROTO, REGISTER);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, SECOND_WORD);
+                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
                 translate(list, map, NFPROTO_IPV4)
             }
-            Self::TranslateByAddress(map) => {
+            Self::DnatByAddress(map) => {
                 let list = payload(list, NETWORK_HEADER, DESTINATION_OFFSET, 4, REGISTER);
-                let list = meta(list, META_L4PROTO, SECOND_WORD);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, THIRD_WORD);
+                let list = meta(list, META_L4PROTO, REG32_01);
+                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_02);
                 translate(list, map, NFPROTO_IPV4)
             }
-            Self::TranslateByPort6(map) => {
+            Self::DnatByPort6(map) => {
                 let list = meta(list, META_L4PROTO, REGISTER);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, SECOND_WORD);
+                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
                 translate(list, map, NFPROTO_IPV6)
             }
-            Self::TranslateByAddress6(map) => {
+            Self::DnatByAddress6(map) => {
                 let list = payload(list, NETWORK_HEADER, DESTINATION_OFFSET6, IPV6_BYTES, REGISTER);
-                let list = meta(list, META_L4PROTO, FIFTH_WORD);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, SIXTH_WORD);
+                let list = meta(list, META_L4PROTO, REG32_04);
+                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
                 translate(list, map, NFPROTO_IPV6)
             }
             Self::Masquerade => expression(list, "masq", |masquerade| masquerade),
@@ -311,7 +311,7 @@ pub(super) fn interface(name: &str) -> [u8; NAME_BYTES] {
     value
 }
 
-fn named(list: Message, key: u32, name: &str, test: Test) -> Message {
+fn compare_name(list: Message, key: u32, name: &str, test: Comparison) -> Message {
     compare(meta(list, key, REGISTER), test.operation(), &interface(name))
 }
 
@@ -320,28 +320,28 @@ fn in_network(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Messag
     compare(and(list, REGISTER, &mask.to_be_bytes()), EQUAL, &network)
 }
 
-fn look_up(mut list: Message, fields: &[Field], set: Set, test: Test) -> Message {
-    let mut register = FIRST_WORD;
+fn set_lookup(mut list: Message, fields: &[Field], set: Set, test: Comparison) -> Message {
+    let mut register = REG32_00;
     for field in fields {
         list = field.load(list, register);
         register += field.bytes() / 4;
     }
     expression(list, "lookup", |lookup| {
         let lookup = number(lookup.text(1, &set.name()), 2, REGISTER);
-        number(lookup, 5, u32::from(test == Test::IsNot))
+        number(lookup, 5, u32::from(test == Comparison::IsNot))
     })
 }
 
-fn tracked(list: Message, key: u32, bits: u32) -> Message {
+fn match_conntrack(list: Message, key: u32, bits: u32) -> Message {
     let list = expression(list, "ct", |ct| number(number(ct, 2, key), 1, REGISTER));
     compare(and(list, REGISTER, &bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
 }
 
 fn translate(list: Message, map: &str, family: u8) -> Message {
     let port = if family == NFPROTO_IPV6 {
-        FIFTH_WORD
+        REG32_04
     } else {
-        SECOND_WORD
+        REG32_01
     };
     let list = expression(list, "lookup", |lookup| {
         number(number(lookup.text(1, map), 2, REGISTER), 3, REGISTER)

@@ -30,7 +30,7 @@ pub(super) const IPV6: Forwarding = Forwarding {
 };
 
 /// The interfaces with their IPv6 settings.
-const INTERFACES6: &str = "/proc/sys/net/ipv6/conf";
+const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
 
 const FORWARD: Hook = Hook {
     kind: "filter",
@@ -39,51 +39,57 @@ const FORWARD: Hook = Hook {
 };
 
 /// The file in an engine's run directory that has the guards it saw last. Nothing else tells afterwards who switched forwarding on.
-const MEMORY: &str = "forwarding";
+const STATE_FILE: &str = "forwarding";
 
 /// Another one after each start of the host, which switches forwarding off.
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The network that the settings and tables are those of.
-const NETWORK: &str = "/proc/thread-self/ns/net";
+const NETNS_PATH: &str = "/proc/thread-self/ns/net";
 
 /// The guards that the host has.
 #[derive(Debug, Default)]
-pub(crate) struct Guards(Vec<&'static Forwarding>);
+pub(crate) struct ForwardingGuards(Vec<&'static Forwarding>);
 
-impl PartialEq for Guards {
+impl PartialEq for ForwardingGuards {
     fn eq(&self, other: &Self) -> bool {
         self.names().eq(other.names())
     }
 }
 
-impl Guards {
+impl ForwardingGuards {
     fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.0.iter().map(|of| of.guard)
+        self.0.iter().map(|forwarding| forwarding.guard)
     }
 
     /// Writes them down for the next engine.
-    pub(crate) fn keep(&self, run_dir: &Path) {
-        let lines = here().into_iter().chain(self.names().map(ToOwned::to_owned));
+    pub(crate) fn save(&self, run_dir: &Path) {
+        let lines = boot_and_netns_id()
+            .into_iter()
+            .chain(self.names().map(ToOwned::to_owned));
         let text = lines.collect::<Vec<_>>().join("\n");
-        if let Err(error) = fs::write(run_dir.join(MEMORY), text) {
+        if let Err(error) = fs::write(run_dir.join(STATE_FILE), text) {
             tracing::debug!(%error, "the guards of forwarding are not written down");
         }
     }
 
     /// Those that an engine of this directory saw last, as far as the host still forwards.
-    pub(crate) fn kept(run_dir: &Path) -> Self {
-        let text = fs::read_to_string(run_dir.join(MEMORY)).unwrap_or_default();
+    pub(crate) fn saved(run_dir: &Path) -> Self {
+        let text = fs::read_to_string(run_dir.join(STATE_FILE)).unwrap_or_default();
         let mut lines = text.lines();
-        let place = lines.next().map(ToOwned::to_owned);
-        if place.is_none() || place != here() {
+        let saved_id = lines.next().map(ToOwned::to_owned);
+        if saved_id.is_none() || saved_id != boot_and_netns_id() {
             return Self::default();
         }
         let kept: Vec<&str> = lines.collect();
-        let is_on =
-            |of: &&Forwarding| get_setting(of.setting).is_ok_and(|found| found.as_deref() == Some("1"));
+        let is_on = |forwarding: &&Forwarding| {
+            get_setting(forwarding.setting).is_ok_and(|found| found.as_deref() == Some("1"))
+        };
         let both = [&IPV4, &IPV6].into_iter().filter(is_on);
-        Self(both.filter(|of| kept.contains(&of.guard)).collect())
+        Self(
+            both.filter(|forwarding| kept.contains(&forwarding.guard))
+                .collect(),
+        )
     }
 
     /// Those that are there.
@@ -91,7 +97,7 @@ impl Guards {
         let listed = our_tables(&mut open()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
         let both = [&IPV4, &IPV6].into_iter();
         Ok(Self(
-            both.filter(|of| listed.iter().any(|table| table == of.guard))
+            both.filter(|forwarding| listed.iter().any(|table| table == forwarding.guard))
                 .collect(),
         ))
     }
@@ -99,59 +105,61 @@ impl Guards {
     /// Makes them again after somebody has removed all tables of the host: forwarding is still on.
     pub(crate) fn restore(&self) -> Result<(), NetworkError> {
         let mut socket = open()?;
-        self.0.iter().try_for_each(|of| make_guard(&mut socket, of))
+        self.0
+            .iter()
+            .try_for_each(|forwarding| create_guard(&mut socket, forwarding))
     }
 }
 
 /// This start of the host, and this network of it.
-fn here() -> Option<String> {
-    let boot = fs::read_to_string(BOOT).ok()?;
-    let network = fs::read_link(NETWORK).ok()?;
+fn boot_and_netns_id() -> Option<String> {
+    let boot = fs::read_to_string(BOOT_ID_PATH).ok()?;
+    let network = fs::read_link(NETNS_PATH).ok()?;
     Some(format!("{} {}", boot.trim(), network.display()))
 }
 
 /// Switches forwarding on, for good: others on the host may rely on it from then on. If it was off, the host goes on to
 /// route nothing between its devices; what comes from a bridge or a tunnel, or goes there, is for their owners to judge.
-pub(super) fn switch_on(socket: &mut Socket, of: &Forwarding) -> Result<(), NetworkError> {
+pub(super) fn enable(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
     let listed = our_tables(socket).map_err(NetworkError::kernel("listing the nftables tables"))?;
-    let guarded = listed.iter().any(|table| table == of.guard);
-    let is_on = get_setting(of.setting)?.as_deref() == Some("1");
+    let guarded = listed.iter().any(|table| table == forwarding.guard);
+    let is_on = get_setting(forwarding.setting)?.as_deref() == Some("1");
     if is_on && !guarded {
         return Ok(());
     }
-    make_guard(socket, of)?;
+    create_guard(socket, forwarding)?;
     if is_on {
         return Ok(());
     }
-    if of.setting == IPV6.setting {
-        keep_advertisements()?;
+    if forwarding.setting == IPV6.setting {
+        keep_accepting_ra()?;
     }
-    set_setting(of.setting, "1")
+    set_setting(forwarding.setting, "1")
 }
 
-fn make_guard(socket: &mut Socket, of: &Forwarding) -> Result<(), NetworkError> {
-    let mut guard = Transaction::new(of.guard);
+fn create_guard(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
+    let mut guard = Transaction::new(forwarding.guard);
     guard.table();
     // A device without a kind ends the rule at the comparison.
     guard.chain(
         "forward",
         FORWARD,
         &[
-            vec![Expression::CameFromVirtual, Expression::Accept],
-            vec![Expression::GoesToVirtual, Expression::Accept],
-            vec![of.family.clone(), Expression::Drop],
+            vec![Expression::InputIsVirtual, Expression::Accept],
+            vec![Expression::OutputIsVirtual, Expression::Accept],
+            vec![forwarding.family.clone(), Expression::Drop],
         ],
     );
     guard.commit(socket).map_err(NetworkError::kernel(format!(
         "making the nftables table {:?}",
-        of.guard
+        forwarding.guard
     )))
 }
 
 /// A host that forwards believes no router advertisement any more, unless its interfaces say so with a 2, which means the
 /// same as 1 for one that does not: without this it would lose its own default route.
-fn keep_advertisements() -> Result<(), NetworkError> {
-    for entry in std::fs::read_dir(INTERFACES6).into_iter().flatten().flatten() {
+fn keep_accepting_ra() -> Result<(), NetworkError> {
+    for entry in std::fs::read_dir(IPV6_CONF_DIR).into_iter().flatten().flatten() {
         let setting = format!("net/ipv6/conf/{}/accept_ra", entry.file_name().to_string_lossy());
         if get_setting(&setting)?.as_deref() == Some("1") {
             set_setting(&setting, "2")?;

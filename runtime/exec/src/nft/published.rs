@@ -16,10 +16,10 @@ const TYPE_PORT: u32 = 13;
 const TYPE_BITS: u32 = 6;
 
 /// Every part of a key or value takes whole words.
-const WORD: usize = 4;
+const FIELD_ALIGN: usize = 4;
 
 /// Protocol and port of the host, to address and port of a container.
-pub(super) const ANYWHERE: Map = Map {
+pub(super) const WILDCARD_MAP: Map = Map {
     name: "published",
     id: 1,
     key_type: (TYPE_PROTOCOL << TYPE_BITS) | TYPE_PORT,
@@ -29,40 +29,40 @@ pub(super) const ANYWHERE: Map = Map {
 };
 
 /// Address, protocol and port of the host, to address and port of a container.
-pub(super) const SOMEWHERE: Map = Map {
+pub(super) const ADDRESS_MAP: Map = Map {
     name: "published_at",
     id: 2,
     key_type: (((TYPE_ADDRESS << TYPE_BITS) | TYPE_PROTOCOL) << TYPE_BITS) | TYPE_PORT,
     key_bytes: 12,
-    data_type: ANYWHERE.data_type,
+    data_type: WILDCARD_MAP.data_type,
     data_bytes: 8,
 };
 
-/// [`ANYWHERE`] of IPv6.
-pub(super) const ANYWHERE6: Map = Map {
+/// [`WILDCARD_MAP`] of IPv6.
+pub(super) const WILDCARD_MAP6: Map = Map {
     name: "published6",
     id: 3,
     data_type: (TYPE_ADDRESS6 << TYPE_BITS) | TYPE_PORT,
     data_bytes: 20,
-    ..ANYWHERE
+    ..WILDCARD_MAP
 };
 
-/// [`SOMEWHERE`] of IPv6.
-pub(super) const SOMEWHERE6: Map = Map {
+/// [`ADDRESS_MAP`] of IPv6.
+pub(super) const ADDRESS_MAP6: Map = Map {
     name: "published6_at",
     id: 4,
     key_type: (((TYPE_ADDRESS6 << TYPE_BITS) | TYPE_PROTOCOL) << TYPE_BITS) | TYPE_PORT,
     key_bytes: 24,
-    data_type: ANYWHERE6.data_type,
+    data_type: WILDCARD_MAP6.data_type,
     data_bytes: 20,
 };
 
 /// All of them. Those of IPv6 are there only when a network has it.
-pub(super) const MAPS: [&Map; 4] = [&ANYWHERE, &SOMEWHERE, &ANYWHERE6, &SOMEWHERE6];
+pub(super) const MAPS: [&Map; 4] = [&WILDCARD_MAP, &ADDRESS_MAP, &WILDCARD_MAP6, &ADDRESS_MAP6];
 
 /// A published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Published {
+pub struct PortForward {
     /// TCP or UDP.
     pub protocol: Protocol,
     /// The address of the host, `0.0.0.0` or `::` for all of the family.
@@ -75,27 +75,27 @@ pub struct Published {
     pub port: u16,
 }
 
-impl Published {
+impl PortForward {
     /// The map that it belongs to.
     pub(super) fn map(&self) -> &'static Map {
         match (self.host_address, self.host_address.is_unspecified()) {
-            (IpAddr::V4(_), true) => &ANYWHERE,
-            (IpAddr::V4(_), false) => &SOMEWHERE,
-            (IpAddr::V6(_), true) => &ANYWHERE6,
-            (IpAddr::V6(_), false) => &SOMEWHERE6,
+            (IpAddr::V4(_), true) => &WILDCARD_MAP,
+            (IpAddr::V4(_), false) => &ADDRESS_MAP,
+            (IpAddr::V6(_), true) => &WILDCARD_MAP6,
+            (IpAddr::V6(_), false) => &ADDRESS_MAP6,
         }
     }
 
     pub(super) fn element(&self) -> Element {
-        let mut key = Vec::with_capacity(6 * WORD);
+        let mut key = Vec::with_capacity(6 * FIELD_ALIGN);
         if !self.host_address.is_unspecified() {
             put(&mut key, self.host_address);
         }
         key.extend_from_slice(&[protocol_number(self.protocol), 0, 0, 0]);
-        key.extend_from_slice(&port_word(self.host_port));
-        let mut data = Vec::with_capacity(5 * WORD);
+        key.extend_from_slice(&padded_port(self.host_port));
+        let mut data = Vec::with_capacity(5 * FIELD_ALIGN);
         put(&mut data, self.address);
-        data.extend_from_slice(&port_word(self.port));
+        data.extend_from_slice(&padded_port(self.port));
         Element { key, data }
     }
 
@@ -103,7 +103,7 @@ impl Published {
     pub(super) fn read(element: &Element) -> Option<Self> {
         let (address, port) = split_port(&element.data)?;
         let (rest, host_port) = split_port(&element.key)?;
-        let (host_address, protocol) = rest.split_last_chunk::<WORD>()?;
+        let (host_address, protocol) = rest.split_last_chunk::<FIELD_ALIGN>()?;
         let protocol = match protocol[0] {
             IPPROTO_TCP => Protocol::Tcp,
             IPPROTO_UDP => Protocol::Udp,
@@ -140,7 +140,7 @@ fn read_address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// The port at the end of a key or value, and what is before it.
 fn split_port(bytes: &[u8]) -> Option<(&[u8], u16)> {
-    let (rest, [high, low, _, _]) = bytes.split_last_chunk::<WORD>()?;
+    let (rest, [high, low, _, _]) = bytes.split_last_chunk::<FIELD_ALIGN>()?;
     Some((rest, u16::from_be_bytes([*high, *low])))
 }
 
@@ -151,25 +151,25 @@ fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
-fn port_word(port: u16) -> [u8; WORD] {
+fn padded_port(port: u16) -> [u8; FIELD_ALIGN] {
     let [high, low] = port.to_be_bytes();
     [high, low, 0, 0]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ANYWHERE, ANYWHERE6, Element, Protocol, Published, SOMEWHERE, SOMEWHERE6};
+    use super::{ADDRESS_MAP, ADDRESS_MAP6, Element, PortForward, Protocol, WILDCARD_MAP, WILDCARD_MAP6};
 
     #[test]
-    fn an_element_is_read_as_it_was_written() {
+    fn element_round_trips() {
         for (host, address, map) in [
-            ("0.0.0.0", "172.29.0.2", &ANYWHERE),
-            ("127.0.0.1", "172.29.0.2", &SOMEWHERE),
-            ("::", "fd00::2", &ANYWHERE6),
-            ("2001:db8::1", "fd00::2", &SOMEWHERE6),
+            ("0.0.0.0", "172.29.0.2", &WILDCARD_MAP),
+            ("127.0.0.1", "172.29.0.2", &ADDRESS_MAP),
+            ("::", "fd00::2", &WILDCARD_MAP6),
+            ("2001:db8::1", "fd00::2", &ADDRESS_MAP6),
         ] {
             for protocol in [Protocol::Tcp, Protocol::Udp] {
-                let published = Published {
+                let published = PortForward {
                     protocol,
                     host_address: host.parse().unwrap(),
                     host_port: 8000,
@@ -180,12 +180,12 @@ mod tests {
                 assert_eq!(published.map().name, map.name);
                 assert_eq!(element.key.len(), usize::try_from(map.key_bytes).unwrap());
                 assert_eq!(element.data.len(), usize::try_from(map.data_bytes).unwrap());
-                assert_eq!(Published::read(&element), Some(published));
+                assert_eq!(PortForward::read(&element), Some(published));
                 let cut = Element {
                     key: element.key[1..].to_vec(),
                     data: element.data.clone(),
                 };
-                assert_eq!(Published::read(&cut), None);
+                assert_eq!(PortForward::read(&cut), None);
             }
         }
     }

@@ -8,15 +8,15 @@ use std::net::Ipv6Addr;
 
 use super::NetworkConfig;
 use super::expression::Expression::{
-    Accept, CameFrom, Drop, Established, From, In, Ipv4, Ipv6, Masquerade, NotIn, To, To6, ToHost,
-    TranslateByAddress, TranslateByAddress6, TranslateByPort, TranslateByPort6, Translated,
+    Accept, DnatByAddress, DnatByAddress6, DnatByPort, DnatByPort6, Drop, Established, From, In,
+    InputInterface, Ipv4, Ipv6, Masquerade, NotIn, To, To6, ToHost, Translated,
 };
 use super::expression::Field::{self, Destination, Source};
-use super::expression::{Expression, Prefix, Test};
-use super::published::{ANYWHERE, ANYWHERE6, SOMEWHERE, SOMEWHERE6};
+use super::expression::{Comparison, Expression, Prefix};
+use super::published::{ADDRESS_MAP, ADDRESS_MAP6, WILDCARD_MAP, WILDCARD_MAP6};
 use super::sets::{self, Set};
 use super::transaction::Hook;
-use super::{FORWARD, INCOMING, LEAVING, OUTGOING, RAW};
+use super::{FORWARD, OUTPUT, POSTROUTING, PREROUTING, RAW};
 use crate::netlink::mask;
 
 const LOOPBACK: &str = "lo";
@@ -31,18 +31,18 @@ type Rules = Vec<Vec<Expression>>;
 /// All chains of the table. The first network is the engine's own.
 pub(super) fn chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
     let prefixes = sets::prefixes(networks);
-    let translation = translation(has_ipv6(networks));
+    let translation = dnat_rules(has_ipv6(networks));
     let mut chains = [
         ("raw", RAW, vec![only_from_loopback()]),
-        ("incoming", INCOMING, translation.clone()),
-        ("outgoing", OUTGOING, translation),
-        ("leaving", LEAVING, Vec::new()),
+        ("incoming", PREROUTING, translation.clone()),
+        ("outgoing", OUTPUT, translation),
+        ("leaving", POSTROUTING, Vec::new()),
         ("forward", FORWARD, Vec::new()),
     ];
     if let (Some(own), [(.., raw), _, _, (.., leaving), (.., forward)]) = (networks.first(), &mut chains) {
-        raw.extend(hide(own, &prefixes));
+        raw.extend(block_direct_access(own, &prefixes));
         *leaving = masquerade(&prefixes);
-        *forward = separate();
+        *forward = isolation_rules();
     }
     chains
 }
@@ -53,8 +53,8 @@ pub(super) fn has_ipv6(networks: &[NetworkConfig]) -> bool {
 
 fn family(prefix: Prefix) -> Expression {
     match prefix {
-        Prefix::Four(_) => Ipv4,
-        Prefix::Six(_) => Ipv6,
+        Prefix::V4(_) => Ipv4,
+        Prefix::V6(_) => Ipv6,
     }
 }
 
@@ -62,29 +62,29 @@ fn family(prefix: Prefix) -> Expression {
 fn only_from_loopback() -> Vec<Expression> {
     vec![
         Ipv4,
-        CameFrom(LOOPBACK.to_owned(), Test::IsNot),
+        InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
         To(LOOPBACK_NETWORK, mask(LOOPBACK_PREFIX)),
         Drop,
     ]
 }
 
 /// Containers are reached by their published ports only, so this comes before anything is translated.
-fn hide(own: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
+fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
     // What the host serves on the address of the engine's own network is for the others too.
     let mut rules = vec![vec![
         Ipv4,
-        To(own.bridge.address.octets(), u32::MAX),
+        To(default_network.bridge.address.octets(), u32::MAX),
         In(vec![Field::In], Set::Open),
         Accept,
     ]];
     for &prefix in prefixes {
         let mut rule = vec![
             family(prefix),
-            CameFrom(LOOPBACK.to_owned(), Test::IsNot),
+            InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
             In(vec![Destination(prefix)], Set::Hidden(prefix)),
             NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
         ];
-        if matches!(prefix, Prefix::Six(_)) {
+        if matches!(prefix, Prefix::V6(_)) {
             // The bridge's own address is the host's.
             rule.push(NotIn(vec![Destination(Prefix::ADDRESS6)], Set::Gateways6));
         }
@@ -95,28 +95,22 @@ fn hide(own: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
 }
 
 /// The port of one address goes before that of all addresses.
-fn translation(has_ipv6: bool) -> Rules {
+fn dnat_rules(has_ipv6: bool) -> Rules {
     let mut rules = vec![
-        vec![Ipv4, ToHost, TranslateByAddress(SOMEWHERE.name)],
-        vec![Ipv4, ToHost, TranslateByPort(ANYWHERE.name)],
+        vec![Ipv4, ToHost, DnatByAddress(ADDRESS_MAP.name)],
+        vec![Ipv4, ToHost, DnatByPort(WILDCARD_MAP.name)],
     ];
-    let six = |translate| {
+    let ipv6_rule = |translate| {
         vec![
             Ipv6,
             ToHost,
-            To6(Ipv6Addr::LOCALHOST, 128, Test::IsNot),
-            To6(LINK_LOCAL, LINK_LOCAL_PREFIX, Test::IsNot),
+            To6(Ipv6Addr::LOCALHOST, 128, Comparison::IsNot),
+            To6(LINK_LOCAL, LINK_LOCAL_PREFIX, Comparison::IsNot),
             translate,
         ]
     };
     if has_ipv6 {
-        rules.extend(
-            [
-                TranslateByAddress6(SOMEWHERE6.name),
-                TranslateByPort6(ANYWHERE6.name),
-            ]
-            .map(six),
-        );
+        rules.extend([DnatByAddress6(ADDRESS_MAP6.name), DnatByPort6(WILDCARD_MAP6.name)].map(ipv6_rule));
     }
     rules
 }
@@ -148,7 +142,7 @@ fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
 }
 
 /// New connections go out of a bridge, or come in by a translation. What is internal comes first: no later rule lets it pass then.
-fn separate() -> Rules {
+fn isolation_rules() -> Rules {
     let crosses = || NotIn(vec![Field::In, Field::Out], Set::SameBridge);
     let to_open = || In(vec![Field::Out], Set::Open);
     vec![

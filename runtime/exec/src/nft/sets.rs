@@ -44,8 +44,8 @@ impl Set {
             Self::SameSubnet(prefix) => ("same_subnet", prefix),
         };
         match prefix {
-            Prefix::Four(length) => format!("{name}_{length}"),
-            Prefix::Six(length) => format!("{name}6_{length}"),
+            Prefix::V4(length) => format!("{name}_{length}"),
+            Prefix::V6(length) => format!("{name}6_{length}"),
         }
     }
 
@@ -66,11 +66,11 @@ impl Set {
 fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> {
     let four = (
         network.bridge.address.into(),
-        Prefix::Four(network.bridge.prefix_len),
+        Prefix::V4(network.bridge.prefix_len),
     );
     let six = network
         .ipv6
-        .map(|(address, length)| (address.into(), Prefix::Six(length)));
+        .map(|(address, length)| (address.into(), Prefix::V6(length)));
     std::iter::once(four).chain(six)
 }
 
@@ -98,7 +98,7 @@ pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec
         add(Set::Open, &[&bridge], !internal);
         add(Set::SameBridge, &[&bridge, &bridge], true);
         for (address, prefix) in addresses(network) {
-            let subnet = prefix.cut(address);
+            let subnet = prefix.network_address(address);
             // Where containers go out with their own addresses, answers come to those, and the chain of forwarded packets tells
             // them from the rest.
             add(Set::Hidden(prefix), &[&subnet], network.masquerade || internal);

@@ -39,7 +39,7 @@ const ELEMENTS: u16 = 3;
 const VALUE: u16 = 1;
 
 /// The comment that marks a table as one of ours: type 0, length, text.
-const MARK: &[u8] = b"\x00\x06berth\x00";
+const OWNER_MARKER: &[u8] = b"\x00\x06berth\x00";
 
 /// Where and when a chain is called.
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +92,7 @@ impl Transaction {
             .fixed(&[INET, 0, 0, 0])
             .text(TABLE_NAME, &self.table)
             .attribute(2, &0_u32.to_be_bytes())
-            .attribute(TABLE_USERDATA, MARK);
+            .attribute(TABLE_USERDATA, OWNER_MARKER);
         self.messages.push(message);
     }
 
@@ -170,8 +170,8 @@ impl Transaction {
             .text(3, name)
             .text(7, hook.kind)
             .attribute(5, &1_u32.to_be_bytes())
-            .nested(4, |place| {
-                place
+            .nested(4, |attributes| {
+                attributes
                     .attribute(1, &hook.number.to_be_bytes())
                     .attribute(2, &hook.priority.to_be_bytes())
             });
@@ -185,7 +185,7 @@ impl Transaction {
             .message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND)
             .text(2, chain)
             .nested(4, |list| {
-                rule.iter().fold(list, |list, expression| expression.put(list))
+                rule.iter().fold(list, |list, expression| expression.encode(list))
             });
         self.messages.push(message);
     }
@@ -215,9 +215,9 @@ impl Transaction {
     ) {
         /// A list has to fit into an attribute of 64 KiB; an element takes some 60 bytes.
         const LIST_LIMIT: usize = 256;
-        for some in elements.chunks(LIST_LIMIT) {
+        for batch in elements.chunks(LIST_LIMIT) {
             let message = self.message(kind, flags).text(2, set).nested(ELEMENTS, |list| {
-                some.iter().fold(list, |list, element| {
+                batch.iter().fold(list, |list, element| {
                     list.nested(ELEMENT, |one| put(one, element))
                 })
             });
@@ -250,9 +250,9 @@ pub(super) fn open() -> Result<Socket, NetworkError> {
 
 /// Whose a table is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum TableOwner {
     /// There is no such table.
-    Nobody,
+    Missing,
     /// It has our mark.
     Ours,
     /// It has not.
@@ -260,24 +260,28 @@ pub(super) enum Owner {
 }
 
 /// Looks a table up.
-pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<Owner> {
-    let answers = match socket.get(message(GET_TABLE, 0, table)) {
-        Ok(answers) => answers,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Owner::Nobody),
+pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> {
+    let replies = match socket.get(message(GET_TABLE, 0, table)) {
+        Ok(replies) => replies,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(TableOwner::Missing),
         Err(error) => return Err(error),
     };
-    let ours = answers
+    let ours = replies
         .iter()
-        .any(|answer| marked_name(&answer.payload).is_some_and(|name| name == table));
-    Ok(if ours { Owner::Ours } else { Owner::Foreign })
+        .any(|reply| marked_name(&reply.payload).is_some_and(|name| name == table));
+    Ok(if ours {
+        TableOwner::Ours
+    } else {
+        TableOwner::Foreign
+    })
 }
 
 /// The names of all tables with our mark.
 pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
-    let answers = socket.dump(|| Message::new(GET_TABLE, 0).fixed(&[INET, 0, 0, 0]))?;
-    Ok(answers
+    let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed(&[INET, 0, 0, 0]))?;
+    Ok(replies
         .iter()
-        .filter_map(|answer| marked_name(&answer.payload))
+        .filter_map(|reply| marked_name(&reply.payload))
         .collect())
 }
 
@@ -315,26 +319,26 @@ pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize>
 
 /// A number that changes with every change of rules, whoever makes it.
 pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
-    let answers = socket.get(Message::new(GET_GENERATION, 0).fixed(&[0; 4]))?;
-    let number = answers
+    let replies = socket.get(Message::new(GET_GENERATION, 0).fixed(&[0; 4]))?;
+    let number = replies
         .first()
-        .and_then(|answer| attribute(answer.payload.get(4..)?, 1));
+        .and_then(|reply| attribute(reply.payload.get(4..)?, 1));
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
 /// The name of a table if it has our mark.
 fn marked_name(payload: &[u8]) -> Option<String> {
     let parts = payload.get(4..)?;
-    (attribute(parts, TABLE_USERDATA)? == MARK).then_some(())?;
+    (attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;
     attribute(parts, TABLE_NAME).map(text)
 }
 
 /// The elements of a set or a map.
 pub(super) fn elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
-    let answers = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, set))?;
+    let replies = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, set))?;
     let mut found = Vec::new();
-    for answer in &answers {
-        let list = answer
+    for reply in &replies {
+        let list = reply
             .payload
             .get(4..)
             .and_then(|parts| attribute(parts, ELEMENTS));

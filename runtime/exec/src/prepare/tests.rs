@@ -17,7 +17,7 @@ fn plan(stage: Vec<StageStep>) -> Plan {
 }
 
 /// The least that a container needs, with one more step before the command.
-fn with(step: StageStep) -> Plan {
+fn plan_with(step: StageStep) -> Plan {
     let exec = StageStep::Exec(Command {
         candidates: vec!["/bin/true".to_owned()],
         argv: vec!["true".to_owned()],
@@ -32,52 +32,52 @@ fn with(step: StageStep) -> Plan {
     ])
 }
 
-fn given(plan: &Plan) -> PlanInputs {
+fn inputs(plan: &Plan) -> PlanInputs {
     let root = || std::fs::File::open("/").unwrap().into();
-    let enters = plan.enters().is_some();
+    let enters = plan.exec_target().is_some();
     PlanInputs {
         gate: None,
         root: (!enters).then(root),
         network: None,
         container: enters.then(root),
-        users: plan.users_of().is_some().then(root),
+        users: plan.user_namespace().is_some().then(root),
         joined: Vec::new(),
     }
 }
 
 fn prepared(plan: &Plan) -> Result<usize, String> {
-    match prepare(plan, given(plan)) {
+    match prepare(plan, inputs(plan)) {
         Ok(prepared) => Ok(prepared.steps.len()),
-        Err(Refusal::Plan(reason)) => Err(reason.to_owned()),
-        Err(Refusal::Step(step, reason)) => Err(format!("{step}: {reason}")),
-        Err(Refusal::Open(step, errno)) => Err(format!("{step}: {errno:?}")),
+        Err(PrepareError::Plan(reason)) => Err(reason.to_owned()),
+        Err(PrepareError::Step(step, reason)) => Err(format!("{step}: {reason}")),
+        Err(PrepareError::Open(step, errno)) => Err(format!("{step}: {errno:?}")),
     }
 }
 
 #[test]
-fn a_plan_keeps_its_order() {
-    assert_eq!(prepared(&with(StageStep::NoNewPrivileges)), Ok(5));
-    let mut late = with(StageStep::NoNewPrivileges);
+fn plan_order_version_and_length_are_validated() {
+    assert_eq!(prepared(&plan_with(StageStep::NoNewPrivileges)), Ok(5));
+    let mut late = plan_with(StageStep::NoNewPrivileges);
     late.stage.swap(0, 1);
     prepared(&late).unwrap_err();
-    let mut no_end = with(StageStep::NoNewPrivileges);
+    let mut no_end = plan_with(StageStep::NoNewPrivileges);
     no_end.stage.pop();
     prepared(&no_end).unwrap_err();
     prepared(&plan(vec![])).unwrap_err();
-    let mut newer = with(StageStep::NoNewPrivileges);
+    let mut newer = plan_with(StageStep::NoNewPrivileges);
     newer.version += 1;
     prepared(&newer).unwrap_err();
-    let mut long = with(StageStep::NoNewPrivileges);
+    let mut long = plan_with(StageStep::NoNewPrivileges);
     let steps = std::iter::repeat_n(StageStep::NoNewPrivileges, MAX_STEPS);
     long.stage.splice(3..3, steps);
     prepared(&long).unwrap_err();
 }
 
 #[test]
-fn steps_that_make_no_sense_are_named() {
+fn invalid_step_is_reported_by_index() {
     let path = || "relative".into();
     let name = || "x".repeat(NAME_LIMIT + 1);
-    let who = |uid, gid| {
+    let credentials = |uid, gid| {
         StageStep::Credentials(Credentials {
             uid,
             gid,
@@ -103,10 +103,10 @@ fn steps_that_make_no_sense_are_named() {
         StageStep::SessionKeyring {
             name: "a\0b".to_owned(),
         },
-        who(u32::MAX, 0),
-        who(0, u32::MAX),
+        credentials(u32::MAX, 0),
+        credentials(0, u32::MAX),
     ] {
-        let error = prepared(&with(step.clone())).unwrap_err();
+        let error = prepared(&plan_with(step.clone())).unwrap_err();
         assert!(
             error.starts_with("3: the ") || error.starts_with("3: a ") || error.starts_with("3: no "),
             "{step:?}: {error}"
@@ -115,50 +115,50 @@ fn steps_that_make_no_sense_are_named() {
 }
 
 #[test]
-fn a_process_among_those_of_another_container_is_born_there_last() {
+fn fork_into_shared_pid_namespace_must_come_last() {
     let share = |with: Option<&str>| StageStep::Share {
         namespace: Namespace::Processes,
         with: with.map(ToOwned::to_owned),
     };
     let umask = || StageStep::Umask { mode: 0 };
-    for (other, steps, fits) in [
+    for (other, steps, is_valid) in [
         (None, vec![umask()], true),
         (None, vec![umask(), StageStep::BeBorn], false),
         (Some("a"), vec![umask()], false),
         (Some("a"), vec![umask(), StageStep::BeBorn], true),
         (Some("a"), vec![StageStep::BeBorn, umask()], false),
     ] {
-        let mut plan = with(share(other));
+        let mut plan = plan_with(share(other));
         let end = plan.stage.len() - 1;
         let shown = format!("{other:?} {steps:?}");
         plan.stage.splice(end..end, steps);
-        assert_eq!(prepared(&plan).is_ok(), fits, "{shown}");
+        assert_eq!(prepared(&plan).is_ok(), is_valid, "{shown}");
     }
 }
 
 #[test]
-fn words_for_security_modules_are_whole() {
+fn lsm_values_must_be_single_lines() {
     let profile = |name: &str| StageStep::AppArmorProfile {
         profile: name.to_owned(),
     };
     let label = |label: &str| StageStep::ProcessLabel {
         label: label.to_owned(),
     };
-    for (word, fits) in [
+    for (value, is_valid) in [
         ("docker-default", true),
         ("two words", true),
         ("", false),
         ("a\nb", false),
         ("a\0", false),
     ] {
-        for step in [profile(word), label(word)] {
-            assert_eq!(prepared(&with(step)).is_ok(), fits, "{word:?}");
+        for step in [profile(value), label(value)] {
+            assert_eq!(prepared(&plan_with(step)).is_ok(), is_valid, "{value:?}");
         }
     }
 }
 
 #[test]
-fn a_process_with_users_of_its_own_is_born_once() {
+fn user_namespace_plan_forks_at_most_once() {
     let users = |with: Option<&str>| StageStep::EnterUsers {
         with: with.map(ToOwned::to_owned),
         root: (1, 1),
@@ -167,55 +167,55 @@ fn a_process_with_users_of_its_own_is_born_once() {
         namespace: Namespace::Processes,
         with: with.map(ToOwned::to_owned),
     };
-    let born = || StageStep::BeBorn;
-    for (first, last, is_born_later) in [
+    let fork = || StageStep::BeBorn;
+    for (first, last, forks_again) in [
         (vec![users(None)], vec![], Some(true)),
         (vec![users(Some("a"))], vec![], Some(true)),
         // Its processes are the host's.
         (vec![users(None), share(None)], vec![], Some(false)),
-        (vec![users(Some("a")), share(Some("a"))], vec![born()], Some(true)),
+        (vec![users(Some("a")), share(Some("a"))], vec![fork()], Some(true)),
         // Twice, too early, or not at all.
-        (vec![users(None)], vec![born()], None),
-        (vec![users(Some("a")), born(), share(Some("a"))], vec![], None),
+        (vec![users(None)], vec![fork()], None),
+        (vec![users(Some("a")), fork(), share(Some("a"))], vec![], None),
         (vec![users(Some("a")), share(Some("a"))], vec![], None),
         // With rights of the host that the container has not.
-        (vec![share(Some("a")), users(Some("a"))], vec![born()], None),
+        (vec![share(Some("a")), users(Some("a"))], vec![fork()], None),
         (vec![StageStep::Umask { mode: 0 }, users(None)], vec![], None),
     ] {
-        let mut plan = with(StageStep::Umask { mode: 0 });
+        let mut plan = plan_with(StageStep::Umask { mode: 0 });
         let shown = format!("{first:?} {last:?}");
         plan.stage.splice(4..4, last);
         plan.stage.splice(0..0, first);
-        let found = prepare(&plan, given(&plan));
+        let found = prepare(&plan, inputs(&plan));
         if let Ok(prepared) = &found {
             let namespaces = prepared.steps.iter().find_map(|step| {
                 if let PreparedStep::EnterUsers { namespaces, .. } = step {
-                    Some(namespaces.with_processes())
+                    Some(namespaces.has_pid())
                 } else {
                     None
                 }
             });
-            let shares = plan.shares(Namespace::Processes).is_some();
+            let shares = plan.shared_namespace(Namespace::Processes).is_some();
             assert_eq!(namespaces, Some(!shares), "{shown}");
         }
-        let found = found.map(|prepared| prepared.is_born_later()).ok();
-        assert_eq!(found, is_born_later, "{shown}");
+        let found = found.map(|prepared| prepared.forks_again()).ok();
+        assert_eq!(found, forks_again, "{shown}");
     }
 }
 
 #[test]
-fn a_file_that_is_not_there_is_the_steps_fault() {
+fn missing_file_is_attributed_to_its_step() {
     let tasks = StageStep::JoinCgroup {
         tasks: "/nowhere/tasks".into(),
     };
     assert_eq!(
-        prepared(&with(tasks)),
+        prepared(&plan_with(tasks)),
         Err("3: Os { code: 2, kind: NotFound, message: \"No such file or directory\" }".to_owned())
     );
 }
 
 #[test]
-fn a_process_that_enters_a_container_makes_nothing() {
+fn exec_plan_cannot_modify_container() {
     let enter = || StageStep::EnterContainer {
         id: "a".to_owned(),
         root: None,
@@ -228,28 +228,28 @@ fn a_process_that_enters_a_container_makes_nothing() {
         })
     };
     let umask = || StageStep::Umask { mode: 0 };
-    let born = || StageStep::BeBorn;
+    let fork = || StageStep::BeBorn;
     let bounding = || StageStep::DropBounding { keep: 0 };
     for stage in [
-        vec![enter(), umask(), bounding(), born(), exec()],
-        vec![enter(), umask(), born(), bounding(), exec()],
+        vec![enter(), umask(), bounding(), fork(), exec()],
+        vec![enter(), umask(), fork(), bounding(), exec()],
     ] {
         assert_eq!(prepared(&plan(stage)), Ok(5));
     }
     for stage in [
-        vec![enter(), umask(), born()],
+        vec![enter(), umask(), fork()],
         vec![enter(), umask(), exec()],
-        vec![enter(), born(), umask(), exec()],
-        vec![enter(), born(), born(), exec()],
-        vec![umask(), enter(), born(), exec()],
-        vec![enter(), enter(), born(), exec()],
-        vec![enter(), StageStep::PivotRoot, born(), exec()],
+        vec![enter(), fork(), umask(), exec()],
+        vec![enter(), fork(), fork(), exec()],
+        vec![umask(), enter(), fork(), exec()],
+        vec![enter(), enter(), fork(), exec()],
+        vec![enter(), StageStep::PivotRoot, fork(), exec()],
         vec![
             enter(),
             StageStep::JoinCgroup {
                 tasks: "/tasks".into(),
             },
-            born(),
+            fork(),
             exec(),
         ],
         vec![
@@ -258,7 +258,7 @@ fn a_process_that_enters_a_container_makes_nothing() {
                 path: "/".into(),
                 existing: false,
             },
-            born(),
+            fork(),
             exec(),
         ],
     ] {

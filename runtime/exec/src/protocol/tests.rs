@@ -4,40 +4,40 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
+fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
     let bytes = encode(&value);
-    assert!(bytes.len() <= MAX_MESSAGE, "{} bytes", bytes.len());
+    assert!(bytes.len() <= MAX_MESSAGE_BYTES, "{} bytes", bytes.len());
     assert_eq!(decode::<T>(&bytes), Some(value));
 }
 
 #[test]
-fn deadlines_travel_unchanged() {
-    let (id, deadline) = ("\"".repeat(MAX_ID), std::time::Duration::MAX);
-    same(Ask::Hello {
+fn deadline_messages_round_trip() {
+    let (id, deadline) = ("\"".repeat(MAX_ID_BYTES), std::time::Duration::MAX);
+    assert_round_trips(KeeperCommand::Hello {
         version: VERSION,
         deadlines: true,
         gates: true,
     });
-    same(Ask::StartUntil { deadline });
-    same(Ask::StartGated {
+    assert_round_trips(KeeperCommand::StartUntil { deadline });
+    assert_round_trips(KeeperCommand::StartGated {
         deadline: Some(deadline),
     });
-    same(Ask::Postpone {
+    assert_round_trips(KeeperCommand::Postpone {
         id,
         deadline: Some(deadline),
     });
-    same(Message::KeepsDeadlines);
-    same(Message::KnowsGates);
+    assert_round_trips(Message::KeepsDeadlines);
+    assert_round_trips(Message::KnowsGates);
 }
 
 #[test]
-fn messages_travel_unchanged() {
-    let id = || "\"".repeat(MAX_ID);
+fn messages_round_trip() {
+    let id = || "\"".repeat(MAX_ID_BYTES);
     for ask in [
-        Ask::Start,
-        Ask::Signal { id: id(), signal: -1 },
-        Ask::Forget { id: id() },
-        Ask::Attach {
+        KeeperCommand::Start,
+        KeeperCommand::Signal { id: id(), signal: -1 },
+        KeeperCommand::Forget { id: id() },
+        KeeperCommand::Attach {
             id: id(),
             stdin: true,
             stdout: false,
@@ -45,66 +45,69 @@ fn messages_travel_unchanged() {
             raw: true,
             patient: true,
         },
-        Ask::Resize {
+        KeeperCommand::Resize {
             id: id(),
             rows: 1,
             columns: u16::MAX,
         },
-        Ask::End,
+        KeeperCommand::End,
     ] {
-        same(Request {
+        assert_round_trips(Request {
             number: u64::MAX,
             ask,
         });
     }
-    let exit = Ended {
+    let exit = ExitRecord {
         code: 137,
         signal: Some(9),
         oom_killed: true,
         at: u64::MAX,
     };
-    let answers = [
+    let responses = [
         Response::Done,
         Response::Version(7),
         Response::Started {
             pid: i32::MAX,
             at: u64::MAX,
         },
-        Response::Failed(Failure::plan("\u{1}ä".repeat(5000))),
-        Response::Failed(Failure::Malformed {
+        Response::Failed(StartFailure::plan("\u{1}ä".repeat(5000))),
+        Response::Failed(StartFailure::Malformed {
             step: 3,
             reason: "why".to_owned(),
         }),
-        Response::Failed(Failure::Step { step: 3, errno: 13 }),
-        Response::Failed(Failure::Keeper {
+        Response::Failed(StartFailure::Step { step: 3, errno: 13 }),
+        Response::Failed(StartFailure::Keeper {
             doing: KeeperStep::Clone,
             errno: 11,
         }),
-        Response::Failed(Failure::Died {
+        Response::Failed(StartFailure::Died {
             signal: Some(9),
             late: true,
         }),
-        Response::Failed(Failure::NotRunning { id: id() }),
+        Response::Failed(StartFailure::NotRunning { id: id() }),
         Response::NotRunning,
         Response::NoTerminal,
         Response::TooManyClients,
     ];
-    for answer in answers {
-        same(Message::Response { number: 1, answer });
+    for response in responses {
+        assert_round_trips(Message::Response {
+            number: 1,
+            answer: response,
+        });
     }
-    same(Message::Known(Known {
+    assert_round_trips(Message::Known(ContainerRecord {
         id: id(),
         pid: 1,
         started_at: 2,
         exit: Some(exit),
         inside: Some(id()),
     }));
-    same(Message::Exited { id: id(), exit });
-    same(Message::Replaced);
+    assert_round_trips(Message::Exited { id: id(), exit });
+    assert_round_trips(Message::Replaced);
 }
 
 #[test]
-fn what_a_stage_says_is_told_apart() {
+fn decodes_stage_messages() {
     let failed = StageMessage::Failed { step: 7, errno: 13 };
     assert_eq!(decode_stage_message(&encode_fault(7, 13)), Some(failed));
     assert_eq!(
@@ -119,15 +122,15 @@ fn what_a_stage_says_is_told_apart() {
 
 proptest! {
     #[test]
-    fn garbage_is_refused_quietly(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode::<Request>(&bytes);
         let _ = decode::<Message>(&bytes);
         let _ = decode_stage_message(&bytes);
     }
 
     #[test]
-    fn mangled_messages_are_refused_quietly(at in 0_usize..60, byte in any::<u8>()) {
-        let mut bytes = encode(&Request { number: 5, ask: Ask::Signal { id: "abc".to_owned(), signal: 9 } });
+    fn corrupted_messages_do_not_panic(at in 0_usize..60, byte in any::<u8>()) {
+        let mut bytes = encode(&Request { number: 5, ask: KeeperCommand::Signal { id: "abc".to_owned(), signal: 9 } });
         let length = bytes.len();
         bytes[at % length] = byte;
         let _ = decode::<Request>(&bytes);
@@ -137,40 +140,43 @@ proptest! {
 
 /// An engine adopts the containers of a keeper that an earlier one has started: what they say to each other keeps its words.
 #[test]
-fn the_words_of_protocol_2() {
-    let ended = Ended {
+fn protocol_2_wire_format_is_stable() {
+    let ended = ExitRecord {
         code: 1,
         signal: None,
         oom_killed: false,
         at: 3,
     };
-    let known = Known {
+    let record = ContainerRecord {
         id: "a".to_owned(),
         pid: 2,
         started_at: 3,
         exit: Some(ended),
         inside: None,
     };
-    let answer = |answer| Message::Response { number: 1, answer };
+    let response = |response| Message::Response {
+        number: 1,
+        answer: response,
+    };
     let messages = [
         (
-            answer(Response::Version(2)),
+            response(Response::Version(2)),
             r#"{"Answer":{"number":1,"answer":{"Version":2}}}"#,
         ),
         (
-            answer(Response::Done),
+            response(Response::Done),
             r#"{"Answer":{"number":1,"answer":"Done"}}"#,
         ),
         (
-            answer(Response::Attached),
+            response(Response::Attached),
             r#"{"Answer":{"number":1,"answer":"Attached"}}"#,
         ),
         (
-            answer(Response::Started { pid: 2, at: 3 }),
+            response(Response::Started { pid: 2, at: 3 }),
             r#"{"Answer":{"number":1,"answer":{"Started":{"pid":2,"at":3}}}}"#,
         ),
         (
-            Message::Known(known),
+            Message::Known(record),
             r#"{"Known":{"id":"a","pid":2,"started_at":3,"exit":{"code":1,"signal":null,"oom_killed":false,"at":3},"inside":null}}"#,
         ),
         (Message::Replaced, r#""Replaced""#),
@@ -178,19 +184,22 @@ fn the_words_of_protocol_2() {
     for (message, text) in messages {
         assert_eq!(String::from_utf8(encode(&message)).unwrap(), text);
     }
-    let asked = Request {
+    let request = Request {
         number: 1,
-        ask: Ask::Hello {
+        ask: KeeperCommand::Hello {
             version: VERSION,
             deadlines: false,
             gates: false,
         },
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
-    assert_eq!(String::from_utf8(encode(&asked)).unwrap(), text);
+    assert_eq!(String::from_utf8(encode(&request)).unwrap(), text);
     // As an earlier daemon asks.
     let text =
         r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
-    let asked: Request = decode(text.as_bytes()).unwrap();
-    assert!(matches!(asked.ask, Ask::Attach { patient: false, .. }));
+    let request: Request = decode(text.as_bytes()).unwrap();
+    assert!(matches!(
+        request.ask,
+        KeeperCommand::Attach { patient: false, .. }
+    ));
 }

@@ -14,38 +14,39 @@ use rustix::mount::{
     open_tree,
 };
 
-use super::{RootLayers, WHOLE_FILES};
+use super::{FULL_COPY_UP_OPTIONS, RootLayers};
 use crate::sys::{self, Namespaces};
-use crate::users::Users;
+use crate::userns::UserRemap;
 
 /// The directory of a process's descriptors. Their numbers are the layers' names: short, and without a colon or a comma.
-const DESCRIPTORS: &str = "/proc/self/fd";
+const PROC_FD_DIR: &str = "/proc/self/fd";
 
 /// What the kernel takes of options; it ignores the rest without a word.
-const PAGE: usize = 4096;
+const MAX_OPTIONS_BYTES: usize = 4096;
 
 /// With `users`, lower layers are shown with their ids.
-pub(crate) fn mount_by_options(layers: &RootLayers, users: Option<&Users>) -> Result<OwnedFd, Errno> {
-    thread::scope(|scope| scope.spawn(|| mount_apart(layers, users)).join()).unwrap_or(Err(Errno::IO))
+pub(crate) fn mount_by_options(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
+    thread::scope(|scope| scope.spawn(|| mount_in_private_namespace(layers, users)).join())
+        .unwrap_or(Err(Errno::IO))
 }
 
-fn mount_apart(layers: &RootLayers, users: Option<&Users>) -> Result<OwnedFd, Errno> {
+fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
     sys::unshare(Namespaces::MOUNTS)?;
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     let lower = layers.lower.iter().map(|layer| {
         if let Some(users) = users {
-            show_in_place(layer, users)?;
+            idmap_layer(layer, users)?;
         }
         open(layer)
     });
     let lower = lower.collect::<Result<Vec<_>, _>>()?;
     let (upper, work) = (open(&layers.upper)?, open(&layers.work)?);
     let options = options(layers, &lower, &upper, &work);
-    if options.len() >= PAGE {
+    if options.len() >= MAX_OPTIONS_BYTES {
         return Err(Errno::TOOBIG);
     }
     // The thread's own, as its mounts are.
-    rustix::process::chdir(DESCRIPTORS)?;
+    rustix::process::chdir(PROC_FD_DIR)?;
     let options = std::ffi::CString::new(options).map_err(|_| Errno::INVAL)?;
     mount(
         "overlay",
@@ -59,10 +60,10 @@ fn mount_apart(layers: &RootLayers, users: Option<&Users>) -> Result<OwnedFd, Er
 }
 
 /// For this thread's mounts alone.
-fn show_in_place(layer: &Path, users: &Users) -> Result<(), Errno> {
-    let shown = users.shown(layer)?;
+fn idmap_layer(layer: &Path, users: &UserRemap) -> Result<(), Errno> {
+    let idmapped = users.idmapped_mount(layer)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    move_mount(shown.as_fd(), "", CWD, layer, flags)
+    move_mount(idmapped.as_fd(), "", CWD, layer, flags)
 }
 
 fn open(layer: &Path) -> Result<OwnedFd, Errno> {
@@ -78,7 +79,7 @@ fn options(layers: &RootLayers, lower: &[OwnedFd], upper: &OwnedFd, work: &Owned
         upper.as_raw_fd(),
         work.as_raw_fd()
     );
-    for (name, value) in WHOLE_FILES {
+    for (name, value) in FULL_COPY_UP_OPTIONS {
         let _ = write!(text, ",{name}={value}");
     }
     if layers.volatile {
@@ -104,8 +105,8 @@ mod tests {
 
     #[test]
     fn many_layers_with_long_and_odd_names() {
-        let place = tempfile::tempdir().unwrap();
-        let path = |name: &str| place.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         let layer = |number: usize| path(&format!("{number}:{},", "x".repeat(100)));
         let lower: Vec<PathBuf> = (0..LAYERS).map(layer).collect();
         for (number, layer) in lower.iter().enumerate() {
@@ -129,6 +130,6 @@ mod tests {
             assert!(root.directory(&name).unwrap().is_some(), "{}", name.display());
         }
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        assert!(!mounts.contains(&*place.path().to_string_lossy()), "{mounts}");
+        assert!(!mounts.contains(&*dir.path().to_string_lossy()), "{mounts}");
     }
 }

@@ -29,11 +29,11 @@ pub(crate) struct ChildStack(*mut c_void);
 
 impl ChildStack {
     pub(crate) fn new() -> Result<Self, Errno> {
-        let rights = libc::PROT_READ | libc::PROT_WRITE;
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
         // MAP_STACK also keeps huge pages away, which each fork would make the kernel copy or split.
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_STACK;
         // SAFETY: the kernel chooses a place that is not in use.
-        let mapped = unsafe { libc::mmap(ptr::null_mut(), STACK_BYTES, rights, flags, -1, 0) };
+        let mapped = unsafe { libc::mmap(ptr::null_mut(), STACK_BYTES, protection, flags, -1, 0) };
         if mapped == libc::MAP_FAILED {
             return Err(last_error());
         }
@@ -63,7 +63,7 @@ pub(crate) struct Fork<'a> {
 }
 
 /// What caller and go-between share.
-struct Errand<'a> {
+struct ForkRequest<'a> {
     fork: Fork<'a>,
     outcome: Result<Pid, Errno>,
 }
@@ -71,7 +71,7 @@ struct Errand<'a> {
 impl Fork<'_> {
     /// Makes the child. The caller has one thread, so the copy of its memory is consistent.
     pub(crate) fn run(self, stack: &mut ChildStack) -> Result<Pid, Errno> {
-        let mut errand = Errand {
+        let mut request = ForkRequest {
             fork: self,
             // It stays if the go-between is killed.
             outcome: Err(Errno::INTR),
@@ -81,12 +81,12 @@ impl Fork<'_> {
         let top = stack.0.wrapping_byte_add(STACK_BYTES);
         // SAFETY: the go-between has the stack to itself, and this thread sleeps until it has ended: the two never use the errand
         // or any other memory at the same time.
-        let pid = unsafe { libc::clone(go_between, top, flags, ptr::from_mut(&mut errand).cast()) };
+        let pid = unsafe { libc::clone(intermediate_main, top, flags, ptr::from_mut(&mut request).cast()) };
         check(pid.into())?;
         let pid = Pid::from_raw(pid).ok_or(Errno::INVAL)?;
         // It cannot fail for a child that nobody else waits for.
         let _ = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED));
-        errand.outcome
+        request.outcome
     }
 
     /// Runs in the go-between, and comes back only there.
@@ -116,9 +116,9 @@ impl Fork<'_> {
 }
 
 /// A panic of the child cannot unwind further: leaving an `extern "C"` function that way aborts.
-extern "C" fn go_between(errand: *mut c_void) -> c_int {
+extern "C" fn intermediate_main(request: *mut c_void) -> c_int {
     // SAFETY: `Fork::run` passes its errand, and sleeps.
-    let errand = unsafe { &mut *errand.cast::<Errand<'_>>() };
-    errand.outcome = errand.fork.as_sibling();
+    let request = unsafe { &mut *request.cast::<ForkRequest<'_>>() };
+    request.outcome = request.fork.as_sibling();
     0
 }

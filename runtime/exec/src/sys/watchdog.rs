@@ -10,7 +10,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::{check, close_from, exit_now, move_to, signal_process, standing};
+use super::{check, close_from, dup_to, exit_now, signal_process, static_fd};
 
 /// The write end of the watchdog's pipe. When it closes, the container is killed.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Watchdog {
     }
 
     /// Ends the watchdog, and lets the container run.
-    pub(crate) fn dismiss(self) {
+    pub(crate) fn disarm(self) {
         // It has ended already if the container has.
         let _ = rustix::io::write(&self.0, &[0]);
     }
@@ -47,13 +47,13 @@ fn fork() -> Result<Option<Pid>, Errno> {
 }
 
 fn watch(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>) -> Result<(), Errno> {
-    move_to(pipe, 0)?;
-    move_to(container, 1)?;
+    dup_to(pipe, 0)?;
+    dup_to(container, 1)?;
     close_from(2)?;
     // `pkill berth` and a signal to the keeper's group spare it.
     rustix::process::setsid()?;
     rustix::thread::set_name(c"fence")?;
-    let (pipe, container) = (standing(0), standing(1));
+    let (pipe, container) = (static_fd(0), static_fd(1));
     let mut events = [
         PollFd::new(&pipe, PollFlags::IN),
         PollFd::new(&container, PollFlags::IN),

@@ -13,27 +13,33 @@ use berth_plan::{
     Stdin,
 };
 
-use crate::added;
-use crate::beside_others;
-use crate::healing;
-use crate::world::{DEADLINE, World, address, leftovers, wait_for};
+use crate::exec_processes;
+use crate::fixture::{LaunchFixture, TIMEOUT, address, leftovers, wait_for};
+use crate::recovery;
+use crate::start_scaling;
 
-type Case = fn(&World);
+type Case = fn(&LaunchFixture);
 
 pub(crate) const ALL: [(&str, Case); 32] = [
     ("output_reaches_the_log", output_reaches_the_log),
     ("exits", exits),
-    ("namespaces_are_its_own", namespaces_are_its_own),
-    ("files_of_the_kernel_are_covered", files_of_the_kernel_are_covered),
-    ("nothing_of_the_host_is_open", nothing_of_the_host_is_open),
-    ("rights", rights),
+    ("container_has_own_namespaces", container_has_own_namespaces),
+    ("kernel_paths_are_masked", kernel_paths_are_masked),
+    ("no_host_fds_are_inherited", no_host_fds_are_inherited),
+    ("rights", credentials_and_capabilities),
     ("system_call_filter", system_call_filter),
-    ("second_version_of_cgroups", second_version),
+    ("second_version_of_cgroups", cgroup_v2),
     ("binds", binds),
-    ("settings_are_the_kernels", hidden_settings),
-    ("accounts_stay_inside", accounts_stay_inside),
-    ("commands_that_cannot_be", commands_that_cannot_be),
-    ("a_failing_step_is_named_and_nothing_stays", a_failing_step),
+    ("settings_are_the_kernels", sysctl_bypasses_mount_over_proc_sys),
+    ("accounts_stay_inside", account_files_cannot_escape_root),
+    (
+        "missing_or_non_executable_command_fails",
+        missing_or_non_executable_command_fails,
+    ),
+    (
+        "a_failing_step_is_named_and_nothing_stays",
+        failed_step_is_reported_and_rolled_back,
+    ),
     ("input_once", input_once),
     ("input_stays_open", input_stays_open),
     ("a_slow_reader_holds_up_only_its_container", slow_reader),
@@ -44,36 +50,39 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ("bridge", bridge),
     ("published_port", published_port),
     (
-        "a_keeper_without_its_socket",
-        healing::a_keeper_without_its_socket,
+        "reconnects_after_keeper_socket_is_deleted",
+        recovery::reconnects_after_keeper_socket_is_deleted,
     ),
     (
-        "a_network_that_is_taken_away",
-        healing::a_network_that_is_taken_away,
+        "deleted_network_is_restored",
+        recovery::deleted_network_is_restored,
     ),
     (
         "a_stage_waits_for_its_interface",
-        beside_others::a_stage_waits_for_its_interface,
+        start_scaling::a_stage_waits_for_its_interface,
     ),
     (
         "no_command_runs_without_its_network",
-        beside_others::no_command_runs_without_its_network,
+        start_scaling::no_command_runs_without_its_network,
     ),
     (
-        "a_fork_copies_nothing_of_other_containers",
-        beside_others::a_fork_copies_nothing_of_other_containers,
+        "fork_does_not_copy_other_containers_fds",
+        start_scaling::fork_does_not_copy_other_containers_fds,
     ),
     ("out_of_memory", out_of_memory),
-    ("terminals", added::terminals),
-    ("processes_are_added", added::processes_are_added),
-    ("every_addition_is_answered", added::every_addition_is_answered),
+    ("terminals", exec_processes::terminals),
+    ("processes_are_added", exec_processes::exec_runs_inside_container),
+    (
+        "every_exec_gets_a_response",
+        exec_processes::every_exec_gets_a_response,
+    ),
     (
         "added_processes_end_with_their_container",
-        added::added_end_with_their_container,
+        exec_processes::exec_dies_with_its_container,
     ),
 ];
 
-fn output_reaches_the_log(world: &World) {
+fn output_reaches_the_log(world: &LaunchFixture) {
     let (exit, log) = world.run("echo", &["echo", "hi"]);
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (0, None, false));
     assert_eq!(log, "hi\n");
@@ -95,7 +104,7 @@ fn output_reaches_the_log(world: &World) {
     );
 }
 
-fn exits(world: &World) {
+fn exits(world: &LaunchFixture) {
     assert_eq!(world.run("seven", &["sh", "-c", "exit 7"]).0.code, 7);
     let plan = world.plan("sleeper", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
@@ -110,7 +119,7 @@ fn exits(world: &World) {
     world.finish(&plan);
 }
 
-fn namespaces_are_its_own(world: &World) {
+fn container_has_own_namespaces(world: &LaunchFixture) {
     let kinds = ["mnt", "pid", "uts", "ipc", "net", "cgroup"];
     let script = kinds
         .map(|kind| format!("readlink /proc/self/ns/{kind}"))
@@ -137,7 +146,7 @@ fn namespaces_are_its_own(world: &World) {
     }
 }
 
-fn files_of_the_kernel_are_covered(world: &World) {
+fn kernel_paths_are_masked(world: &LaunchFixture) {
     let script = "cat /proc/timer_list /proc/keys; ls /sys/firmware /proc/scsi; echo 1 > /proc/sys/net/ipv4/ip_forward; \
         echo x > /sys/x; cat /proc/sys/net/ipv4/ip_unprivileged_port_start; cat /dev/zero | echo zero; \
         cat /proc/mounts | grep -c overlay; ls /home; pwd; ls /dev";
@@ -167,7 +176,7 @@ fn files_of_the_kernel_are_covered(world: &World) {
     );
 }
 
-fn nothing_of_the_host_is_open(world: &World) {
+fn no_host_fds_are_inherited(world: &LaunchFixture) {
     let (_, log) = world.run("fds", &["sh", "-c", "for f in /proc/self/fd/*; do echo $f $(readlink $f); done; ls /proc/1/fd; cat /proc/1/status | grep -E 'SigIgn|SigBlk'"]);
     // Standard streams, and what the shell opens by itself.
     for line in log.lines().filter(|line| line.starts_with("/proc")) {
@@ -181,7 +190,7 @@ fn nothing_of_the_host_is_open(world: &World) {
     assert!(log.contains("\n0\n1\n2\n"), "{log}");
 }
 
-fn rights(world: &World) {
+fn credentials_and_capabilities(world: &LaunchFixture) {
     let show = [
         "sh",
         "-c",
@@ -207,8 +216,8 @@ fn rights(world: &World) {
         ],
     );
     for step in &mut plan.stage {
-        if let StageStep::Credentials(who) = step {
-            *who = Credentials {
+        if let StageStep::Credentials(credentials) = step {
+            *credentials = Credentials {
                 uid: 1000,
                 gid: 1001,
                 groups: vec![],
@@ -217,8 +226,8 @@ fn rights(world: &World) {
             (*permitted, *effective) = (0, 0);
         }
     }
-    let place = plan.stage.len() - 4;
-    plan.stage.insert(place, StageStep::NoNewPrivileges);
+    let index = plan.stage.len() - 4;
+    plan.stage.insert(index, StageStep::NoNewPrivileges);
     let (_, log) = world.run_plan(&plan);
     assert!(
         log.starts_with("1000\n1001\n") && log.contains("CapEff:\t0000000000000000"),
@@ -227,7 +236,7 @@ fn rights(world: &World) {
     assert!(log.ends_with("ok\n"), "{log}");
 }
 
-fn system_call_filter(world: &World) {
+fn system_call_filter(world: &LaunchFixture) {
     if !cfg!(target_arch = "x86_64") {
         println!("skipped: the filter of system_call_filter is for x86_64");
         return;
@@ -244,8 +253,8 @@ fn system_call_filter(world: &World) {
         "filter",
         &["sh", "-c", "mkdir /tmp/a; cat /proc/self/status | grep Seccomp:"],
     );
-    let place = plan.stage.len() - 4;
-    plan.stage.insert(place, StageStep::Seccomp { program });
+    let index = plan.stage.len() - 4;
+    plan.stage.insert(index, StageStep::Seccomp { program });
     let (_, log) = world.run_plan(&plan);
     assert!(
         log.contains("Operation not permitted") && log.contains("Seccomp:\t2"),
@@ -261,7 +270,7 @@ fn unified() -> Option<std::path::PathBuf> {
 }
 
 /// Birth into a directory, a device program, and the end by `cgroup.kill`.
-fn second_version(world: &World) {
+fn cgroup_v2(world: &LaunchFixture) {
     let Some(unified) = unified() else {
         println!("skipped: second_version_of_cgroups needs cgroup2 to be mounted");
         return;
@@ -337,7 +346,7 @@ fn bind(source: PathBuf, target: &str, read_only: bool) -> StageStep {
     })
 }
 
-fn binds(world: &World) {
+fn binds(world: &LaunchFixture) {
     let source = world.directory.join("volume");
     fs::create_dir(&source).unwrap();
     fs::write(source.join("file"), "content").unwrap();
@@ -349,14 +358,14 @@ fn binds(world: &World) {
             "cat /mnt/a/file /etc/one; echo x > /mnt/a/new; echo x > /etc/one",
         ],
     );
-    let place = plan
+    let index = plan
         .stage
         .iter()
         .position(|step| *step == StageStep::PivotRoot)
         .unwrap();
     plan.stage
-        .insert(place, bind(source.join("file"), "/etc/one", false));
-    plan.stage.insert(place, bind(source.clone(), "/mnt/a", true));
+        .insert(index, bind(source.join("file"), "/etc/one", false));
+    plan.stage.insert(index, bind(source.clone(), "/mnt/a", true));
     let (_, log) = world.run_plan(&plan);
     assert!(
         log.contains("contentcontent") && log.contains("Read-only file system"),
@@ -367,7 +376,7 @@ fn binds(world: &World) {
 }
 
 /// A setting is the kernel's, whatever hides it in the container.
-fn hidden_settings(world: &World) {
+fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
     let volume = world.directory.join("settings");
     fs::create_dir_all(volume.join("net/ipv4")).unwrap();
     let file = volume.join("net/ipv4/ip_default_ttl");
@@ -395,7 +404,7 @@ fn hidden_settings(world: &World) {
     world.finish(&plan);
 }
 
-fn accounts_stay_inside(world: &World) {
+fn account_files_cannot_escape_root(world: &LaunchFixture) {
     let root = world.root("accounts");
     let accounts = root.account_files().unwrap();
     assert_eq!(
@@ -404,7 +413,7 @@ fn accounts_stay_inside(world: &World) {
     );
 }
 
-fn commands_that_cannot_be(world: &World) {
+fn missing_or_non_executable_command_fails(world: &LaunchFixture) {
     let start = |command: &str| {
         let plan = world.plan("never", &[command]);
         let error = world.start(&plan).unwrap_err();
@@ -429,7 +438,7 @@ fn commands_that_cannot_be(world: &World) {
     }
 }
 
-fn a_failing_step(world: &World) {
+fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
     world.run("before", &["true"]);
     let before = leftovers();
     let fail = |change: fn(&mut Plan)| {
@@ -446,12 +455,12 @@ fn a_failing_step(world: &World) {
         error
     };
     let error = fail(|plan| {
-        let place = plan.stage.len() - 5;
+        let index = plan.stage.len() - 5;
         let sysctl = StageStep::Sysctl {
             name: "net/not/there".to_owned(),
             value: "1".to_owned(),
         };
-        plan.stage.insert(place, sysctl);
+        plan.stage.insert(index, sysctl);
     });
     assert!(matches!(error, LaunchError::Stage { .. }), "{error:?}");
     assert_eq!(error.to_string(), "set net/not/there to \"1\"");
@@ -480,9 +489,9 @@ fn a_failing_step(world: &World) {
     );
     // No kernel has this profile, and one without AppArmor has none.
     let error = fail(|plan| {
-        let place = plan.stage.len() - 5;
+        let index = plan.stage.len() - 5;
         let profile = "no-such-profile".to_owned();
-        plan.stage.insert(place, StageStep::AppArmorProfile { profile });
+        plan.stage.insert(index, StageStep::AppArmorProfile { profile });
     });
     assert!(matches!(error, LaunchError::Stage { .. }), "{error:?}");
     assert_eq!(
@@ -491,9 +500,9 @@ fn a_failing_step(world: &World) {
     );
     // A sysctl cannot lead to another file.
     let error = fail(|plan| {
-        let place = plan.stage.len() - 5;
+        let index = plan.stage.len() - 5;
         plan.stage.insert(
-            place,
+            index,
             StageStep::Sysctl {
                 name: "../1/oom_score_adj".to_owned(),
                 value: "1".to_owned(),
@@ -503,7 +512,7 @@ fn a_failing_step(world: &World) {
     assert!(matches!(error, LaunchError::Malformed { .. }), "{error:?}");
 }
 
-fn with_input(world: &World, id: &str, stdin: Stdin, command: &[&str]) -> Plan {
+fn with_input(world: &LaunchFixture, id: &str, stdin: Stdin, command: &[&str]) -> Plan {
     let mut plan = world.plan(id, command);
     plan.stdin = stdin;
     plan.stage.retain(|step| *step != StageStep::NullInput);
@@ -522,7 +531,7 @@ fn frame(socket: &mut impl Read) -> Option<(u8, String)> {
     Some((stream, String::from_utf8(content).unwrap()))
 }
 
-fn input_once(world: &World) {
+fn input_once(world: &LaunchFixture) {
     let plan = with_input(world, "once", Stdin::Once, &["cat"]);
     world.start(&plan).unwrap();
     let mut client = world.attach("once", true);
@@ -552,7 +561,7 @@ fn input_once(world: &World) {
     world.finish(&plan);
 }
 
-fn input_stays_open(world: &World) {
+fn input_stays_open(world: &LaunchFixture) {
     let plan = with_input(world, "open", Stdin::Open, &["cat"]);
     world.start(&plan).unwrap();
     let mut first = world.attach("open", true);
@@ -570,7 +579,7 @@ fn input_stays_open(world: &World) {
     world.finish(&plan);
 }
 
-fn slow_reader(world: &World) {
+fn slow_reader(world: &LaunchFixture) {
     let script = "i=0; while [ $i -lt 100000 ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done";
     let plan = world.plan("flood", &["sh", "-c", script]);
     world.start(&plan).unwrap();
@@ -588,35 +597,37 @@ fn slow_reader(world: &World) {
 }
 
 /// So many lines of noise.
-const NOISE: usize = 40_000;
+const NOISE_LINES: usize = 40_000;
 
 fn noise(then: &str) -> String {
     format!(
-        "i=0; while [ $i -lt {NOISE} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}"
+        "i=0; while [ $i -lt {NOISE_LINES} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}"
     )
 }
 
 /// Waits until a container that has more to say waits for its reader. Returns how much it has said.
-fn held_up(world: &World, id: &str) -> usize {
-    let mut said = 0;
+fn wait_until_blocked(world: &LaunchFixture, id: &str) -> usize {
+    let mut logged = 0;
     wait_for("the output to stand still", || {
-        let before = said;
+        let before = logged;
         thread::sleep(Duration::from_millis(300));
-        said = world.log(id).len();
-        said > 0 && said == before
+        logged = world.log(id).len();
+        logged > 0 && logged == before
     });
-    assert!(said < 33 * NOISE);
-    said
+    assert!(logged < 33 * NOISE_LINES);
+    logged
 }
 
-fn reader_that_pauses(world: &World) {
+fn reader_that_pauses(world: &LaunchFixture) {
     let plan = world.plan("held", &["sh", "-c", &noise("exec sleep 1000")]);
     world.start(&plan).unwrap();
     let client = world.attach("held", false);
-    held_up(world, "held");
+    wait_until_blocked(world, "held");
     // It goes on when there is nobody to wait for.
     drop(client);
-    wait_for("the rest of the output", || world.log("held").len() == 33 * NOISE);
+    wait_for("the rest of the output", || {
+        world.log("held").len() == 33 * NOISE_LINES
+    });
     world.with(|launcher| launcher.signal("held", 9)).unwrap();
     world.exit_of("held");
     world.finish(&plan);
@@ -625,10 +636,10 @@ fn reader_that_pauses(world: &World) {
     // Attached before the start, it hears the first line, too.
     let mut client = world.attach("killed", false);
     world.start(&plan).unwrap();
-    held_up(world, "killed");
+    wait_until_blocked(world, "killed");
     world.with(|launcher| launcher.signal("killed", 9)).unwrap();
     world.exit_of("killed");
-    let said = world.log("killed").len();
+    let logged = world.log("killed").len();
     world.finish(&plan);
     world.with(|launcher| launcher.forget("killed")).unwrap();
     // The next process of that name does not wait for it.
@@ -638,11 +649,11 @@ fn reader_that_pauses(world: &World) {
     while let Some((_, content)) = frame(&mut client) {
         got += content.len();
     }
-    assert_eq!(got, said);
+    assert_eq!(got, logged);
     world.finish(&plan);
 }
 
-fn attached_before(world: &World) {
+fn attached_before(world: &LaunchFixture) {
     let mut client = world.attach("later", false);
     let plan = world.plan("later", &["echo", "hi"]);
     world.start(&plan).unwrap();
@@ -655,7 +666,7 @@ fn attached_before(world: &World) {
     assert_eq!(frame(&mut never), None);
 }
 
-fn keeper_outlives(world: &World) {
+fn keeper_outlives(world: &LaunchFixture) {
     let (runs, ends) = (
         world.plan("runs", &["sh", "-c", "while true; do echo on; sleep 0.1; done"]),
         world.plan("ends", &["sh", "-c", "sleep 0.3; exit 5"]),
@@ -684,7 +695,7 @@ fn keeper_outlives(world: &World) {
             ),
         }
     }
-    world.with(|launcher| launcher.readopt(&runs)).unwrap();
+    world.with(|launcher| launcher.restore_ports(&runs)).unwrap();
     world.finish(&ends);
     world.with(|launcher| launcher.signal("runs", 9)).unwrap();
     assert_eq!(world.exit_of("runs").code, 137);
@@ -697,7 +708,7 @@ fn keeper_outlives(world: &World) {
     assert!(world.open().is_empty());
 }
 
-fn keeper_dies(world: &World) {
+fn keeper_dies(world: &LaunchFixture) {
     let plan = world.plan("orphan", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap();
@@ -722,7 +733,7 @@ fn keeper_dies(world: &World) {
     assert_eq!(world.run("next", &["echo", "on"]).1, "on\n");
 }
 
-fn bridge(world: &World) {
+fn bridge(world: &LaunchFixture) {
     let gateway = address(1);
     let listener = TcpListener::bind((gateway, 0)).unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -740,7 +751,7 @@ fn bridge(world: &World) {
     assert_eq!(peer.ip(), address);
     stream.set_nonblocking(false).unwrap();
     let mut text = [0; 9];
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.read_exact(&mut text).unwrap();
     assert_eq!(&text, b"question\n");
     stream.write_all(b"answer\n").unwrap();
@@ -754,7 +765,7 @@ fn bridge(world: &World) {
     world.finish(&plan);
 }
 
-fn published_port(world: &World) {
+fn published_port(world: &LaunchFixture) {
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
@@ -769,7 +780,7 @@ fn published_port(world: &World) {
         plan
     };
     world.start(&plan).unwrap();
-    let ask = || {
+    let fetch = || {
         let mut text = String::new();
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
@@ -777,7 +788,7 @@ fn published_port(world: &World) {
         stream.read_to_string(&mut text).ok()?;
         Some(text)
     };
-    wait_for("an answer", || ask().as_deref() == Some("served\n"));
+    wait_for("an answer", || fetch().as_deref() == Some("served\n"));
     let mut second = world.plan("second", &["true"]);
     world.connect(&mut second, 4, Some((port, 80)));
     let error = world.start(&second).unwrap_err();
@@ -786,27 +797,27 @@ fn published_port(world: &World) {
     // It goes on to answer after its daemon has come back.
     world.crash();
     assert_eq!(world.open().len(), 1);
-    world.with(|launcher| launcher.readopt(&plan)).unwrap();
+    world.with(|launcher| launcher.restore_ports(&plan)).unwrap();
     TcpListener::bind(("0.0.0.0", port)).unwrap_err();
-    wait_for("an answer", || ask().as_deref() == Some("served\n"));
+    wait_for("an answer", || fetch().as_deref() == Some("served\n"));
     // Without being asked to end before.
     world.finish(&plan);
     assert_eq!(world.exit_of("web").code, 137);
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
 }
 
-fn out_of_memory(world: &World) {
+fn out_of_memory(world: &LaunchFixture) {
     let Some(tree) = world.tree("memory") else {
         println!("skipped: out_of_memory needs the memory controller of version 1");
         return;
     };
     let mut plan = world.plan("oom", &["sh", "-c", "x=0123456789; while true; do x=$x$x; done"]);
-    let place = plan.host.len() - 1;
+    let index = plan.host.len() - 1;
     let limit = HostStep::WriteCgroup {
         path: tree.join("oom/memory.limit_in_bytes"),
         value: (16 << 20).to_string(),
     };
-    plan.host.insert(place, limit);
+    plan.host.insert(index, limit);
     let (exit, _) = world.run_plan(&plan);
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), true));
     // One that dies otherwise is not said to have died of this.

@@ -10,18 +10,18 @@
     reason = "a test: the lints' own exception needs the standard main"
 )]
 
-mod added;
-mod beside_others;
 mod cases;
-mod healing;
+mod exec_processes;
+mod fixture;
+mod recovery;
 mod speed;
-mod world;
+mod start_scaling;
 
 use std::path::Path;
 use std::process::ExitCode;
 
+use fixture::LaunchFixture;
 use libtest_mimic::{Arguments, Trial};
-use world::World;
 
 const BUSYBOX: &str = "/bin/busybox";
 
@@ -47,19 +47,21 @@ fn main() -> ExitCode {
 }
 
 /// Runs a case, and cleans up also when it fails.
-fn run(case: fn(&World)) {
+fn run(case: fn(&LaunchFixture)) {
     assert!(
         nix::unistd::geteuid().is_root() && Path::new(BUSYBOX).exists(),
         "this test needs root and {BUSYBOX}"
     );
-    let before = world::leftovers();
-    let world = World::new();
+    let before = fixture::leftovers();
+    let world = LaunchFixture::new();
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        world.begin();
+        world.set_up();
         case(&world);
     }));
-    world.end();
-    world::wait_for("nothing to be left on the host", || world::leftovers() == before);
+    world.tear_down();
+    fixture::wait_for("nothing to be left on the host", || {
+        fixture::leftovers() == before
+    });
     if let Err(panic) = outcome {
         std::panic::resume_unwind(panic);
     }

@@ -5,19 +5,20 @@ use std::time::{Duration, Instant};
 use berth_exec::netlink;
 use berth_plan::{HostStep, Plan};
 
-use crate::world::World;
+use crate::fixture::LaunchFixture;
 
 const ROUNDS: u8 = 50;
 
 pub(crate) fn measure() {
-    let world = World::new();
-    world.begin();
-    let (started, ended): (Vec<_>, Vec<_>) = crate::added::measure(&world, ROUNDS).into_iter().unzip();
+    let world = LaunchFixture::new();
+    world.set_up();
+    let (started, ended): (Vec<_>, Vec<_>) =
+        crate::exec_processes::measure(&world, ROUNDS).into_iter().unzip();
     println!("added: start {:?}, end {:?}", median(&started), median(&ended));
-    world.end();
+    world.tear_down();
     for network in [false, true] {
-        let world = World::new();
-        world.begin();
+        let world = LaunchFixture::new();
+        world.set_up();
         let mut connect = vec![];
         let (mut root, mut start, mut end, mut clean) = (vec![], vec![], vec![], vec![]);
         for round in 0..ROUNDS {
@@ -25,26 +26,26 @@ pub(crate) fn measure() {
             if network {
                 world.connect(&mut plan, round + 2, None);
             }
-            let begun = Instant::now();
+            let start_time = Instant::now();
             let mounted = world.root(&plan.id);
-            root.push(begun.elapsed());
+            root.push(start_time.elapsed());
             if network {
                 connect.push(time_network(&plan));
             }
-            let begun = Instant::now();
+            let start_time = Instant::now();
             world
                 .with(|launcher| launcher.start(&plan, mounted, None))
                 .unwrap();
-            start.push(begun.elapsed());
-            let begun = Instant::now();
+            start.push(start_time.elapsed());
+            let start_time = Instant::now();
             world.exit_of(&plan.id);
-            end.push(begun.elapsed());
-            let begun = Instant::now();
+            end.push(start_time.elapsed());
+            let start_time = Instant::now();
             world.with(|launcher| {
                 launcher.cleanup(&plan).unwrap();
                 launcher.forget(&plan.id).unwrap();
             });
-            clean.push(begun.elapsed());
+            clean.push(start_time.elapsed());
         }
         println!("network: {network}, medians of {ROUNDS}");
         if !network {
@@ -63,7 +64,7 @@ pub(crate) fn measure() {
                 times.iter().min().unwrap()
             );
         }
-        world.end();
+        world.tear_down();
     }
 }
 
@@ -90,9 +91,9 @@ fn time_network(plan: &Plan) -> Duration {
         ipv6: None,
         link_local: Vec::new(),
     };
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let namespace = netlink::connect(&endpoint).unwrap();
-    let time = begun.elapsed();
+    let time = start_time.elapsed();
     drop(namespace);
     time
 }

@@ -10,9 +10,9 @@ use crate::error::ArchiveError;
 const PART_LIMIT: usize = 100_000;
 
 /// An offset and a length, as the old headers have them.
-const PART: usize = 24;
+const PART_BYTES: usize = 24;
 
-const WRONG: ArchiveError = ArchiveError::Header("a sparse file whose parts do not fit");
+const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("a sparse file whose parts do not fit");
 
 /// A file that is longer than its content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,20 +40,20 @@ impl Sparse {
         let mut sum = 0_u64;
         for (offset, length) in &self.parts {
             if *offset < end {
-                return Err(WRONG);
+                return Err(BAD_SPARSE_MAP);
             }
-            end = offset.checked_add(*length).ok_or(WRONG)?;
+            end = offset.checked_add(*length).ok_or(BAD_SPARSE_MAP)?;
             sum += length;
         }
         let fits = sum == content && end <= self.length && i64::try_from(self.length).is_ok();
-        fits.then_some(self).ok_or(WRONG)
+        fits.then_some(self).ok_or(BAD_SPARSE_MAP)
     }
 }
 
 /// What extension records say of a file with holes.
 #[derive(Debug)]
-pub(super) enum Holes {
-    Nothing,
+pub(super) enum PaxSparse {
+    NotSparse,
     /// The parts themselves.
     Parts(Sparse),
     /// The length of the file; the parts stand in front of the content.
@@ -72,14 +72,14 @@ pub(super) fn name(records: &Records) -> Option<&Vec<u8>> {
     record(records, "GNU.sparse.name")
 }
 
-pub(super) fn told(records: &Records) -> Result<Holes, ArchiveError> {
+pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveError> {
     if !records.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
-        return Ok(Holes::Nothing);
+        return Ok(PaxSparse::NotSparse);
     }
     let number = |name: &str| record(records, name).map(|value| decimal(value)).transpose();
     if number("GNU.sparse.major")? == Some(1) && number("GNU.sparse.minor")? == Some(0) {
         return number("GNU.sparse.realsize")?
-            .map(Holes::InContent)
+            .map(PaxSparse::InContent)
             .ok_or(BAD_RECORD);
     }
     let (Some(map), Some(length)) = (record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
@@ -96,7 +96,7 @@ pub(super) fn told(records: &Records) -> Result<Holes, ArchiveError> {
         };
         sparse.push(*offset, *length)?;
     }
-    Ok(Holes::Parts(sparse))
+    Ok(PaxSparse::Parts(sparse))
 }
 
 impl<R: Read> Archive<R> {
@@ -142,18 +142,18 @@ impl<R: Read> Archive<R> {
             ..Sparse::default()
         };
         take_parts(&mut sparse, &header[386..482])?;
-        let mut goes_on = header[482] != 0;
-        while goes_on {
-            let block = self.block()?.ok_or(WRONG)?;
+        let mut is_extended = header[482] != 0;
+        while is_extended {
+            let block = self.block()?.ok_or(BAD_SPARSE_MAP)?;
             take_parts(&mut sparse, &block[..504])?;
-            goes_on = block[504] != 0;
+            is_extended = block[504] != 0;
         }
         Ok(sparse)
     }
 }
 
 fn take_parts(sparse: &mut Sparse, bytes: &[u8]) -> Result<(), ArchiveError> {
-    for part in bytes.chunks_exact(PART) {
+    for part in bytes.chunks_exact(PART_BYTES) {
         if part.iter().all(|byte| *byte == 0) {
             break;
         }

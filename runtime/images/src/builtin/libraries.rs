@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Directories where every loader looks; below others it has to be told.
-const STANDARD: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
+const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 
 /// The longest path of a loader that is believed.
 const LOADER_LIMIT: u64 = 4096;
@@ -41,14 +41,14 @@ impl Libraries {
             if mapped == loader_file || !mapped.is_file() {
                 continue;
             }
-            found.add_names(&mapped)?;
+            found.add_symlinks(&mapped)?;
             found.files.insert(mapped.clone(), mapped);
         }
         Ok(found)
     }
 
     /// A library is looked up by the name that programs know, often a symlink beside it.
-    fn add_names(&mut self, library: &Path) -> io::Result<()> {
+    fn add_symlinks(&mut self, library: &Path) -> io::Result<()> {
         let (Some(directory), Some(name)) = (library.parent(), library.file_name()) else {
             return Ok(());
         };
@@ -68,16 +68,20 @@ impl Libraries {
 
     /// Directories that the loader has to be told about.
     pub(super) fn search_path(&self) -> Option<String> {
-        let is_standard = |path: &Path| STANDARD.iter().any(|standard| path.starts_with(standard));
-        let mut told: Vec<String> = self
+        let is_standard = |path: &Path| {
+            DEFAULT_LIBRARY_DIRS
+                .iter()
+                .any(|standard| path.starts_with(standard))
+        };
+        let mut directories: Vec<String> = self
             .files
             .keys()
             .filter_map(|file| file.parent())
             .filter(|directory| !is_standard(directory))
             .map(|directory| directory.to_string_lossy().into_owned())
             .collect();
-        told.dedup();
-        (!told.is_empty()).then(|| told.join(":"))
+        directories.dedup();
+        (!directories.is_empty()).then(|| directories.join(":"))
     }
 }
 
@@ -116,7 +120,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
         return Err(invalid("not an executable for 64 bits"));
     }
     let half = |at: usize| u16::from_ne_bytes([header[at], header[at + 1]]);
-    let (start, entry_size, count) = (long(&header, 32), half(54), half(56));
+    let (start, entry_size, count) = (read_u64(&header, 32), half(54), half(56));
     if count > HEADER_LIMIT || entry_size < 56 {
         return Err(invalid("an executable with damaged program headers"));
     }
@@ -127,7 +131,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
         if u32::from_ne_bytes([entry[0], entry[1], entry[2], entry[3]]) != PT_INTERP {
             continue;
         }
-        let (offset, length) = (long(&entry, 8), long(&entry, 32));
+        let (offset, length) = (read_u64(&entry, 8), read_u64(&entry, 32));
         if length > LOADER_LIMIT {
             return Err(invalid("an executable whose loader has too long a name"));
         }
@@ -139,7 +143,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-fn long(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&bytes[at..at + 8]);
     u64::from_ne_bytes(number)
@@ -170,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn unusual_directories_are_told_to_the_loader() {
+    fn non_default_directories_are_in_search_path() {
         let path = |text: &str| (PathBuf::from(text), PathBuf::from(text));
         let mut libraries = Libraries::default();
         libraries
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_executable_names_its_loader() {
+    fn reads_elf_interpreter() {
         let found = loader(&std::env::current_exe().unwrap()).unwrap();
         assert!(found.is_none_or(|loader| loader.is_absolute() && loader.exists()));
         loader(Path::new("/etc/passwd")).unwrap_err();

@@ -6,24 +6,24 @@ use std::process::Command;
 use std::slice;
 
 use crate::error::ImageError;
-use crate::store::{ImageStore, Removal};
+use crate::store::{ImageStore, RemoveImageOptions};
 
 const NAME: &str = "berth/hello:latest";
 
-fn open(place: &Path, executable: &Path) -> ImageStore {
-    let store = ImageStore::open(&place.join("images")).unwrap();
+fn open(dir: &Path, executable: &Path) -> ImageStore {
+    let store = ImageStore::open(&dir.join("images")).unwrap();
     store.with_builtin(executable, NAME).unwrap()
 }
 
 #[test]
-fn it_is_made_once_for_each_executable_when_somebody_asks() {
-    let place = tempfile::tempdir().unwrap();
-    let executable = place.path().join("program");
+fn built_lazily_once_per_executable() {
+    let dir = tempfile::tempdir().unwrap();
+    let executable = dir.path().join("program");
     fs::copy(std::env::current_exe().unwrap(), &executable).unwrap();
-    let store = open(place.path(), &executable);
+    let store = open(dir.path(), &executable);
     assert!(matches!(store.resolve("other"), Err(ImageError::NotFound(_))));
     assert_eq!(
-        fs::read_dir(place.path().join("images/configs")).unwrap().count(),
+        fs::read_dir(dir.path().join("images/configs")).unwrap().count(),
         0
     );
     let first = store.resolve("berth/hello").unwrap();
@@ -32,13 +32,13 @@ fn it_is_made_once_for_each_executable_when_somebody_asks() {
     assert!(first.config.exposed_ports.contains_key("80/tcp"));
     drop(store);
     assert_eq!(
-        open(place.path(), &executable).list().unwrap(),
+        open(dir.path(), &executable).list().unwrap(),
         slice::from_ref(&first)
     );
     let mut changed = fs::read(&executable).unwrap();
     changed.push(0);
     fs::write(&executable, changed).unwrap();
-    let store = open(place.path(), &executable);
+    let store = open(dir.path(), &executable);
     let second = store.resolve(NAME).unwrap();
     assert_ne!(second.id, first.id);
     let outdated: Vec<String> = store
@@ -49,41 +49,43 @@ fn it_is_made_once_for_each_executable_when_somebody_asks() {
         .collect();
     assert_eq!(outdated, [first.id]);
     // Who removes it does without it until the next start.
-    store.remove(NAME, Removal::default(), |_| None).unwrap();
+    store
+        .remove(NAME, RemoveImageOptions::default(), |_| None)
+        .unwrap();
     assert!(matches!(store.resolve(NAME), Err(ImageError::NotFound(_))));
     drop(store);
-    let again = open(place.path(), &executable).resolve(NAME).unwrap();
+    let again = open(dir.path(), &executable).resolve(NAME).unwrap();
     assert_eq!(again.names, [NAME]);
 }
 
 #[test]
-fn another_image_keeps_the_name_that_somebody_gave_it() {
-    let place = tempfile::tempdir().unwrap();
+fn user_image_with_same_name_is_kept() {
+    let dir = tempfile::tempdir().unwrap();
     let own = std::env::current_exe().unwrap();
     let mut archive = tar::Builder::new(Vec::new());
-    archive.append_dir("etc", place.path()).unwrap();
+    archive.append_dir("etc", dir.path()).unwrap();
     let archive = archive.into_inner().unwrap();
-    let store = open(place.path(), &own);
+    let store = open(dir.path(), &own);
     let other = store.import(archive.as_slice(), Some(NAME), &[], "").unwrap();
     assert_eq!(store.resolve(NAME).unwrap().id, other.id);
     drop(store);
-    assert_eq!(open(place.path(), &own).resolve(NAME).unwrap().id, other.id);
+    assert_eq!(open(dir.path(), &own).resolve(NAME).unwrap().id, other.id);
 }
 
 #[test]
-fn an_executable_that_cannot_be_read_is_told_to_who_asks_for_the_image() {
-    let place = tempfile::tempdir().unwrap();
-    let store = open(place.path(), Path::new("/etc/passwd"));
+fn invalid_executable_fails_resolve_but_not_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), Path::new("/etc/passwd"));
     assert!(matches!(store.resolve(NAME), Err(ImageError::Io { .. })));
     assert_eq!(store.list().unwrap(), []);
 }
 
 #[test]
 fn the_program_runs_with_nothing_but_the_image() {
-    let place = tempfile::tempdir().unwrap();
-    let store = open(place.path(), &std::env::current_exe().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), &std::env::current_exe().unwrap());
     let layers = store
-        .container_layers(NAME, &place.path().join("container"))
+        .container_layers(NAME, &dir.path().join("container"))
         .unwrap();
     let output = Command::new("chroot")
         .arg(&layers.lower[1])
@@ -99,10 +101,10 @@ fn the_program_runs_with_nothing_but_the_image() {
 }
 
 #[test]
-fn a_program_is_placed_also_after_its_file_has_gone() {
-    let place = tempfile::tempdir().unwrap();
-    let init = place.path().join("init");
-    super::place_program(&place.path().join("gone"), &init).unwrap();
+fn install_falls_back_to_running_executable() {
+    let dir = tempfile::tempdir().unwrap();
+    let init = dir.path().join("init");
+    super::install_program(&dir.path().join("gone"), &init).unwrap();
     let own = fs::metadata(std::env::current_exe().unwrap()).unwrap().len();
     assert_eq!(fs::metadata(init.join("run")).unwrap().len(), own);
     assert!(init.join("loader").exists());

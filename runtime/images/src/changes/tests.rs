@@ -7,27 +7,27 @@ use super::apply;
 fn check(changes: &[&str], expected: &str) {
     let changes: Vec<String> = changes.iter().map(|&change| change.to_owned()).collect();
     let mut config = ImageConfig::default();
-    let made = match apply(&mut config, &changes) {
+    let actual = match apply(&mut config, &changes) {
         Ok(()) => {
-            let serde_json::Value::Object(made) = serde_json::to_value(&config).unwrap() else {
+            let serde_json::Value::Object(actual) = serde_json::to_value(&config).unwrap() else {
                 panic!("not an object");
             };
-            let serde_json::Value::Object(plain) = serde_json::to_value(ImageConfig::default()).unwrap()
+            let serde_json::Value::Object(defaults) = serde_json::to_value(ImageConfig::default()).unwrap()
             else {
                 panic!("not an object");
             };
-            let changed = made
+            let changed = actual
                 .into_iter()
-                .filter(|(key, value)| plain.get(key) != Some(value));
+                .filter(|(key, value)| defaults.get(key) != Some(value));
             serde_json::Value::Object(changed.collect()).to_string()
         }
         Err(error) => error.to_string(),
     };
-    assert_eq!(made, expected, "{changes:?}");
+    assert_eq!(actual, expected, "{changes:?}");
 }
 
 #[test]
-fn every_instruction_changes_its_part() {
+fn each_instruction_updates_its_config_field() {
     check(&[], "{}");
     check(&["CMD [\"/bin/app\", \"-v\"]"], r#"{"Cmd":["/bin/app","-v"]}"#);
     check(&["cmd echo $HOME"], r#"{"Cmd":["/bin/sh","-c","echo $HOME"]}"#);
@@ -87,7 +87,7 @@ fn every_instruction_changes_its_part() {
 }
 
 #[test]
-fn what_cannot_be_done_is_named() {
+fn invalid_changes_give_specific_errors() {
     check(&["bogus x"], "bogus is not a valid change command");
     check(&["RUN ls"], "run is not a valid change command");
     check(&["FROM scratch"], "from is not a valid change command");

@@ -5,7 +5,7 @@ use std::fmt;
 use super::lines::Lines;
 
 /// Here-documents of one instruction; nobody writes more.
-const MOST_DOCUMENTS: usize = 100;
+const MAX_HEREDOCS: usize = 100;
 
 /// A text of several lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,84 +28,90 @@ impl fmt::Display for HereDocument {
 }
 
 /// What stands for one in the line of the instruction.
-struct Mark {
+struct HeredocMarker {
     name: String,
     expand: bool,
     strips_tabs: bool,
 }
 
 /// Takes the texts that a line speaks of from the lines behind it.
-pub(super) fn take_documents(
+pub(super) fn read_heredocs(
     line: &str,
     lines: &mut Lines<'_>,
     escape: char,
 ) -> Result<Vec<HereDocument>, String> {
-    let marks = marks(line, escape);
-    if marks.len() > MOST_DOCUMENTS {
-        return Err(format!("more than {MOST_DOCUMENTS} here-documents"));
+    let markers = find_markers(line, escape);
+    if markers.len() > MAX_HEREDOCS {
+        return Err(format!("more than {MAX_HEREDOCS} here-documents"));
     }
-    marks.into_iter().map(|mark| take(mark, lines)).collect()
+    markers
+        .into_iter()
+        .map(|mark| read_heredoc(mark, lines))
+        .collect()
 }
 
-fn take(mark: Mark, lines: &mut Lines<'_>) -> Result<HereDocument, String> {
+fn read_heredoc(marker: HeredocMarker, lines: &mut Lines<'_>) -> Result<HereDocument, String> {
     let mut content = String::new();
     loop {
-        let Some(line) = lines.next_plain() else {
-            return Err(format!("unterminated heredoc: there is no line {:?}", mark.name));
+        let Some(line) = lines.next_raw_line() else {
+            return Err(format!(
+                "unterminated heredoc: there is no line {:?}",
+                marker.name
+            ));
         };
-        let line = if mark.strips_tabs {
+        let line = if marker.strips_tabs {
             line.trim_start_matches('\t')
         } else {
             line
         };
-        if line == mark.name {
+        if line == marker.name {
             break;
         }
         content.push_str(line);
         content.push('\n');
     }
     Ok(HereDocument {
-        name: mark.name,
+        name: marker.name,
         content,
-        expand: mark.expand,
-        strips_tabs: mark.strips_tabs,
+        expand: marker.expand,
+        strips_tabs: marker.strips_tabs,
     })
 }
 
 /// Words of the form `<<NAME`, `<<-NAME` or `3<<"NAME"`, outside of quotes. `<<<` is something else.
-fn marks(line: &str, escape: char) -> Vec<Mark> {
-    let mut found = Vec::new();
+fn find_markers(line: &str, escape: char) -> Vec<HeredocMarker> {
+    let mut markers = Vec::new();
     let mut quote = None;
-    let mut letters = line.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match (letter, quote) {
-            (letter, Some('"') | None) if letter == escape => drop(letters.next()),
-            (letter, Some(open)) if letter == open => quote = None,
-            ('"' | '\'', None) => quote = Some(letter),
+    let mut chars = line.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match (ch, quote) {
+            (ch, Some('"') | None) if ch == escape => drop(chars.next()),
+            (ch, Some(open)) if ch == open => quote = None,
+            ('"' | '\'', None) => quote = Some(ch),
             ('<', None) => {
                 let run = line[at..].len() - line[at..].trim_start_matches('<').len();
                 if run == 2 {
-                    found.extend(mark(&line[at + 2..]));
+                    markers.extend(parse_marker(&line[at + 2..]));
                 }
                 // The rest of them means nothing.
                 for _ in 1..run {
-                    letters.next();
+                    chars.next();
                 }
             }
             _ => {}
         }
     }
-    found
+    markers
 }
 
-fn mark(text: &str) -> Option<Mark> {
+fn parse_marker(text: &str) -> Option<HeredocMarker> {
     let (strips_tabs, text) = match text.strip_prefix('-') {
         Some(text) => (true, text),
         None => (false, text),
     };
-    let (name, expand) = word(text)?;
-    let is_word = !name.is_empty() && !name.starts_with(|letter: char| letter.is_ascii_digit());
-    is_word.then_some(Mark {
+    let (name, expand) = delimiter(text)?;
+    let is_valid = !name.is_empty() && !name.starts_with(|ch: char| ch.is_ascii_digit());
+    is_valid.then_some(HeredocMarker {
         name,
         expand,
         strips_tabs,
@@ -113,18 +119,18 @@ fn mark(text: &str) -> Option<Mark> {
 }
 
 /// The word that a text begins with, as a shell has it, and whether it has no quotes.
-fn word(text: &str) -> Option<(String, bool)> {
-    let (mut word, mut quote, mut is_plain) = (String::new(), None, true);
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        match (letter, quote) {
-            (letter, Some(open)) if letter == open => quote = None,
-            (letter, Some(_)) => word.push(letter),
-            ('"' | '\'', None) => (quote, is_plain) = (Some(letter), false),
-            ('\\', None) => word.extend(letters.next()),
-            (letter, None) if letter.is_whitespace() || ";&|<>()".contains(letter) => break,
-            (letter, None) => word.push(letter),
+fn delimiter(text: &str) -> Option<(String, bool)> {
+    let (mut word, mut quote, mut is_unquoted) = (String::new(), None, true);
+    let mut chars = text.chars();
+    while let Some(ch) = chars.next() {
+        match (ch, quote) {
+            (ch, Some(open)) if ch == open => quote = None,
+            (ch, Some(_)) => word.push(ch),
+            ('"' | '\'', None) => (quote, is_unquoted) = (Some(ch), false),
+            ('\\', None) => word.extend(chars.next()),
+            (ch, None) if ch.is_whitespace() || ";&|<>()".contains(ch) => break,
+            (ch, None) => word.push(ch),
         }
     }
-    quote.is_none().then_some((word, is_plain))
+    quote.is_none().then_some((word, is_unquoted))
 }

@@ -9,8 +9,8 @@ pub(super) struct Directives {
 }
 
 /// Comments of the form `# name=value` in front of everything else.
-pub(super) fn directives(text: &str) -> Result<Directives, DockerfileError> {
-    let mut found = Directives {
+pub(super) fn parse_directives(text: &str) -> Result<Directives, DockerfileError> {
+    let mut parsed = Directives {
         syntax: None,
         escape: '\\',
     };
@@ -32,9 +32,9 @@ pub(super) fn directives(text: &str) -> Result<Directives, DockerfileError> {
             return Err(failed(format!("only one {name} parser directive can be used")));
         }
         match name.as_str() {
-            "syntax" => found.syntax = Some(value.to_owned()),
+            "syntax" => parsed.syntax = Some(value.to_owned()),
             "escape" => {
-                found.escape = match value {
+                parsed.escape = match value {
                     "\\" => '\\',
                     "`" => '`',
                     _ => {
@@ -49,14 +49,14 @@ pub(super) fn directives(text: &str) -> Result<Directives, DockerfileError> {
         }
         seen.push(name);
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 /// The lines that are still to be read.
 pub(super) struct Lines<'a> {
     rest: std::str::Lines<'a>,
     /// How many have been.
-    read: usize,
+    line_number: usize,
     escape: char,
 }
 
@@ -64,46 +64,46 @@ impl<'a> Lines<'a> {
     pub(super) fn new(text: &'a str, escape: char) -> Self {
         Self {
             rest: text.lines(),
-            read: 0,
+            line_number: 0,
             escape,
         }
     }
 
     /// The next line as it stands.
-    pub(super) fn next_plain(&mut self) -> Option<&'a str> {
-        self.read += 1;
+    pub(super) fn next_raw_line(&mut self) -> Option<&'a str> {
+        self.line_number += 1;
         self.rest.next()
     }
 
     /// The next instruction in one line, with the number of its first one.
-    pub(super) fn next_whole(&mut self) -> Option<(usize, String)> {
-        let (mut whole, mut first) = (String::new(), 0);
-        while let Some(line) = self.next_plain() {
+    pub(super) fn next_logical_line(&mut self) -> Option<(usize, String)> {
+        let (mut logical_line, mut first) = (String::new(), 0);
+        while let Some(line) = self.next_raw_line() {
             let trimmed = line.trim_start();
             // Both are also left out in the middle of an instruction.
             if trimmed.is_empty() || trimmed.starts_with('#') {
                 continue;
             }
-            let line = if whole.is_empty() {
-                first = self.read;
+            let line = if logical_line.is_empty() {
+                first = self.line_number;
                 trimmed
             } else {
                 line
             };
-            match self.continued(line) {
-                Some(part) => whole.push_str(part),
+            match self.strip_continuation(line) {
+                Some(part) => logical_line.push_str(part),
                 None => {
-                    whole.push_str(line);
+                    logical_line.push_str(line);
                     break;
                 }
             }
         }
-        let whole = whole.trim_end();
-        (!whole.is_empty()).then(|| (first, whole.to_owned()))
+        let logical_line = logical_line.trim_end();
+        (!logical_line.is_empty()).then(|| (first, logical_line.to_owned()))
     }
 
     /// A line without what says that it goes on; none when it ends here. Two such letters are one that is meant.
-    fn continued<'b>(&self, line: &'b str) -> Option<&'b str> {
+    fn strip_continuation<'b>(&self, line: &'b str) -> Option<&'b str> {
         let before = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape)?;
         (!before.ends_with(self.escape)).then_some(before)
     }

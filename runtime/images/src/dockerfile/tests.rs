@@ -3,10 +3,10 @@
 use super::*;
 
 /// Each instruction as `line KEYWORD [flags] arguments {documents}`.
-fn shown(text: &str) -> Vec<String> {
-    let read = Dockerfile::parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
-    let instructions = read.instructions.iter().map(|instruction| {
-        let documents = instruction.documents.iter().map(|document| {
+fn parse_and_format(text: &str) -> Vec<String> {
+    let parsed = Dockerfile::parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+    let instructions = parsed.instructions.iter().map(|instruction| {
+        let documents = instruction.heredocs.iter().map(|document| {
             let HereDocument {
                 name,
                 content,
@@ -25,11 +25,11 @@ fn shown(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn instructions_and_their_lines() {
+fn parses_instructions_with_line_numbers() {
     let text = "\u{feff}# syntax=docker/dockerfile:1\r\n# a comment\r\nfrom --platform=linux/amd64 a:1 as x\r\n\r\n  \
                 RUN echo a \\\r\n  # in the middle\r\n\r\n  && echo b\r\nCMD\r\n";
     assert_eq!(
-        shown(text),
+        parse_and_format(text),
         [
             "3 FROM --platform=linux/amd64 a:1 as x",
             "5 RUN echo a   && echo b",
@@ -37,46 +37,53 @@ fn instructions_and_their_lines() {
         ]
     );
     let text = "# escape=`\nFROM a\nRUN a`\n b\nCOPY a\\b /c\\";
-    assert_eq!(shown(text), ["2 FROM a", "3 RUN a b", "5 COPY a\\b /c\\"]);
     assert_eq!(
-        shown("FROM a\nRUN x \\\\\nRUN y"),
+        parse_and_format(text),
+        ["2 FROM a", "3 RUN a b", "5 COPY a\\b /c\\"]
+    );
+    assert_eq!(
+        parse_and_format("FROM a\nRUN x \\\\\nRUN y"),
         ["1 FROM a", "2 RUN x \\\\", "3 RUN y"]
     );
 }
 
 #[test]
-fn flags_stand_in_front() {
+fn only_leading_flags_are_parsed() {
     let text = "FROM a\nCOPY --chown=1:2 --link --from=x a --b c\nRUN --mount=type=bind,source='a b' -- --x\nENV --a=b";
-    let read = Dockerfile::parse(text).expect("a Dockerfile");
-    let copy = &read.instructions[1];
+    let parsed = Dockerfile::parse(text).expect("a Dockerfile");
+    let copy = &parsed.instructions[1];
     assert_eq!(
         [copy.flag("chown"), copy.flag("link"), copy.flag("b")],
         [Some("1:2"), Some(""), None]
     );
     assert_eq!(copy.arguments, "a --b c");
-    let run = &read.instructions[2];
+    let run = &parsed.instructions[2];
     assert_eq!(
         (run.flag("mount"), run.arguments.as_str()),
         (Some("type=bind,source=a b"), "--x")
     );
-    assert_eq!(read.instructions[3].arguments, "--a=b");
+    assert_eq!(parsed.instructions[3].arguments, "--a=b");
 }
 
 #[test]
-fn lists_and_what_follows_them() {
+fn json_arrays_ignore_trailing_text() {
     let text = "FROM a\nCMD [\"x\", \"y\"] # why\nRUN [ -f /x ] && y\nCMD []";
-    let read = Dockerfile::parse(text).expect("a Dockerfile");
-    let lists: Vec<Option<Vec<String>>> = read.instructions.iter().map(Instruction::list).collect();
+    let parsed = Dockerfile::parse(text).expect("a Dockerfile");
+    let lists: Vec<Option<Vec<String>>> = parsed
+        .instructions
+        .iter()
+        .map(Instruction::json_arguments)
+        .collect();
     let list = vec!["x".to_owned(), "y".to_owned()];
     assert_eq!(lists, [None, Some(list), None, Some(Vec::new())]);
 }
 
 #[test]
-fn texts_of_several_lines() {
+fn parses_heredocs() {
     let text = "FROM a\nRUN <<EOF\n  # no comment\nEOF\nRUN python3 <<-'A B' > /x && cat <<\"C\"\n\tone\n\tA B\ntwo\nC\nCOPY <<a <<b /d/\n1\na\nb\n\
                 RUN cat <<<EOF; echo '<<X' \"<<Y\" $((1 << 2))\nONBUILD RUN <<E\nx\nE\nRUN cat <<\\EOF > /x\n$y\nEOF\n";
     assert_eq!(
-        shown(text),
+        parse_and_format(text),
         [
             "1 FROM a",
             "2 RUN <<EOF {EOF true \"  # no comment\\n\"}",
@@ -90,7 +97,7 @@ fn texts_of_several_lines() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_line() {
+fn errors_include_the_line_number() {
     for (text, error) in [
         ("", "on line 1: file with no instructions"),
         ("# only\n", "on line 1: file with no instructions"),

@@ -6,18 +6,18 @@ use std::path::Path;
 
 use super::*;
 
-fn packed(path: &Path, manner: PackMode) -> Vec<u8> {
+fn packed(path: &Path, mode: PackMode) -> Vec<u8> {
     let mut bytes = Vec::new();
     let directory = File::open(path).unwrap().into();
-    pack_directory(directory, b".", manner, &[b"skipped"], None, &mut bytes).unwrap();
+    pack_directory(directory, b".", mode, &[b"skipped"], None, &mut bytes).unwrap();
     end_archive(&mut bytes).unwrap();
     bytes
 }
 
 #[test]
-fn another_reader_finds_everything() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path();
+fn tar_crate_reads_all_entries() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path();
     fs::create_dir_all(root.join("a/b")).unwrap();
     fs::write(root.join("a/file"), vec![7; 1000]).unwrap();
     fs::hard_link(root.join("a/file"), root.join("a/link")).unwrap();
@@ -56,7 +56,7 @@ fn another_reader_finds_everything() {
 }
 
 #[test]
-fn a_copy_is_equal() {
+fn copy_tree_preserves_files_symlinks_and_modes() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::create_dir(from.path().join("d")).unwrap();
     fs::write(from.path().join("d/.wh.file"), "no whiteout").unwrap();
@@ -76,12 +76,12 @@ fn a_copy_is_equal() {
 }
 
 #[test]
-fn lengths_of_records_count_themselves() {
+fn pax_record_length_includes_its_own_digits() {
     for length in [1, 85, 86, 87, 88, 89, 90, 91, 92, 93, 985, 990, 991, 992, 993] {
         let mut records = Vec::new();
-        record(&mut records, b"path", &vec![b'a'; length]);
-        let blank = records.iter().position(|byte| *byte == b' ').unwrap();
-        let told: usize = std::str::from_utf8(&records[..blank]).unwrap().parse().unwrap();
-        assert_eq!(told, records.len(), "{length}");
+        push_pax_record(&mut records, b"path", &vec![b'a'; length]);
+        let space = records.iter().position(|byte| *byte == b' ').unwrap();
+        let declared: usize = std::str::from_utf8(&records[..space]).unwrap().parse().unwrap();
+        assert_eq!(declared, records.len(), "{length}");
     }
 }

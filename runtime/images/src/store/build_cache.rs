@@ -8,43 +8,43 @@ use std::time::SystemTime;
 
 use rustix::fs::statvfs;
 
-use super::drafts::size_of;
-use super::{Document, ImageStore, PRIVATE, Pin, hex, make_directory};
+use super::pending_images::directory_size;
+use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_directory, hex};
 use crate::digest;
 use crate::error::ImageError;
 
 /// What it may take of the disk: one part of so many. Beyond it that goes which was not used for the longest time.
-const SHARE_OF_DISK: u64 = 10;
+const DISK_SHARE_DIVISOR: u64 = 10;
 
 /// Steps that are kept, however small they are.
-const MOST_STEPS: usize = 10_000;
+const MAX_CACHED_STEPS: usize = 10_000;
 
 /// One thing that builds keep.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptByBuilds {
+pub struct BuildCacheEntry {
     /// What it is known by.
     pub id: String,
     /// What `RUN --mount=type=cache` has written; otherwise it is what a step came to.
-    pub is_directory: bool,
+    pub is_cache_mount: bool,
     /// The instruction of a step.
     pub description: String,
     /// Bytes that go with it.
     pub size: u64,
     /// Its last use.
-    pub used: SystemTime,
+    pub last_used: SystemTime,
     /// A build needs it just now.
     pub in_use: bool,
 }
 
 /// A directory of `RUN --mount=type=cache`.
-struct Directory {
+struct CacheMount {
     path: PathBuf,
     size: u64,
-    used: SystemTime,
+    last_used: SystemTime,
 }
 
 /// What may go to make room.
-enum Going {
+enum EvictionCandidate {
     Step(String),
     Directory(PathBuf, u64),
 }
@@ -54,36 +54,36 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub fn cache_directory(&self, id: &str) -> Result<(PathBuf, Pin), ImageError> {
-        let _changing = self.changing();
-        let path = self.root.join("caches").join(hex(&digest::of(id.as_bytes())));
+    pub fn cache_directory(&self, id: &str) -> Result<(PathBuf, LayerPin), ImageError> {
+        let _write_guard = self.lock_for_write();
+        let path = self.root.join("caches").join(hex(&digest::sha256(id.as_bytes())));
         let pin = self.pin(&[path.to_string_lossy().into_owned()]);
-        let made = make_directory(&self.root.join("caches"), PRIVATE);
-        let made = match made.and_then(|()| fs::create_dir(&path)) {
+        let created = create_directory(&self.root.join("caches"), PRIVATE_DIR_MODE);
+        let created = match created.and_then(|()| fs::create_dir(&path)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => made,
+            created => created,
         };
         // Its time is that of its last use.
-        let used = made.and_then(|()| File::open(&path)?.set_modified(SystemTime::now()));
+        let used = created.and_then(|()| File::open(&path)?.set_modified(SystemTime::now()));
         used.map_err(ImageError::io(format!("making {path:?}")))?;
         Ok((path, pin))
     }
 
-    fn cache_directories(&self) -> io::Result<Vec<Directory>> {
+    fn cache_directories(&self) -> io::Result<Vec<CacheMount>> {
         let found = match fs::read_dir(self.root.join("caches")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             found => found?,
         };
         let read = |entry: io::Result<fs::DirEntry>| {
             let path = entry?.path();
-            Ok(Directory {
-                size: size_of(&path)?,
-                used: fs::metadata(&path)?.modified()?,
+            Ok(CacheMount {
+                size: directory_size(&path)?,
+                last_used: fs::metadata(&path)?.modified()?,
                 path,
             })
         };
         // Commands write there, and may take away what was just seen.
-        let found = found.map(read).filter(|read: &io::Result<Directory>| {
+        let found = found.map(read).filter(|read: &io::Result<CacheMount>| {
             !read
                 .as_ref()
                 .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -95,71 +95,71 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub fn kept_by_builds(&self) -> Result<Vec<KeptByBuilds>, ImageError> {
+    pub fn list_build_cache(&self) -> Result<Vec<BuildCacheEntry>, ImageError> {
         let failed = || ImageError::io("reading what builds keep");
-        let (steps, mut own) = {
+        let (steps, mut layer_sizes) = {
             let state = self.state();
-            let own = state.layers_of_steps_only();
-            let own = own
+            let layer_sizes = state.cache_only_layers();
+            let layer_sizes = layer_sizes
                 .into_iter()
                 .filter_map(|layer| Some((layer.clone(), state.layers.get(layer)?.size)));
             (
                 state.steps.clone(),
-                own.collect::<std::collections::BTreeMap<_, _>>(),
+                layer_sizes.collect::<std::collections::BTreeMap<_, _>>(),
             )
         };
-        let mut kept = Vec::new();
+        let mut entries = Vec::new();
         for (key, layers) in steps {
             let path = self.step_path(&key);
-            let (Ok(found), Ok(bytes)) = (fs::metadata(&path), fs::read(&path)) else {
+            let (Ok(metadata), Ok(bytes)) = (fs::metadata(&path), fs::read(&path)) else {
                 continue;
             };
-            let document = serde_json::from_slice::<Document>(&bytes).ok();
-            let last = document.and_then(|document| document.steps().pop());
-            kept.push(KeptByBuilds {
+            let document = serde_json::from_slice::<ConfigDocument>(&bytes).ok();
+            let last = document.and_then(|document| document.history_entries().pop());
+            entries.push(BuildCacheEntry {
                 id: hex(&key).to_owned(),
-                is_directory: false,
+                is_cache_mount: false,
                 description: last.map(|step| step.created_by).unwrap_or_default(),
-                size: layers.iter().filter_map(|layer| own.remove(layer)).sum(),
-                used: found.modified().map_err(failed())?,
+                size: layers.iter().filter_map(|layer| layer_sizes.remove(layer)).sum(),
+                last_used: metadata.modified().map_err(failed())?,
                 in_use: layers.last().is_some_and(|layer| self.is_pinned(layer)),
             });
         }
         for directory in self.cache_directories().map_err(failed())? {
-            kept.push(KeptByBuilds {
+            entries.push(BuildCacheEntry {
                 id: directory
                     .path
                     .file_name()
                     .unwrap_or_default()
                     .to_string_lossy()
                     .into_owned(),
-                is_directory: true,
+                is_cache_mount: true,
                 description: "RUN --mount=type=cache".to_owned(),
                 size: directory.size,
-                used: directory.used,
+                last_used: directory.last_used,
                 in_use: self.is_pinned(&directory.path.to_string_lossy()),
             });
         }
-        Ok(kept)
+        Ok(entries)
     }
 
     /// Removes the directories that no command uses. Returns their bytes. To be called while nothing else changes.
-    pub(super) fn drop_caches(&self) -> io::Result<u64> {
+    pub(super) fn remove_unused_cache_mounts(&self) -> io::Result<u64> {
         let mut size = 0;
         for directory in self.cache_directories()? {
-            size += self.drop_cache(&directory.path, directory.size)?;
+            size += self.remove_cache_mount(&directory.path, directory.size)?;
         }
         Ok(size)
     }
 
     /// Out of sight at once; its files go when nobody waits.
-    fn drop_cache(&self, path: &Path, size: u64) -> io::Result<u64> {
+    fn remove_cache_mount(&self, path: &Path, size: u64) -> io::Result<u64> {
         if self.is_pinned(&path.to_string_lossy()) {
             return Ok(0);
         }
-        let out_of_sight = self.temporary();
-        fs::rename(path, &out_of_sight)?;
-        self.dropped().push(out_of_sight);
+        let trash_path = self.temp_path();
+        fs::rename(path, &trash_path)?;
+        self.trash().push(trash_path);
         Ok(size)
     }
 
@@ -167,57 +167,65 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub fn trim_builds(&self) -> Result<(), ImageError> {
+    pub fn trim_build_cache(&self) -> Result<(), ImageError> {
         let failed = || ImageError::io("making room among what builds keep");
         let disk = statvfs(&self.root).map_err(|errno| failed()(errno.into()))?;
-        let limit = disk.f_blocks.saturating_mul(disk.f_frsize) / SHARE_OF_DISK;
-        self.trim_builds_to(limit).map_err(failed())?;
-        self.sweep();
+        let limit = disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_SHARE_DIVISOR;
+        self.trim_build_cache_to(limit).map_err(failed())?;
+        self.empty_trash();
         Ok(())
     }
 
     /// Removes what was not used for the longest time until the rest is no more than `limit` bytes.
-    pub(super) fn trim_builds_to(&self, limit: u64) -> io::Result<()> {
+    pub(super) fn trim_build_cache_to(&self, limit: u64) -> io::Result<()> {
         // Nobody is kept waiting for that.
         let directories = self.cache_directories()?;
-        let mut in_directories: u64 = directories.iter().map(|directory| directory.size).sum();
-        let _changing = self.changing();
-        let is_too_much = |in_directories: u64| {
-            let (size, count) = self.steps_size();
-            size + in_directories > limit || count > MOST_STEPS
+        let mut mount_bytes: u64 = directories.iter().map(|directory| directory.size).sum();
+        let _write_guard = self.lock_for_write();
+        let is_over_limit = |mount_bytes: u64| {
+            let (size, count) = self.step_cache_usage();
+            size + mount_bytes > limit || count > MAX_CACHED_STEPS
         };
-        if !is_too_much(in_directories) {
+        if !is_over_limit(mount_bytes) {
             return Ok(());
         }
         let keys: Vec<String> = self.state().steps.keys().cloned().collect();
         let steps = keys.into_iter().map(|key| {
             let used = fs::metadata(self.step_path(&key)).and_then(|found| found.modified());
-            (used.unwrap_or(SystemTime::UNIX_EPOCH), Going::Step(key))
+            (
+                used.unwrap_or(SystemTime::UNIX_EPOCH),
+                EvictionCandidate::Step(key),
+            )
         });
-        let directories = directories
-            .into_iter()
-            .map(|directory| (directory.used, Going::Directory(directory.path, directory.size)));
+        let directories = directories.into_iter().map(|directory| {
+            (
+                directory.last_used,
+                EvictionCandidate::Directory(directory.path, directory.size),
+            )
+        });
         let mut by_age: Vec<_> = steps.chain(directories).collect();
         by_age.sort_by_key(|(used, _)| *used);
-        for (_, going) in by_age {
-            if !is_too_much(in_directories) {
+        for (_, candidate) in by_age {
+            if !is_over_limit(mount_bytes) {
                 break;
             }
-            match going {
-                Going::Step(key) => self.drop_step(&key)?,
-                Going::Directory(path, size) => in_directories -= self.drop_cache(&path, size)?,
+            match candidate {
+                EvictionCandidate::Step(key) => self.remove_cached_step(&key)?,
+                EvictionCandidate::Directory(path, size) => {
+                    mount_bytes -= self.remove_cache_mount(&path, size)?
+                }
             }
         }
-        self.drop_unused()
+        self.trash_unused_layers()
     }
 }
 
 impl super::State {
     /// Layers that no image has and a step needs.
-    pub(super) fn layers_of_steps_only(&self) -> BTreeSet<&String> {
-        let of_images: BTreeSet<&String> = self.images.values().flat_map(Document::layers).collect();
+    pub(super) fn cache_only_layers(&self) -> BTreeSet<&String> {
+        let image_layers: BTreeSet<&String> = self.images.values().flat_map(ConfigDocument::layers).collect();
         let all = self.steps.values().flatten();
-        all.filter(|layer| !of_images.contains(layer)).collect()
+        all.filter(|layer| !image_layers.contains(layer)).collect()
     }
 }
 
@@ -230,43 +238,43 @@ mod tests {
     use super::*;
 
     /// What the files of each step and directory weigh.
-    const WEIGHT: usize = 1000;
+    const ENTRY_BYTES: usize = 1000;
 
     /// Keeps a step whose layer has one file, last used so many seconds ago.
-    fn keep(store: &ImageStore, name: &str, ago: u64) -> String {
-        let upper = store.temporary();
+    fn cache_step(store: &ImageStore, name: &str, ago: u64) -> String {
+        let upper = store.temp_path();
         fs::create_dir_all(&upper).unwrap();
-        fs::write(upper.join(name), name.repeat(WEIGHT / name.len())).unwrap();
-        let layer = store.take_changes(&upper, None).unwrap();
-        let mut draft = store.draft(None).unwrap();
-        draft.add(ImageConfig::default(), &format!("RUN {name}"), layer);
-        let key = digest::of(name.as_bytes());
-        store.keep_steps(&[(key.clone(), draft)]).unwrap();
-        used(&store.step_path(&key), ago);
+        fs::write(upper.join(name), name.repeat(ENTRY_BYTES / name.len())).unwrap();
+        let layer = store.commit_upper_dir(&upper, None).unwrap();
+        let mut image = store.start_image(None).unwrap();
+        image.add(ImageConfig::default(), &format!("RUN {name}"), layer);
+        let key = digest::sha256(name.as_bytes());
+        store.cache_steps(&[(key.clone(), image)]).unwrap();
+        set_last_used(&store.step_path(&key), ago);
         key
     }
 
-    fn used(path: &Path, ago: u64) {
+    fn set_last_used(path: &Path, ago: u64) {
         let moment = SystemTime::now() - Duration::from_secs(ago);
         File::open(path).unwrap().set_modified(moment).unwrap();
     }
 
     #[test]
-    fn what_was_not_used_for_the_longest_time_goes_first() {
-        let place = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(&place.path().join("images")).unwrap();
-        let [old, new] = [("old", 300), ("new", 100)].map(|(name, ago)| keep(&store, name, ago));
+    fn evicts_least_recently_used_first() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
+        let [old, new] = [("old", 300), ("new", 100)].map(|(name, ago)| cache_step(&store, name, ago));
         for (id, ago) in [("unused", 200), ("in use", 400)] {
             let (path, pin) = store.cache_directory(id).unwrap();
-            fs::write(path.join("file"), "x".repeat(WEIGHT)).unwrap();
-            used(&path, ago);
+            fs::write(path.join("file"), "x".repeat(ENTRY_BYTES)).unwrap();
+            set_last_used(&path, ago);
             if id == "in use" {
                 std::mem::forget(pin);
             }
         }
         let shown = || {
-            let mut kept = store.kept_by_builds().unwrap();
-            kept.sort_by_key(|kept| kept.used);
+            let mut kept = store.list_build_cache().unwrap();
+            kept.sort_by_key(|kept| kept.last_used);
             kept.into_iter()
                 .map(|kept| (kept.description, kept.size / 900, kept.in_use))
                 .collect::<Vec<_>>()
@@ -277,15 +285,15 @@ mod tests {
             shown(),
             [directory(true), step("old"), directory(false), step("new")]
         );
-        let weight = WEIGHT as u64;
-        store.trim_builds_to(4 * weight).unwrap();
+        let entry_bytes = ENTRY_BYTES as u64;
+        store.trim_build_cache_to(4 * entry_bytes).unwrap();
         assert_eq!(shown().len(), 4, "there is room for all");
-        store.trim_builds_to(3 * weight).unwrap();
+        store.trim_build_cache_to(3 * entry_bytes).unwrap();
         assert_eq!(shown(), [directory(true), directory(false), step("new")]);
-        assert!(store.known_step(&old).is_none() && store.known_step(&new).is_some());
-        store.trim_builds_to(2 * weight).unwrap();
+        assert!(store.cached_step(&old).is_none() && store.cached_step(&new).is_some());
+        store.trim_build_cache_to(2 * entry_bytes).unwrap();
         assert_eq!(shown(), [directory(true), step("new")]);
-        let (keys, size) = store.drop_steps().unwrap();
+        let (keys, size) = store.prune_build_cache().unwrap();
         assert_eq!((keys, size / 900), (vec![new], 1));
         assert_eq!(shown(), [directory(true)]);
     }

@@ -10,7 +10,7 @@ use super::Image;
 
 /// What OCI calls an image configuration, as far as it is used here. The bytes of others' are kept as they came.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Document {
+pub(crate) struct ConfigDocument {
     #[serde(default, deserialize_with = "nullable")]
     architecture: String,
     #[serde(
@@ -35,7 +35,7 @@ pub(crate) struct Document {
     config: ImageConfig,
     rootfs: RootFs,
     #[serde(default, deserialize_with = "nullable")]
-    history: Vec<Step>,
+    history: Vec<HistoryRecord>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ struct RootFs {
 /// How one layer, or a change of the configuration, came about.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Step {
+struct HistoryRecord {
     #[serde(deserialize_with = "nullable")]
     created: String,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
@@ -62,7 +62,7 @@ struct Step {
 
 /// One step of how an image came about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct History {
+pub struct ImageHistoryEntry {
     /// When, RFC 3339; empty where nobody said so.
     pub created: String,
     /// By which instruction.
@@ -73,7 +73,7 @@ pub struct History {
     pub layer: Option<String>,
 }
 
-impl Document {
+impl ConfigDocument {
     /// An image of one layer, made now, for this machine.
     pub(crate) fn new(config: ImageConfig, comment: &str, layer: &str) -> Self {
         let created = now();
@@ -89,20 +89,25 @@ impl Document {
                 kind: "layers".to_owned(),
                 diff_ids: vec![layer.to_owned()],
             },
-            history: vec![Step {
+            history: vec![HistoryRecord {
                 created,
                 comment: comment.to_owned(),
-                ..Step::default()
+                ..HistoryRecord::default()
             }],
         }
     }
 
     /// The image of one layer more than another one has; what was said about it, by whom, and which command made it.
-    pub(crate) fn above(parent: &Self, config: ImageConfig, said: (&str, &str, &str), layer: &str) -> Self {
-        let mut document = Self::new(config, said.0, layer);
-        document.author = said.1.to_owned();
+    pub(crate) fn child_of(
+        parent: &Self,
+        config: ImageConfig,
+        metadata: (&str, &str, &str),
+        layer: &str,
+    ) -> Self {
+        let mut document = Self::new(config, metadata.0, layer);
+        document.author = metadata.1.to_owned();
         for step in &mut document.history {
-            said.2.clone_into(&mut step.created_by);
+            metadata.2.clone_into(&mut step.created_by);
         }
         document.architecture.clone_from(&parent.architecture);
         document.variant.clone_from(&parent.variant);
@@ -113,7 +118,7 @@ impl Document {
     }
 
     /// The same for another platform, as far as that is said.
-    pub(crate) fn on(mut self, platform: &Platform) -> Self {
+    pub(crate) fn with_platform(mut self, platform: &Platform) -> Self {
         if !platform.architecture.is_empty() {
             self.architecture.clone_from(&platform.architecture);
             self.variant.clone_from(&platform.variant);
@@ -145,7 +150,7 @@ impl Document {
         self.comment.clear();
         self.config = config;
         self.rootfs.diff_ids.extend(layer.map(ToOwned::to_owned));
-        self.history.push(Step {
+        self.history.push(HistoryRecord {
             created: self.created.clone(),
             created_by: created_by.to_owned(),
             comment: String::new(),
@@ -174,15 +179,15 @@ impl Document {
     }
 
     /// Whether its steps are those of the other image and one more.
-    pub(crate) fn goes_on_from(&self, other: &Self) -> bool {
+    pub(crate) fn is_child_of(&self, other: &Self) -> bool {
         let steps = self.history.split_last();
         steps.is_some_and(|(_, before)| before == other.history)
     }
 
     /// How it came about, the first step first. Each step that made a layer is given the next one.
-    pub(crate) fn steps(&self) -> Vec<History> {
+    pub(crate) fn history_entries(&self) -> Vec<ImageHistoryEntry> {
         let mut layers = self.rootfs.diff_ids.iter();
-        let steps = self.history.iter().map(|step| History {
+        let steps = self.history.iter().map(|step| ImageHistoryEntry {
             created: step.created.clone(),
             created_by: step.created_by.clone(),
             comment: step.comment.clone(),

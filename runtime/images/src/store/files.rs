@@ -12,19 +12,19 @@ use crate::error::ImageError;
 use crate::reference::{Reference, is_hexadecimal};
 
 /// Digits of a SHA-256 digest.
-const DIGITS: usize = 64;
+const SHA256_HEX_DIGITS: usize = 64;
 
 /// The version of `names.json`. The first had no names with digests.
 const NAMES_VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
-struct Names {
+struct NamesFile {
     version: u32,
     names: BTreeMap<String, String>,
 }
 
 /// Makes a directory with exactly this mode; its parents too, and one that is there is kept.
-pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+pub(crate) fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
@@ -38,21 +38,21 @@ pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), I
         Ok(found) if found == format => Ok(()),
         Ok(found) if found == old => {
             tracing::info!(path = ?root, "the image directory becomes one of the new format");
-            write_file(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
+            write_atomic(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
         }
         Ok(found) => Err(ImageError::Format {
             path: root.to_owned(),
             found: found.chars().take(40).collect(),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_file(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
+            write_atomic(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
         }
         Err(error) => Err(failed()(error)),
     }
 }
 
 /// Writes a file beside, makes it durable and puts it in its place.
-pub(crate) fn write_file(beside: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     /// Nobody but the daemon.
     const MODE: u32 = 0o600;
     let mut file = OpenOptions::new()
@@ -60,18 +60,18 @@ pub(crate) fn write_file(beside: &Path, path: &Path, bytes: &[u8]) -> io::Result
         .create(true)
         .truncate(true)
         .mode(MODE)
-        .open(beside)?;
+        .open(temp_path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    let result = written.and_then(|()| publish(beside, path));
+    let result = written.and_then(|()| rename_durably(temp_path, path));
     if result.is_err() {
         // What cannot be removed now is removed by the next start.
-        let _ = fs::remove_file(beside);
+        let _ = fs::remove_file(temp_path);
     }
     result
 }
 
 /// Puts a finished file or directory in its place, durably.
-pub(super) fn publish(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     match to.parent() {
         Some(parent) => File::open(parent)?.sync_all(),
@@ -90,13 +90,13 @@ pub(crate) fn hex(digest: &str) -> &str {
 }
 
 /// The digests that the names in a directory stand for; other names are left alone.
-pub(super) fn digests(directory: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
+pub(super) fn list_digests(directory: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
     let failed = || ImageError::io(format!("reading {directory:?}"));
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed())? {
         let entry = entry.map_err(failed())?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.len() == DIGITS && name.bytes().all(is_hexadecimal) {
+        if name.len() == SHA256_HEX_DIGITS && name.bytes().all(is_hexadecimal) {
             found.push((format!("sha256:{name}"), entry.path()));
         } else {
             tracing::warn!(path = ?entry.path(), "not a part of the image store");
@@ -112,7 +112,7 @@ pub(super) fn read_size(layer: &Path) -> Option<u64> {
 }
 
 pub(super) fn encode_names(names: &BTreeMap<Reference, String>) -> Vec<u8> {
-    let names = Names {
+    let names = NamesFile {
         version: NAMES_VERSION,
         names: names
             .iter()
@@ -129,10 +129,10 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(ImageError::io(format!("reading {path:?}"))(error)),
     };
-    let damaged = || ImageError::NamesDamaged {
+    let damaged = || ImageError::CorruptNamesFile {
         path: path.to_owned(),
     };
-    let found: Names = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
+    let found: NamesFile = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
     if !(1..=NAMES_VERSION).contains(&found.version) {
         return Err(ImageError::Format {
             path: path.to_owned(),
@@ -146,9 +146,9 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         .collect()
 }
 /// Whether these are the files that `docker save` writes: a list of images beside their layers.
-pub(super) fn is_saved(root: &Path) -> bool {
-    const BEGINNING: &[u8] = b"[{\"Config\":";
-    let mut found = [0; BEGINNING.len()];
+pub(super) fn is_docker_save_output(root: &Path) -> bool {
+    const MANIFEST_PREFIX: &[u8] = b"[{\"Config\":";
+    let mut found = [0; MANIFEST_PREFIX.len()];
     let read = File::open(root.join("manifest.json")).and_then(|mut file| file.read_exact(&mut found));
-    read.is_ok() && found == *BEGINNING
+    read.is_ok() && found == *MANIFEST_PREFIX
 }

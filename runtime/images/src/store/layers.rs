@@ -10,18 +10,21 @@ use std::time::{Duration, SystemTime};
 
 use berth_wire::oci::{Descriptor, is_digest};
 
-use super::{Document, Image, ImageStore, PRIVATE, ROOT_MODE, State, files, hex, make_directory, write_file};
+use super::{
+    ConfigDocument, Image, ImageStore, PRIVATE_DIR_MODE, ROOT_MODE, State, create_directory, files, hex,
+    write_atomic,
+};
 use crate::error::ImageError;
-use crate::pauses::Pausing;
-use crate::unpack::{Files, Into, Unpacked, unpack, unpack_files, unpack_plain};
-use crate::{erase, settle};
+use crate::throttle::ThrottledReader;
+use crate::unpack::{UnpackTarget, UnpackedFiles, UnpackedLayer, unpack, unpack_files, unpack_plain};
+use crate::{erase, implicit_dirs};
 
 /// What a broken download has left is good for another try as long.
-const DOWNLOAD_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+const PARTIAL_DOWNLOAD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The compressed form of a layer, and what names it.
-const ARCHIVE: &str = "archive";
-const ARCHIVE_NAME: &str = "archive.json";
+const ARCHIVE_FILE: &str = "archive";
+const DESCRIPTOR_FILE: &str = "archive.json";
 
 /// What is known of a layer.
 #[derive(Debug, Clone, Default)]
@@ -31,9 +34,9 @@ pub(super) struct Layer {
     /// What names its archive, if it has one.
     pub(super) archive: Option<Descriptor>,
     /// Its files may still be on their way to the disk.
-    is_fresh: bool,
+    needs_sync: bool,
     /// Directories that its archive does not describe; they get owner and mode of those below them.
-    undescribed: Vec<PathBuf>,
+    implicit_dirs: Vec<PathBuf>,
 }
 
 /// How many need each layer, apart from images.
@@ -58,7 +61,7 @@ impl std::fmt::Debug for Pins {
 }
 
 impl Pins {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, PinCount>> {
+    fn lock_counts(&self) -> MutexGuard<'_, BTreeMap<String, PinCount>> {
         // Numbers that are changed one by one.
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -66,25 +69,25 @@ impl Pins {
 
 /// Keeps layers from going, those included that come later.
 #[derive(Debug)]
-pub struct Pin {
+pub struct LayerPin {
     pins: Arc<Pins>,
     layers: Vec<String>,
 }
 
-impl Drop for Pin {
+impl Drop for LayerPin {
     fn drop(&mut self) {
-        let mut all = self.pins.all();
+        let mut counts = self.pins.lock_counts();
         let mut has_unused = false;
         for layer in &self.layers {
-            if let Some(count) = all.get_mut(layer) {
+            if let Some(count) = counts.get_mut(layer) {
                 count.pins -= 1;
                 if count.pins == 0 {
                     has_unused |= count.is_unused;
-                    all.remove(layer);
+                    counts.remove(layer);
                 }
             }
         }
-        drop(all);
+        drop(counts);
         if let Some(notify) = self.pins.notify.get().filter(|_| has_unused) {
             notify();
         }
@@ -92,18 +95,18 @@ impl Drop for Pin {
 }
 
 impl ImageStore {
-    /// Has `notify` called when [`Self::tidy`] is due, because an image was removed while it was being read. It must not block.
+    /// Has `notify` called when [`Self::collect_garbage`] is due, because an image was removed while it was being read. It must not block.
     pub fn on_unused_layers(&self, notify: impl Fn() + Send + Sync + 'static) {
         self.pins.notify.get_or_init(|| Box::new(notify));
     }
 
     /// Keeps layers as long as the pin is there.
-    pub(crate) fn pin(&self, layers: &[String]) -> Pin {
-        let mut all = self.pins.all();
+    pub(crate) fn pin(&self, layers: &[String]) -> LayerPin {
+        let mut counts = self.pins.lock_counts();
         for layer in layers {
-            all.entry(layer.clone()).or_default().pins += 1;
+            counts.entry(layer.clone()).or_default().pins += 1;
         }
-        Pin {
+        LayerPin {
             pins: Arc::clone(&self.pins),
             layers: layers.to_vec(),
         }
@@ -113,7 +116,7 @@ impl ImageStore {
     ///
     /// # Errors
     /// When the text is no digest.
-    pub fn partial(&self, digest: &str) -> Result<PathBuf, ImageError> {
+    pub fn partial_download_path(&self, digest: &str) -> Result<PathBuf, ImageError> {
         if !is_digest(digest) {
             return Err(ImageError::Digest(digest.to_owned()));
         }
@@ -122,15 +125,15 @@ impl ImageStore {
 
     pub(super) fn load_layers(&self) -> Result<BTreeMap<String, Layer>, ImageError> {
         let mut layers = BTreeMap::new();
-        for (digest, path) in files::digests(&self.root.join("layers"))? {
+        for (digest, path) in files::list_digests(&self.root.join("layers"))? {
             // Without an image it is of a pull that a power cut has ended, and goes. What an image has is whole, or is fetched again.
             let size = files::read_size(&path).unwrap_or_else(|| {
                 tracing::warn!(?path, "a layer is not whole");
                 0
             });
-            let archive = fs::read(path.join(ARCHIVE_NAME)).ok();
+            let archive = fs::read(path.join(DESCRIPTOR_FILE)).ok();
             let archive = archive.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-            let archive = archive.filter(|_| path.join(ARCHIVE).exists());
+            let archive = archive.filter(|_| path.join(ARCHIVE_FILE).exists());
             layers.insert(
                 digest,
                 Layer {
@@ -145,20 +148,20 @@ impl ImageStore {
 
     /// Gives up what a pull has begun. The archives of its layers that are whole stay for the next try, which fetches only
     /// what is missing.
-    pub fn give_up(&self) {
-        let changing = self.changing();
-        if let Err(error) = self.keep_downloads() {
+    pub fn abort_pull(&self) {
+        let write_guard = self.lock_for_write();
+        if let Err(error) = self.salvage_downloads() {
             tracing::warn!(%error, "the archives of a failed pull could not be kept");
         }
-        drop(changing);
-        self.tidy();
+        drop(write_guard);
+        self.collect_garbage();
     }
 
     /// Keeps the archives of layers whose image did not come to be for the next try. To be called while nothing else changes.
-    pub(super) fn keep_downloads(&self) -> io::Result<()> {
+    pub(super) fn salvage_downloads(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
-            if self.stays(&layer) {
+            if self.is_retained(&layer) {
                 continue;
             }
             let archive = self
@@ -168,7 +171,7 @@ impl ImageStore {
                 .and_then(|layer| layer.archive.clone());
             if let Some(archive) = archive {
                 let partial = self.root.join("partial").join(hex(&archive.digest));
-                fs::rename(self.layer_dir(&layer).join(ARCHIVE), partial)?;
+                fs::rename(self.layer_dir(&layer).join(ARCHIVE_FILE), partial)?;
             }
         }
         Ok(())
@@ -179,15 +182,15 @@ impl ImageStore {
     /// # Errors
     /// When the disk refuses.
     pub fn drop_old_downloads(&self) -> Result<(), ImageError> {
-        self.drop_older(DOWNLOAD_AGE)
+        self.remove_downloads_older_than(PARTIAL_DOWNLOAD_TTL)
             .map_err(ImageError::io("removing old downloads"))
     }
 
-    fn drop_older(&self, limit: Duration) -> io::Result<()> {
+    fn remove_downloads_older_than(&self, max_age: Duration) -> io::Result<()> {
         for entry in fs::read_dir(self.root.join("partial"))? {
             let entry = entry?;
             let age = SystemTime::now().duration_since(entry.metadata()?.modified()?);
-            if age.is_ok_and(|age| age > limit) {
+            if age.is_ok_and(|age| age > max_age) {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -198,22 +201,26 @@ impl ImageStore {
     pub(crate) fn unpack_layer(
         &self,
         reader: impl io::Read + Send,
-        place: &Path,
-    ) -> Result<Unpacked, ImageError> {
-        Ok(unpack(self.pausing(reader), layer_root(place)?, self.limits)?)
+        temp_dir: &Path,
+    ) -> Result<UnpackedLayer, ImageError> {
+        Ok(unpack(
+            self.throttled(reader),
+            create_layer_root(temp_dir)?,
+            self.limits,
+        )?)
     }
 
     /// The same where the layer gets another digest than that of the archive.
     pub(super) fn unpack_files(
         &self,
         reader: impl io::Read + Send,
-        place: &Path,
-    ) -> Result<Files, ImageError> {
+        temp_dir: &Path,
+    ) -> Result<UnpackedFiles, ImageError> {
         Ok(unpack_files(
-            self.pausing(reader),
-            layer_root(place)?,
+            self.throttled(reader),
+            create_layer_root(temp_dir)?,
             self.limits,
-            Into::Layer,
+            UnpackTarget::Layer,
         )?)
     }
 
@@ -221,20 +228,20 @@ impl ImageStore {
     pub(crate) fn unpack_plain_layer(
         &self,
         reader: impl io::Read,
-        place: &Path,
-    ) -> Result<Unpacked, ImageError> {
+        temp_dir: &Path,
+    ) -> Result<UnpackedLayer, ImageError> {
         Ok(unpack_plain(
-            self.pausing(reader),
-            layer_root(place)?,
+            self.throttled(reader),
+            create_layer_root(temp_dir)?,
             self.limits,
         )?)
     }
 
     /// A reader that lets others go first.
-    pub(crate) fn pausing<R>(&self, source: R) -> Pausing<R> {
-        Pausing {
+    pub(crate) fn throttled<R>(&self, source: R) -> ThrottledReader<R> {
+        ThrottledReader {
             source,
-            pauses: self.pauses.clone(),
+            throttle: self.throttle.clone(),
         }
     }
 
@@ -242,54 +249,65 @@ impl ImageStore {
     /// image is.
     pub(crate) fn add_layer(
         &self,
-        place: &Path,
-        layer: Unpacked,
+        temp_dir: &Path,
+        layer: UnpackedLayer,
         archive: Option<(&Path, Descriptor)>,
     ) -> Result<(), ImageError> {
         let failed = || ImageError::io("keeping a layer");
-        fs::write(place.join("size"), layer.size.to_string()).map_err(failed())?;
-        let _changing = self.changing();
+        fs::write(temp_dir.join("size"), layer.size.to_string()).map_err(failed())?;
+        let _write_guard = self.lock_for_write();
         let is_known = self.state().layers.contains_key(&layer.diff_id);
-        if !is_known || !self.files_of(&layer.diff_id).is_dir() {
+        if !is_known || !self.diff_dir(&layer.diff_id).is_dir() {
             let directory = self.layer_dir(&layer.diff_id);
             // What is left of one that has lost its files.
             erase::erase(&directory).map_err(failed())?;
-            fs::rename(place, &directory).map_err(failed())?;
+            fs::rename(temp_dir, &directory).map_err(failed())?;
             let fresh = Layer {
                 size: layer.size,
                 archive: None,
-                is_fresh: true,
-                undescribed: layer.undescribed,
+                needs_sync: true,
+                implicit_dirs: layer.implicit_dirs,
             };
             self.state().layers.insert(layer.diff_id.clone(), fresh);
         }
         match archive {
-            Some((path, archive)) => self.keep_archive(&layer.diff_id, path, archive).map_err(failed()),
+            Some((path, archive)) => self
+                .store_archive_locked(&layer.diff_id, path, archive)
+                .map_err(failed()),
             None => Ok(()),
         }
     }
 
     /// Gives a layer that is there the archive that was packed of it.
-    pub(crate) fn give_archive(&self, layer: &str, path: &Path, archive: Descriptor) -> io::Result<()> {
-        let _changing = self.changing();
-        self.keep_archive(layer, path, archive)
+    pub(crate) fn store_archive(&self, layer: &str, path: &Path, archive: Descriptor) -> io::Result<()> {
+        let _write_guard = self.lock_for_write();
+        self.store_archive_locked(layer, path, archive)
     }
 
     /// Gives a layer its archive, unless it has one. To be called while nothing else changes.
-    pub(super) fn keep_archive(&self, layer: &str, path: &Path, archive: Descriptor) -> io::Result<()> {
+    pub(super) fn store_archive_locked(
+        &self,
+        layer: &str,
+        path: &Path,
+        archive: Descriptor,
+    ) -> io::Result<()> {
         if self.archive_of(layer).is_some() {
             return fs::remove_file(path);
         }
         let directory = self.layer_dir(layer);
-        let is_fresh = self.state().layers.get(layer).is_some_and(|layer| layer.is_fresh);
-        fs::rename(path, directory.join(ARCHIVE))?;
-        let name = serde_json::to_vec(&archive)?;
-        if is_fresh {
+        let needs_sync = self
+            .state()
+            .layers
+            .get(layer)
+            .is_some_and(|layer| layer.needs_sync);
+        fs::rename(path, directory.join(ARCHIVE_FILE))?;
+        let descriptor = serde_json::to_vec(&archive)?;
+        if needs_sync {
             // It goes to the disk with the files of the layer.
-            fs::write(directory.join(ARCHIVE_NAME), name)?;
+            fs::write(directory.join(DESCRIPTOR_FILE), descriptor)?;
         } else {
-            File::open(directory.join(ARCHIVE))?.sync_all()?;
-            write_file(&self.temporary(), &directory.join(ARCHIVE_NAME), &name)?;
+            File::open(directory.join(ARCHIVE_FILE))?.sync_all()?;
+            write_atomic(&self.temp_path(), &directory.join(DESCRIPTOR_FILE), &descriptor)?;
         }
         if let Some(layer) = self.state().layers.get_mut(layer) {
             layer.archive = Some(archive);
@@ -300,46 +318,46 @@ impl ImageStore {
     /// The archive of a layer and what names it, if there is one.
     pub(crate) fn archive_of(&self, layer: &str) -> Option<(PathBuf, Descriptor)> {
         let archive = self.state().layers.get(layer)?.archive.clone()?;
-        Some((self.layer_dir(layer).join(ARCHIVE), archive))
+        Some((self.layer_dir(layer).join(ARCHIVE_FILE), archive))
     }
 
     /// Whether a layer is there.
     pub(crate) fn has_layer(&self, layer: &str) -> bool {
-        self.state().layers.contains_key(layer) && self.files_of(layer).is_dir()
+        self.state().layers.contains_key(layer) && self.diff_dir(layer).is_dir()
     }
 
     /// Directories that a new layer only has because something is in them look like those below.
-    pub(super) fn settle(&self, layers: &[String]) -> io::Result<()> {
+    pub(super) fn fix_implicit_dirs(&self, layers: &[String]) -> io::Result<()> {
         for (index, layer) in layers.iter().enumerate() {
-            let known = self
+            let recorded = self
                 .state()
                 .layers
                 .get(layer)
-                .map(|layer| layer.undescribed.clone());
-            let undescribed = known.unwrap_or_default();
-            if undescribed.is_empty() {
+                .map(|layer| layer.implicit_dirs.clone());
+            let implicit_dirs = recorded.unwrap_or_default();
+            if implicit_dirs.is_empty() {
                 continue;
             }
-            let below: Vec<PathBuf> = layers[..index]
+            let lower: Vec<PathBuf> = layers[..index]
                 .iter()
                 .rev()
-                .map(|layer| self.files_of(layer))
+                .map(|layer| self.diff_dir(layer))
                 .collect();
-            settle::settle(&self.files_of(layer), &below, &undescribed)?;
+            implicit_dirs::inherit_metadata(&self.diff_dir(layer), &lower, &implicit_dirs)?;
             if let Some(layer) = self.state().layers.get_mut(layer) {
-                layer.undescribed.clear();
+                layer.implicit_dirs.clear();
             }
         }
         Ok(())
     }
 
     /// Makes sure that layers are on disk.
-    pub(super) fn flush(&self, layers: &[String]) -> io::Result<()> {
-        let fresh = |state: &State| -> Vec<String> {
-            let is_fresh = |layer: &&String| state.layers.get(*layer).is_some_and(|layer| layer.is_fresh);
-            layers.iter().filter(is_fresh).cloned().collect()
+    pub(super) fn sync_layers(&self, layers: &[String]) -> io::Result<()> {
+        let unsynced = |state: &State| -> Vec<String> {
+            let needs_sync = |layer: &&String| state.layers.get(*layer).is_some_and(|layer| layer.needs_sync);
+            layers.iter().filter(needs_sync).cloned().collect()
         };
-        let written = fresh(&self.state());
+        let written = unsynced(&self.state());
         if written.is_empty() {
             return Ok(());
         }
@@ -347,7 +365,7 @@ impl ImageStore {
         let mut state = self.state();
         for layer in written {
             if let Some(layer) = state.layers.get_mut(&layer) {
-                layer.is_fresh = false;
+                layer.needs_sync = false;
             }
         }
         Ok(())
@@ -355,12 +373,12 @@ impl ImageStore {
 
     /// Makes sure that all layers are there.
     pub(crate) fn check_layers(&self, image: &Image) -> Result<(), ImageError> {
-        let missing = image.layers.iter().find(|layer| !self.files_of(layer).is_dir());
-        missing.map_or(Ok(()), |layer| Err(self.missing(&image.id, layer)))
+        let missing = image.layers.iter().find(|layer| !self.diff_dir(layer).is_dir());
+        missing.map_or(Ok(()), |layer| Err(self.missing_layer_error(&image.id, layer)))
     }
 
     /// An image lacks the files of a layer. Where it came from a registry they are there.
-    pub(crate) fn missing(&self, image: &str, layer: &str) -> ImageError {
+    pub(crate) fn missing_layer_error(&self, image: &str, layer: &str) -> ImageError {
         let digests = self.state().image(image).map(|image| image.digests);
         let again = match digests.unwrap_or_default().first() {
             Some(name) => format!("docker pull {name} fetches them again"),
@@ -369,7 +387,7 @@ impl ImageStore {
         ImageError::LayerMissing {
             image: image.to_owned(),
             layer: layer.to_owned(),
-            path: self.files_of(layer),
+            path: self.diff_dir(layer),
             again,
         }
     }
@@ -378,13 +396,13 @@ impl ImageStore {
     ///
     /// # Errors
     /// As [`ImageStore::resolve`], and [`ImageError::LayerMissing`].
-    pub fn resolve_whole(&self, reference: &str) -> Result<Image, ImageError> {
+    pub fn resolve_complete(&self, reference: &str) -> Result<Image, ImageError> {
         let image = self.resolve(reference)?;
         self.check_layers(&image)?;
         Ok(image)
     }
 
-    pub(crate) fn files_of(&self, layer: &str) -> PathBuf {
+    pub(crate) fn diff_dir(&self, layer: &str) -> PathBuf {
         self.layer_dir(layer).join("diff")
     }
 
@@ -399,29 +417,29 @@ impl ImageStore {
     }
 
     /// Removes layers that nobody needs any more, such as those of a pull that has failed.
-    pub fn tidy(&self) {
-        let changing = self.changing();
-        if let Err(error) = self.drop_unused() {
+    pub fn collect_garbage(&self) {
+        let write_guard = self.lock_for_write();
+        if let Err(error) = self.trash_unused_layers() {
             tracing::warn!(%error, "unused layers could not be removed");
         }
-        drop(changing);
-        self.sweep();
+        drop(write_guard);
+        self.empty_trash();
     }
 
     /// A layer goes out of sight only, so that an end in the middle leaves no half of it and nobody waits for its files to
     /// go. To be called while nothing else changes.
-    pub(super) fn drop_unused(&self) -> io::Result<()> {
+    pub(super) fn trash_unused_layers(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
-            if let Some(count) = self.pins.all().get_mut(&layer) {
+            if let Some(count) = self.pins.lock_counts().get_mut(&layer) {
                 count.is_unused = true;
             }
-            if self.stays(&layer) {
+            if self.is_retained(&layer) {
                 continue;
             }
-            let out_of_sight = self.temporary();
-            match fs::rename(self.layer_dir(&layer), &out_of_sight) {
-                Ok(()) => self.dropped().push(out_of_sight),
+            let trash_path = self.temp_path();
+            match fs::rename(self.layer_dir(&layer), &trash_path) {
+                Ok(()) => self.trash().push(trash_path),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -431,38 +449,38 @@ impl ImageStore {
     }
 
     /// Whether a layer stays though no image has it.
-    pub(super) fn stays(&self, layer: &str) -> bool {
-        self.is_pinned(layer) || self.state().kept.contains(layer)
+    pub(super) fn is_retained(&self, layer: &str) -> bool {
+        self.is_pinned(layer) || self.state().protected_layers.contains(layer)
     }
 
     /// Whether somebody needs it just now.
-    pub(super) fn is_pinned(&self, what: &str) -> bool {
-        self.pins.all().contains_key(what)
+    pub(super) fn is_pinned(&self, key: &str) -> bool {
+        self.pins.lock_counts().contains_key(key)
     }
 
-    pub(super) fn dropped(&self) -> MutexGuard<'_, Vec<PathBuf>> {
+    pub(super) fn trash(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         // A path is there or not.
-        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trash.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Erases the files of layers that are out of sight. This takes as long as there are many; nobody is kept waiting. What
     /// the disk refuses is left to the next start.
-    pub fn sweep(&self) {
-        let dropped = std::mem::take(&mut *self.dropped());
-        for place in dropped {
-            if let Err(error) = erase::erase(&place) {
-                tracing::warn!(?place, %error, "a removed layer could not be erased");
+    pub fn empty_trash(&self) {
+        let trashed = std::mem::take(&mut *self.trash());
+        for path in trashed {
+            if let Err(error) = erase::erase(&path) {
+                tracing::warn!(?path, %error, "a removed layer could not be erased");
             }
         }
     }
 }
 
 /// Makes the directory of a layer that is to be filled.
-fn layer_root(place: &Path) -> Result<OwnedFd, ImageError> {
-    let failed = || ImageError::io(format!("making layer {place:?}"));
-    let root = place.join("diff");
-    make_directory(place, PRIVATE).map_err(failed())?;
-    make_directory(&root, ROOT_MODE).map_err(failed())?;
+fn create_layer_root(temp_dir: &Path) -> Result<OwnedFd, ImageError> {
+    let failed = || ImageError::io(format!("making layer {temp_dir:?}"));
+    let root = temp_dir.join("diff");
+    create_directory(temp_dir, PRIVATE_DIR_MODE).map_err(failed())?;
+    create_directory(&root, ROOT_MODE).map_err(failed())?;
     Ok(File::open(&root).map_err(failed())?.into())
 }
 
@@ -472,7 +490,7 @@ impl State {
         let used: std::collections::BTreeSet<&String> = self
             .images
             .values()
-            .flat_map(Document::layers)
+            .flat_map(ConfigDocument::layers)
             .chain(self.steps.values().flatten())
             .collect();
         let unused = self.layers.keys().filter(|layer| !used.contains(layer));

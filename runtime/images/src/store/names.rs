@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use super::{ImageStore, State, files, hex, write_file};
+use super::{ImageStore, State, files, hex, write_atomic};
 use crate::error::ImageError;
 use crate::reference::{Reference, ReferenceError, is_hexadecimal};
 use crate::store::Image;
@@ -16,14 +16,14 @@ impl ImageStore {
     /// # Errors
     /// As [`ImageStore::resolve`], or when the name cannot be one.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
-        let target = Reference::parse_new(target)?;
-        self.make_builtin_for(Some(source))?;
-        let _changing = self.changing();
+        let target = Reference::parse_tag_target(target)?;
+        self.ensure_builtin_for(Some(source))?;
+        let _write_guard = self.lock_for_write();
         let (id, _) = self.state().find(source)?;
-        self.set_names(|names| {
+        self.update_names(|names| {
             names.insert(target.clone(), id.clone());
         })?;
-        self.note_naming(&id, &[target]);
+        self.record_tag_time(&id, &[target]);
         Ok(())
     }
 
@@ -31,13 +31,13 @@ impl ImageStore {
     ///
     /// # Errors
     /// As [`ImageStore::resolve`], or when the disk refuses.
-    pub fn named_at(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
+    pub fn last_tag_time(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
         let (id, name) = self.state().find(reference)?;
         if self.state().names_of(&id).next().is_none() {
             return Ok(None);
         }
-        let of_name = name.and_then(|name| fs::metadata(self.naming_path(&name)).ok());
-        let read = of_name
+        let marker = name.and_then(|name| fs::metadata(self.tag_marker_path(&name)).ok());
+        let read = marker
             .map_or_else(|| fs::metadata(self.config_path(&id)), Ok)
             .and_then(|file| file.modified());
         read.map(Some)
@@ -45,19 +45,19 @@ impl ImageStore {
     }
 
     /// An empty file whose time says when a name was given.
-    fn naming_path(&self, name: &Reference) -> PathBuf {
-        let digest = crate::digest::of(name.to_string().as_bytes());
+    fn tag_marker_path(&self, name: &Reference) -> PathBuf {
+        let digest = crate::digest::sha256(name.to_string().as_bytes());
         self.root.join("named").join(digest.trim_start_matches("sha256:"))
     }
 
     /// Notes the time for the `given` names, and for the image: its configuration never changes, so that file's time is free.
-    pub(super) fn note_naming(&self, id: &str, given: &[Reference]) {
+    pub(super) fn record_tag_time(&self, id: &str, given: &[Reference]) {
         let names: Vec<Reference> = self.state().names_of(id).cloned().collect();
-        let note = || {
+        let record = || {
             let (config, now) = (File::open(self.config_path(id))?, SystemTime::now());
             fs::create_dir_all(self.root.join("named"))?;
             for name in names {
-                let path = self.naming_path(&name);
+                let path = self.tag_marker_path(&name);
                 if given.contains(&name) {
                     File::create(path)?.set_modified(now)?;
                 } else if !path.exists() {
@@ -67,7 +67,7 @@ impl ImageStore {
             }
             config.set_modified(now)
         };
-        if let Err(error) = note() {
+        if let Err(error) = record() {
             tracing::debug!(%error, id, "when an image got its name is not noted");
         }
     }
@@ -77,7 +77,7 @@ impl ImageStore {
     /// # Errors
     /// When the text is no name, or nothing has it.
     pub fn tags_in(&self, repository: &str) -> Result<Vec<Reference>, ImageError> {
-        self.make_builtin_for(Some(repository))?;
+        self.ensure_builtin_for(Some(repository))?;
         let wanted = Reference::parse(repository)?;
         let state = self.state();
         let names = state.names.keys().filter(|name| name.tag().is_some());
@@ -92,26 +92,26 @@ impl ImageStore {
     }
 
     /// The image with this name, if any.
-    pub(crate) fn named(&self, name: &Reference) -> Option<Image> {
+    pub(crate) fn image_by_name(&self, name: &Reference) -> Option<Image> {
         let state = self.state();
         let id = state.names.get(name)?;
         state.image(id).ok()
     }
 
     /// Changes the names on disk, then in memory. To be called while nothing else changes.
-    pub(super) fn set_names(
+    pub(super) fn update_names(
         &self,
         change: impl FnOnce(&mut BTreeMap<Reference, String>),
     ) -> Result<(), ImageError> {
         let mut names = self.state().names.clone();
         change(&mut names);
         let bytes = files::encode_names(&names);
-        write_file(&self.temporary(), &self.root.join("names.json"), &bytes)
+        write_atomic(&self.temp_path(), &self.root.join("names.json"), &bytes)
             .map_err(ImageError::io("writing the names of images"))?;
         let before = std::mem::replace(&mut self.state().names, names.clone());
-        for gone in before.keys().filter(|name| !names.contains_key(name)) {
+        for removed in before.keys().filter(|name| !names.contains_key(name)) {
             // It is missing if an older version has given the name.
-            drop(fs::remove_file(self.naming_path(gone)));
+            drop(fs::remove_file(self.tag_marker_path(removed)));
         }
         Ok(())
     }

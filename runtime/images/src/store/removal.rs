@@ -8,7 +8,7 @@ use crate::error::ImageError;
 use crate::reference::Reference;
 
 /// Digits of an id that people see.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 
 /// A container that needs an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct ImageUser {
 
 /// How an image is removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Removal {
+pub struct RemoveImageOptions {
     /// Also where it has several names, or a container that does not run needs it.
     pub force: bool,
     /// What it was made of stays, even if nobody calls it by a name.
@@ -30,7 +30,7 @@ pub struct Removal {
 
 /// What [`ImageStore::remove`] did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Removed {
+pub enum RemovedImageItem {
     /// This name is gone.
     Untagged(String),
     /// The image with this id is gone.
@@ -38,11 +38,11 @@ pub enum Removed {
 }
 
 /// What is to go.
-struct Going {
+struct RemovalPlan {
     id: String,
     names: Vec<Reference>,
     /// The image goes with them.
-    image: bool,
+    delete_image: bool,
 }
 
 impl ImageStore {
@@ -52,34 +52,38 @@ impl ImageStore {
     /// # Errors
     /// As [`ImageStore::resolve`], or a conflict when the image is in use or has several names.
     ///
-    /// The files of its layers wait for [`ImageStore::sweep`].
+    /// The files of its layers wait for [`ImageStore::empty_trash`].
     pub fn remove(
         &self,
         reference: &str,
-        how: Removal,
+        options: RemoveImageOptions,
         in_use: impl Fn(&str) -> Option<ImageUser>,
-    ) -> Result<Vec<Removed>, ImageError> {
-        self.make_builtin_for(Some(reference))?;
-        let _changing = self.changing();
-        let Going { id, names, image } = going(&self.state(), reference, how, &in_use)?;
-        let mut removed: Vec<Removed> = names
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
+        self.ensure_builtin_for(Some(reference))?;
+        let _write_guard = self.lock_for_write();
+        let RemovalPlan {
+            id,
+            names,
+            delete_image,
+        } = plan_removal(&self.state(), reference, options, &in_use)?;
+        let mut removed: Vec<RemovedImageItem> = names
             .iter()
-            .map(|name| Removed::Untagged(name.familiar()))
+            .map(|name| RemovedImageItem::Untagged(name.familiar()))
             .collect();
         if !names.is_empty() {
-            self.set_names(|known| known.retain(|name, _| !names.contains(name)))?;
+            self.update_names(|references| references.retain(|name, _| !names.contains(name)))?;
         }
-        let mut next = image.then_some(id);
+        let mut next = delete_image.then_some(id);
         while let Some(id) = next {
             let parent = self.state().parents().remove(&id);
             self.delete(&id)?;
-            removed.push(Removed::Deleted(id));
+            removed.push(RemovedImageItem::Deleted(id));
             let unused = |id: &String| {
                 let state = self.state();
                 let named = state.names_of(id).next().is_some();
                 !named && in_use(id).is_none() && !state.has_children(id)
             };
-            next = parent.filter(|parent| !how.keep_parents && unused(parent));
+            next = parent.filter(|parent| !options.keep_parents && unused(parent));
         }
         Ok(removed)
     }
@@ -96,7 +100,7 @@ impl ImageStore {
             remove(self.manifest_path(&manifest))?;
         }
         self.state().images.remove(id);
-        self.drop_unused().map_err(failed())
+        self.trash_unused_layers().map_err(failed())
     }
 }
 
@@ -106,49 +110,53 @@ impl State {
     }
 }
 
-fn going(
+fn plan_removal(
     state: &State,
     reference: &str,
-    how: Removal,
+    options: RemoveImageOptions,
     in_use: &impl Fn(&str) -> Option<ImageUser>,
-) -> Result<Going, ImageError> {
+) -> Result<RemovalPlan, ImageError> {
     let (id, name) = state.find(reference)?;
-    let short = hex(&id)[..SHORT_ID].to_owned();
+    let short = hex(&id)[..SHORT_ID_LEN].to_owned();
     let all: Vec<Reference> = state.names_of(&id).cloned().collect();
     let user = in_use(&id);
     if let Some(name) = name {
         let names = with_digests(name, &all);
         let last = names.len() == all.len();
-        if let (true, false, Some(user)) = (last, how.force, &user) {
+        if let (true, false, Some(user)) = (last, options.force, &user) {
             return Err(ImageError::NameInUse {
                 reference: reference.to_owned(),
                 container: user.container.clone(),
                 id: short,
             });
         }
-        let image = last && user.is_none() && !state.has_children(&id);
-        return Ok(Going { id, names, image });
+        let delete_image = last && user.is_none() && !state.has_children(&id);
+        return Ok(RemovalPlan {
+            id,
+            names,
+            delete_image,
+        });
     }
     let mut repositories: Vec<String> = all.iter().map(Reference::name).collect();
     repositories.dedup();
-    if repositories.len() > 1 && !how.force {
-        return Err(ImageError::SeveralNames { id: short });
+    if repositories.len() > 1 && !options.force {
+        return Err(ImageError::MultipleReferences { id: short });
     }
     if state.has_children(&id) {
         return Err(ImageError::HasChildren { id: short });
     }
     let used = user.is_some();
-    if let Some(user) = user.filter(|user| user.running || !how.force || all.is_empty()) {
+    if let Some(user) = user.filter(|user| user.running || !options.force || all.is_empty()) {
         return Err(ImageError::InUse {
             id: short,
             forcible: !user.running && !all.is_empty(),
             user,
         });
     }
-    Ok(Going {
+    Ok(RemovalPlan {
         id,
         names: all,
-        image: !used,
+        delete_image: !used,
     })
 }
 

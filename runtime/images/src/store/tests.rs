@@ -9,23 +9,23 @@ use std::time::SystemTime;
 
 use berth_wire::docker::ImageConfig;
 
-use super::{ImageStore, ImageUser, Removal, Removed};
-use crate::difference::Commit;
+use super::{ImageStore, ImageUser, RemoveImageOptions, RemovedImageItem};
+use crate::diff::CommitOptions;
 use crate::error::{ImageError, ImageErrorKind};
-use crate::pauses::Pauses;
-use crate::unpack::tests::Tar;
+use crate::throttle::UnpackThrottle;
+use crate::unpack::tests::RawTarBuilder;
 
-const GENTLY: Removal = Removal {
+const NO_FORCE: RemoveImageOptions = RemoveImageOptions {
     force: false,
     keep_parents: false,
 };
-const BY_FORCE: Removal = Removal {
+const FORCE: RemoveImageOptions = RemoveImageOptions {
     force: true,
     keep_parents: false,
 };
 
 fn archive(content: &str) -> Vec<u8> {
-    Tar::default().file("file", content).finish()
+    RawTarBuilder::default().file("file", content).finish()
 }
 
 fn import(store: &ImageStore, content: &str, name: Option<&str>) -> super::Image {
@@ -34,20 +34,20 @@ fn import(store: &ImageStore, content: &str, name: Option<&str>) -> super::Image
         .unwrap()
 }
 
-fn untagged(name: &str) -> Removed {
-    Removed::Untagged(name.to_owned())
+fn untagged(name: &str) -> RemovedImageItem {
+    RemovedImageItem::Untagged(name.to_owned())
 }
 
 /// Files and directories below the store, as far as they belong to images.
-fn parts(root: &Path) -> (usize, usize, usize) {
+fn entry_counts(root: &Path) -> (usize, usize, usize) {
     let count = |name: &str| fs::read_dir(root.join(name)).unwrap().count();
     (count("configs"), count("layers"), count("tmp"))
 }
 
 #[test]
-fn an_import_is_there_after_a_restart() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path().join("images");
+fn imported_image_survives_restart() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path().join("images");
     let changes = ["CMD [\"/app\"]".to_owned(), "EXPOSE 80".to_owned()];
     let image = {
         let store = ImageStore::open(&root).unwrap();
@@ -81,9 +81,9 @@ fn an_import_is_there_after_a_restart() {
 }
 
 #[test]
-fn what_is_not_there_is_named() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn not_found_error_names_the_reference() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     import(&store, "a", Some("app"));
     for (reference, message) in [
         ("nope", "No such image: nope:latest"),
@@ -107,10 +107,13 @@ fn what_is_not_there_is_named() {
 }
 
 #[test]
-fn a_failed_import_leaves_nothing() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
-    let hostile = Tar::default().file("fine", "x").file("../out", "x").finish();
+fn failed_import_leaves_no_files_behind() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
+    let hostile = RawTarBuilder::default()
+        .file("fine", "x")
+        .file("../out", "x")
+        .finish();
     let error = store
         .import(hostile.as_slice(), Some("app"), &[], "")
         .unwrap_err();
@@ -125,14 +128,14 @@ fn a_failed_import_leaves_nothing() {
     assert_eq!(error.to_string(), "bogus is not a valid change command");
     let error = store.import(&b""[..], Some("A"), &[], "").unwrap_err();
     assert_eq!(error.kind(), ImageErrorKind::BadRequest);
-    assert_eq!(parts(place.path()), (0, 0, 0));
+    assert_eq!(entry_counts(temp_dir.path()), (0, 0, 0));
     assert_eq!(store.list().unwrap(), []);
 }
 
 #[test]
-fn names_move_and_go() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn tags_can_be_moved_and_removed() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let first = import(&store, "a", Some("app"));
     let second = import(&store, "b", Some("app"));
     assert_eq!(store.resolve("app").unwrap().id, second.id);
@@ -146,37 +149,42 @@ fn names_move_and_go() {
     store.tag("nope", "x").unwrap_err();
     store.tag("app", "X").unwrap_err();
 
-    let never = |_: &str| None;
-    let error = store.remove(&first.id, GENTLY, never).unwrap_err();
-    assert!(matches!(error, ImageError::SeveralNames { .. }), "{error}");
-    assert_eq!(store.remove("old:1", GENTLY, never).unwrap(), [untagged("old:1")]);
+    let unused = |_: &str| None;
+    let error = store.remove(&first.id, NO_FORCE, unused).unwrap_err();
+    assert!(matches!(error, ImageError::MultipleReferences { .. }), "{error}");
     assert_eq!(
-        store.remove("registry.example.org/old", GENTLY, never).unwrap(),
+        store.remove("old:1", NO_FORCE, unused).unwrap(),
+        [untagged("old:1")]
+    );
+    assert_eq!(
+        store
+            .remove("registry.example.org/old", NO_FORCE, unused)
+            .unwrap(),
         [
             untagged("registry.example.org/old:latest"),
-            Removed::Deleted(first.id.clone())
+            RemovedImageItem::Deleted(first.id.clone())
         ]
     );
     assert_eq!(
-        store.remove(&first.id, GENTLY, never).unwrap_err().kind(),
+        store.remove(&first.id, NO_FORCE, unused).unwrap_err().kind(),
         ImageErrorKind::NotFound
     );
-    store.sweep();
-    assert_eq!(parts(place.path()), (1, 1, 0));
+    store.empty_trash();
+    assert_eq!(entry_counts(temp_dir.path()), (1, 1, 0));
     assert_eq!(
-        store.remove(&second.id[..19], BY_FORCE, never).unwrap(),
-        [untagged("app:latest"), Removed::Deleted(second.id)]
+        store.remove(&second.id[..19], FORCE, unused).unwrap(),
+        [untagged("app:latest"), RemovedImageItem::Deleted(second.id)]
     );
     // Its layer is out of sight at once, and its files go when nobody is kept waiting by that.
-    assert_eq!(parts(place.path()), (0, 0, 1));
-    store.sweep();
-    assert_eq!(parts(place.path()), (0, 0, 0));
+    assert_eq!(entry_counts(temp_dir.path()), (0, 0, 1));
+    store.empty_trash();
+    assert_eq!(entry_counts(temp_dir.path()), (0, 0, 0));
 }
 
 #[test]
-fn an_image_in_use_stays() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn image_in_use_is_not_deleted() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let image = import(&store, "a", Some("app"));
     let user = |running| ImageUser {
         container: "0123456789ab".to_owned(),
@@ -184,45 +192,45 @@ fn an_image_in_use_stays() {
     };
     let used = |id: &str| (id == image.id).then(|| user(false));
     let short = &image.id["sha256:".len()..][..12];
-    let by_name = store.remove("app", GENTLY, used).unwrap_err();
+    let by_name = store.remove("app", NO_FORCE, used).unwrap_err();
     assert_eq!(
         by_name.to_string(),
         format!(
             "conflict: unable to remove repository reference \"app\" (must force) - container 0123456789ab is using its referenced image {short}"
         )
     );
-    let by_id = store.remove(short, GENTLY, used).unwrap_err();
-    let running = store.remove(short, BY_FORCE, |_| Some(user(true))).unwrap_err();
-    for (error, how) in [
+    let by_id = store.remove(short, NO_FORCE, used).unwrap_err();
+    let running = store.remove(short, FORCE, |_| Some(user(true))).unwrap_err();
+    for (error, detail) in [
         (&by_id, "must be forced) - image is being used by stopped"),
         (&running, "cannot be forced) - image is being used by running"),
     ] {
         assert_eq!(
             error.to_string(),
-            format!("conflict: unable to delete {short} ({how} container 0123456789ab")
+            format!("conflict: unable to delete {short} ({detail} container 0123456789ab")
         );
     }
     for error in [by_name, by_id] {
         assert_eq!(error.kind(), ImageErrorKind::Conflict);
     }
     assert_eq!(
-        store.remove("app", BY_FORCE, used).unwrap(),
+        store.remove("app", FORCE, used).unwrap(),
         [untagged("app:latest")]
     );
     assert!(matches!(
-        store.remove(short, BY_FORCE, used).unwrap_err(),
+        store.remove(short, FORCE, used).unwrap_err(),
         ImageError::InUse { .. }
     ));
     assert_eq!(
-        store.remove(short, GENTLY, |_| None).unwrap(),
-        [Removed::Deleted(image.id.clone())]
+        store.remove(short, NO_FORCE, |_| None).unwrap(),
+        [RemovedImageItem::Deleted(image.id.clone())]
     );
 }
 
 #[test]
 fn images_share_layers() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let changes = ["USER a".to_owned()];
     let one = import(&store, "a", Some("one"));
     let two = store
@@ -230,22 +238,22 @@ fn images_share_layers() {
         .unwrap();
     assert_eq!(one.layers, two.layers);
     assert_ne!(one.id, two.id);
-    assert_eq!(parts(place.path()), (2, 1, 0));
-    store.remove("one", GENTLY, |_| None).unwrap();
-    store.sweep();
-    assert_eq!(parts(place.path()), (1, 1, 0));
+    assert_eq!(entry_counts(temp_dir.path()), (2, 1, 0));
+    store.remove("one", NO_FORCE, |_| None).unwrap();
+    store.empty_trash();
+    assert_eq!(entry_counts(temp_dir.path()), (1, 1, 0));
     let layers = store
-        .container_layers("two", &place.path().join("container"))
+        .container_layers("two", &temp_dir.path().join("container"))
         .unwrap();
     assert_eq!(fs::read_to_string(layers.lower[1].join("file")).unwrap(), "a");
 }
 
 #[test]
-fn a_container_gets_layers_of_its_own() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&place.path().join("images")).unwrap();
+fn container_gets_its_own_upper_and_work_dirs() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
     let image = import(&store, "a", None);
-    let directory = place.path().join("containers/one");
+    let directory = temp_dir.path().join("containers/one");
     let layers = store.container_layers(&image.id, &directory).unwrap();
     assert!(layers.lower[0].join("proc").is_dir() && layers.lower[0].join(".dockerenv").is_file());
     assert_eq!(layers.lower.len(), 2);
@@ -263,32 +271,32 @@ fn a_container_gets_layers_of_its_own() {
 }
 
 #[test]
-fn what_was_left_half_done_is_removed() {
-    let place = tempfile::tempdir().unwrap();
-    let image = import(&ImageStore::open(place.path()).unwrap(), "a", Some("app"));
-    fs::create_dir_all(place.path().join("tmp/0/diff/x")).unwrap();
-    let unused = place.path().join("layers").join("0".repeat(64));
+fn open_removes_leftovers_of_interrupted_operations() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let image = import(&ImageStore::open(temp_dir.path()).unwrap(), "a", Some("app"));
+    fs::create_dir_all(temp_dir.path().join("tmp/0/diff/x")).unwrap();
+    let unused = temp_dir.path().join("layers").join("0".repeat(64));
     fs::create_dir_all(unused.join("diff")).unwrap();
     fs::write(unused.join("size"), "0").unwrap();
     // What a power cut leaves of a layer that was on its way.
-    let torn = place.path().join("layers").join("1".repeat(64));
+    let torn = temp_dir.path().join("layers").join("1".repeat(64));
     fs::create_dir_all(torn.join("diff")).unwrap();
     fs::write(torn.join("size"), "").unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
-    assert_eq!(parts(place.path()), (1, 1, 0));
+    let store = ImageStore::open(temp_dir.path()).unwrap();
+    assert_eq!(entry_counts(temp_dir.path()), (1, 1, 0));
     assert_eq!(store.resolve("app").unwrap(), image);
 }
 
 #[test]
-fn a_layer_that_is_missing_is_named_and_can_be_put_back() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path().join("images");
+fn missing_layer_is_reported_and_can_be_restored() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path().join("images");
     let store = ImageStore::open(&root).unwrap();
-    let below = import(&store, "a", Some("app"));
-    let directory = place.path().join("container");
+    let parent = import(&store, "a", Some("app"));
+    let directory = temp_dir.path().join("container");
     let commit = |store: &ImageStore| {
-        store.commit(Commit {
-            image: &below.id,
+        store.commit(CommitOptions {
+            image: &parent.id,
             container_dir: &directory,
             reference: Some("more"),
             config: ImageConfig::default(),
@@ -299,24 +307,24 @@ fn a_layer_that_is_missing_is_named_and_can_be_put_back() {
             ids: None,
         })
     };
-    let upper = store.container_layers(&below.id, &directory).unwrap().upper;
+    let upper = store.container_layers(&parent.id, &directory).unwrap().upper;
     fs::write(upper.join("new"), "b").unwrap();
-    let above = commit(&store).unwrap();
-    let lost = root.join("layers").join(&below.layers[0]["sha256:".len()..]);
-    let (aside, files) = (place.path().join("aside"), lost.join("diff"));
+    let child = commit(&store).unwrap();
+    let lost = root.join("layers").join(&parent.layers[0]["sha256:".len()..]);
+    let (aside, files) = (temp_dir.path().join("aside"), lost.join("diff"));
     fs::rename(&lost, &aside).unwrap();
     let check = |store: &ImageStore| {
-        for id in [&below.id, &above.id] {
+        for id in [&parent.id, &child.id] {
             let error = store.container_layers(id, &directory).unwrap_err();
             assert_eq!(error.kind(), ImageErrorKind::Internal);
             assert!(
                 matches!(&error, ImageError::LayerMissing { image, layer, path, .. }
-                    if image == id && *layer == below.layers[0] && *path == files),
+                    if image == id && *layer == parent.layers[0] && *path == files),
                 "{error}"
             );
         }
         assert!(matches!(commit(store), Err(ImageError::LayerMissing { .. })));
-        assert!(store.differences(&below.id, &directory).is_err());
+        assert!(store.diff(&parent.id, &directory).is_err());
     };
     check(&store);
     // The next one keeps what is there: the names, and the other layer.
@@ -334,16 +342,16 @@ fn a_layer_that_is_missing_is_named_and_can_be_put_back() {
         store.container_layers("more", &directory).unwrap();
     }
     fs::remove_dir_all(&lost).unwrap();
-    store.remove("more", BY_FORCE, |_| None).unwrap();
-    store.remove(&below.id, BY_FORCE, |_| None).unwrap();
+    store.remove("more", FORCE, |_| None).unwrap();
+    store.remove(&parent.id, FORCE, |_| None).unwrap();
 }
 
 #[test]
-fn a_damaged_configuration_costs_its_image_only() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path();
+fn corrupt_config_affects_only_its_image() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path();
     let store = ImageStore::open(root).unwrap();
-    let (damaged, whole) = (
+    let (damaged, intact) = (
         import(&store, "a", Some("app")),
         import(&store, "b", Some("other")),
     );
@@ -353,7 +361,7 @@ fn a_damaged_configuration_costs_its_image_only() {
     fs::write(&config, [&bytes, &b" "[..]].concat()).unwrap();
     let store = ImageStore::open(root).unwrap();
     assert_eq!(store.resolve("app").unwrap_err().kind(), ImageErrorKind::NotFound);
-    assert_eq!(store.list().unwrap(), [whole]);
+    assert_eq!(store.list().unwrap(), [intact]);
     import(&store, "c", Some("new"));
     drop(store);
     // Put back, it has its layer and its name.
@@ -364,9 +372,9 @@ fn a_damaged_configuration_costs_its_image_only() {
 }
 
 #[test]
-fn damaged_names_can_be_deleted_and_cost_the_names() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path();
+fn deleting_corrupt_names_file_loses_only_tags() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path();
     let image = import(&ImageStore::open(root).unwrap(), "a", Some("app"));
     let names = root.join("names.json");
     fs::write(&names, "").unwrap();
@@ -381,9 +389,9 @@ fn damaged_names_can_be_deleted_and_cost_the_names() {
 }
 
 #[test]
-fn other_formats_are_named() {
-    let place = tempfile::tempdir().unwrap();
-    let root = place.path();
+fn unsupported_format_versions_are_reported() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let root = temp_dir.path();
     import(&ImageStore::open(root).unwrap(), "a", Some("app"));
     fs::write(root.join("names.json"), r#"{"version":3,"names":{}}"#).unwrap();
     let error = ImageStore::open(root).unwrap_err().to_string();
@@ -401,15 +409,15 @@ fn other_formats_are_named() {
 }
 
 #[test]
-fn what_an_image_was_made_of_goes_with_it() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
-    let directory = place.path().join("container");
-    let build = |below: &str, file: &str, name: Option<&str>| {
-        let upper = store.container_layers(below, &directory).unwrap().upper;
+fn removal_prunes_untagged_parents() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
+    let directory = temp_dir.path().join("container");
+    let build = |parent: &str, file: &str, name: Option<&str>| {
+        let upper = store.container_layers(parent, &directory).unwrap().upper;
         fs::write(upper.join(file), file).unwrap();
-        let commit = Commit {
-            image: below,
+        let commit = CommitOptions {
+            image: parent,
             container_dir: &directory,
             reference: name,
             config: ImageConfig::default(),
@@ -422,49 +430,53 @@ fn what_an_image_was_made_of_goes_with_it() {
         store.commit(commit).unwrap()
     };
     let base = import(&store, "a", Some("base"));
-    let between = build(&base.id, "one", None);
-    let last = build(&between.id, "two", Some("app"));
-    let never = |_: &str| None;
+    let intermediate = build(&base.id, "one", None);
+    let last = build(&intermediate.id, "two", Some("app"));
+    let unused = |_: &str| None;
     assert_eq!(
         store
-            .remove(&between.id, BY_FORCE, never)
+            .remove(&intermediate.id, FORCE, unused)
             .unwrap_err()
             .to_string(),
         format!(
             "conflict: unable to delete {} (cannot be forced) - image has dependent child images",
-            &between.id["sha256:".len()..][..12]
+            &intermediate.id["sha256:".len()..][..12]
         )
     );
     // Its name may go; then it is one of those that nobody calls.
     assert_eq!(
-        store.remove("base", GENTLY, never).unwrap(),
+        store.remove("base", NO_FORCE, unused).unwrap(),
         [untagged("base:latest")]
     );
     store.tag(&base.id, "base").unwrap();
-    let removed = store.remove("app", GENTLY, never).unwrap();
-    let deleted = |id: &str| Removed::Deleted(id.to_owned());
+    let removed = store.remove("app", NO_FORCE, unused).unwrap();
+    let deleted = |id: &str| RemovedImageItem::Deleted(id.to_owned());
     assert_eq!(
         removed,
-        [untagged("app:latest"), deleted(&last.id), deleted(&between.id)]
+        [
+            untagged("app:latest"),
+            deleted(&last.id),
+            deleted(&intermediate.id)
+        ]
     );
     assert_eq!(store.list().unwrap().len(), 1);
     let above = build(&base.id, "three", None);
-    let keep = Removal {
+    let keep = RemoveImageOptions {
         keep_parents: true,
-        ..GENTLY
+        ..NO_FORCE
     };
-    store.remove("base", GENTLY, never).unwrap();
+    store.remove("base", NO_FORCE, unused).unwrap();
     assert_eq!(
-        store.remove(&above.id, keep, never).unwrap(),
+        store.remove(&above.id, keep, unused).unwrap(),
         [deleted(&above.id)]
     );
     assert_eq!(store.list().unwrap()[0].id, base.id);
 }
 
 #[test]
-fn imports_at_the_same_time_do_not_meet() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn concurrent_imports_do_not_conflict() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     std::thread::scope(|scope| {
         for number in 0..8 {
             let store = &store;
@@ -478,14 +490,14 @@ fn imports_at_the_same_time_do_not_meet() {
         .flat_map(|image| image.names)
         .collect();
     assert_eq!(names.len(), 8);
-    let (_, layers, unfinished) = parts(place.path());
+    let (_, layers, unfinished) = entry_counts(temp_dir.path());
     assert_eq!((layers, unfinished), (2, 0));
 }
 
 #[test]
-fn saved_images_are_no_root() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn import_rejects_docker_save_archive() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let mut archive = tar::Builder::new(Vec::new());
     let list = br#"[{"Config":"a.json","RepoTags":["a:b"],"Layers":["c/layer.tar"]}]"#;
     let mut header = tar::Header::new_gnu();
@@ -495,28 +507,28 @@ fn saved_images_are_no_root() {
         .append_data(&mut header, "manifest.json", &list[..])
         .unwrap();
     let archive = archive.into_inner().unwrap();
-    let refused = store
+    let error = store
         .import(archive.as_slice(), None, &[], "")
         .unwrap_err()
         .to_string();
-    assert!(refused.contains("docker export CONTAINER"), "{refused}");
+    assert!(error.contains("docker export CONTAINER"), "{error}");
     assert!(store.list().unwrap().is_empty());
 }
 
 /// What the first version of the format has left, written by an engine at commit c8a7093: an import and a commit that removes a
 /// file, with names.
 #[test]
-fn a_directory_of_the_first_format_opens_whole() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+fn format_1_store_opens_with_all_data() {
+    let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/format-1.tar.gz");
     let unpacked = std::process::Command::new("tar")
         .args(["--xattrs", "--xattrs-include=*", "--numeric-owner", "-xzpf"])
         .arg(archive)
         .arg("-C")
-        .arg(here.path())
+        .arg(source_dir.path())
         .status();
     assert!(unpacked.unwrap().success());
-    let root = here.path().join("images");
+    let root = source_dir.path().join("images");
     for _ in 0..2 {
         let store = ImageStore::open(&root).unwrap();
         let old = store.resolve("old:2").unwrap();
@@ -527,7 +539,7 @@ fn a_directory_of_the_first_format_opens_whole() {
         assert_eq!(old.names, ["old:2", "registry.example.org:5000/team/old:latest"]);
         assert_eq!((old.comment.as_str(), old.author.as_str()), ("the second", "me"));
         let lower = store
-            .container_layers("old:2", &here.path().join("container"))
+            .container_layers("old:2", &source_dir.path().join("container"))
             .unwrap()
             .lower;
         assert_eq!(fs::read_to_string(lower[1].join("etc/app/new")).unwrap(), "two\n");
@@ -542,7 +554,7 @@ fn a_directory_of_the_first_format_opens_whole() {
     let save = || {
         let mut archive = Vec::new();
         store
-            .saving(&["old".to_owned()])
+            .prepare_save(&["old".to_owned()])
             .unwrap()
             .write(&mut archive)
             .unwrap();
@@ -550,10 +562,10 @@ fn a_directory_of_the_first_format_opens_whole() {
     };
     let saved = save();
     assert!(saved == save());
-    let other = ImageStore::open(there.path()).unwrap();
+    let other = ImageStore::open(target_dir.path()).unwrap();
     assert_eq!(other.load(saved.as_slice(), |_| ()).unwrap().len(), 2);
     let lower = other
-        .container_layers("old:2", &there.path().join("container"))
+        .container_layers("old:2", &target_dir.path().join("container"))
         .unwrap()
         .lower;
     assert_eq!(
@@ -565,9 +577,9 @@ fn a_directory_of_the_first_format_opens_whole() {
 
 /// Counts how often it is asked.
 #[derive(Debug, Default)]
-struct Counting(AtomicUsize);
+struct CountingThrottle(AtomicUsize);
 
-impl Pauses for Counting {
+impl UnpackThrottle for CountingThrottle {
     fn pause(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -576,32 +588,32 @@ impl Pauses for Counting {
 #[test]
 fn unpacking_may_pause_before_every_file() {
     const FILES: usize = 100;
-    let place = tempfile::tempdir().unwrap();
-    let counting = Arc::new(Counting::default());
-    let pauses: Arc<dyn Pauses> = Arc::<Counting>::clone(&counting);
-    let store = ImageStore::open(place.path()).unwrap().with_pauses(pauses);
-    let mut tar = Tar::default();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let counting = Arc::new(CountingThrottle::default());
+    let throttle: Arc<dyn UnpackThrottle> = Arc::<CountingThrottle>::clone(&counting);
+    let store = ImageStore::open(temp_dir.path()).unwrap().with_throttle(throttle);
+    let mut tar = RawTarBuilder::default();
     for number in 0..FILES {
         tar = tar.file(&number.to_string(), "");
     }
-    let root = store.temporary();
+    let root = store.temp_path();
     store.unpack_plain_layer(tar.finish().as_slice(), &root).unwrap();
     assert!(counting.0.load(Ordering::Relaxed) >= FILES);
 }
 
 #[test]
-fn an_image_tells_when_it_got_a_name() {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
+fn tag_time_is_recorded() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let image = import(&store, "content", None);
-    assert_eq!(store.named_at(&image.id).unwrap(), None);
+    assert_eq!(store.last_tag_time(&image.id).unwrap(), None);
     let old = SystemTime::UNIX_EPOCH;
     let file = fs::File::open(store.config_path(&image.id)).unwrap();
     file.set_modified(old).unwrap();
     store.tag(&image.id, "app").unwrap();
-    let first = store.named_at("app").unwrap();
+    let first = store.last_tag_time("app").unwrap();
     assert!(first.unwrap() > old);
     store.tag("app", "other").unwrap();
-    assert_eq!(store.named_at("app").unwrap(), first);
-    assert!(store.named_at("other").unwrap() > first && store.named_at(&image.id).unwrap() > first);
+    assert_eq!(store.last_tag_time("app").unwrap(), first);
+    assert!(store.last_tag_time("other").unwrap() > first && store.last_tag_time(&image.id).unwrap() > first);
 }

@@ -11,11 +11,11 @@ use proptest::prelude::*;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tempfile::TempDir;
 
-use super::{Limits, unpack};
+use super::{ArchiveLimits, unpack};
 
 /// Writes archives as they should not be.
 #[derive(Default)]
-pub(crate) struct Tar(Vec<u8>);
+pub(crate) struct RawTarBuilder(Vec<u8>);
 
 pub(crate) struct Header([u8; 512]);
 
@@ -40,7 +40,7 @@ impl Header {
     }
 }
 
-impl Tar {
+impl RawTarBuilder {
     pub(crate) fn header(mut self, header: Header) -> Self {
         let mut header = header.0;
         header[148..156].copy_from_slice(b"        ");
@@ -77,7 +77,7 @@ impl Tar {
         self.entry(b'1', name, target)
     }
 
-    fn records(self, flag: u8, records: &[(&str, &[u8])]) -> Self {
+    fn pax_records(self, flag: u8, records: &[(&str, &[u8])]) -> Self {
         let mut body = Vec::new();
         for (key, value) in records {
             let rest = key.len() + value.len() + 3;
@@ -100,11 +100,11 @@ impl Tar {
 }
 
 /// A directory with a layer in it, and beside it what nobody may touch.
-struct Scratch {
+struct LayerSandbox {
     directory: TempDir,
 }
 
-impl Scratch {
+impl LayerSandbox {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("layer")).unwrap();
@@ -117,11 +117,15 @@ impl Scratch {
         self.directory.path().join("layer")
     }
 
-    fn unpack(&self, archive: &[u8]) -> Result<super::Unpacked, String> {
-        self.unpack_within(archive, Limits::default())
+    fn unpack(&self, archive: &[u8]) -> Result<super::UnpackedLayer, String> {
+        self.unpack_with_limits(archive, ArchiveLimits::default())
     }
 
-    fn unpack_within(&self, archive: &[u8], limits: Limits) -> Result<super::Unpacked, String> {
+    fn unpack_with_limits(
+        &self,
+        archive: &[u8],
+        limits: ArchiveLimits,
+    ) -> Result<super::UnpackedLayer, String> {
         let root = File::open(self.layer()).unwrap();
         let result = unpack(archive, root.into(), limits).map_err(|error| error.to_string());
         let outside: Vec<_> = fs::read_dir(self.directory.path()).unwrap().collect();
@@ -140,11 +144,11 @@ impl Scratch {
 }
 
 /// Unpacks, and expects success or this error.
-fn check(archive: Tar, expected: Result<(), &str>) -> Scratch {
-    let place = Scratch::new();
-    let result = place.unpack(&archive.finish()).map(drop);
+fn check(archive: RawTarBuilder, expected: Result<(), &str>) -> LayerSandbox {
+    let sandbox = LayerSandbox::new();
+    let result = sandbox.unpack(&archive.finish()).map(drop);
     assert_eq!(result, expected.map_err(str::to_owned));
-    place
+    sandbox
 }
 
 fn attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
@@ -155,7 +159,7 @@ fn attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn an_honest_archive_is_unpacked() {
+fn unpacks_valid_archive() {
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     let mut put = |header: &mut tar::Header, kind, path: &str, mode, content: &str| {
@@ -179,10 +183,10 @@ fn an_honest_archive_is_unpacked() {
     );
     put(&mut header, tar::EntryType::Regular, &long, 0o600, "long");
     let archive = builder.into_inner().unwrap();
-    let plain = Scratch::new();
+    let plain = LayerSandbox::new();
     let unpacked = plain.unpack(&archive).unwrap();
     assert_eq!(unpacked.size, 11);
-    assert_eq!(unpacked.diff_id, crate::digest::of(&archive));
+    assert_eq!(unpacked.diff_id, crate::digest::sha256(&archive));
     let su = plain.layer().join("usr/bin/su").metadata().unwrap();
     assert_eq!(
         (su.mode() & 0o7777, su.uid(), su.gid(), su.mtime()),
@@ -201,12 +205,12 @@ fn an_honest_archive_is_unpacked() {
 
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&archive).unwrap();
-    let compressed = Scratch::new();
+    let compressed = LayerSandbox::new();
     assert_eq!(compressed.unpack(&gzip.finish().unwrap()).unwrap(), unpacked);
 }
 
 #[test]
-fn what_the_systems_tar_writes_is_understood() {
+fn unpacks_all_system_tar_formats() {
     let source = tempfile::tempdir().unwrap();
     let path = |name: &str| source.path().join(name);
     let long = format!("{}/{}", "d".repeat(200), "f".repeat(200));
@@ -234,10 +238,14 @@ fn what_the_systems_tar_writes_is_understood() {
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
-        let place = Scratch::new();
-        let unpacked = place.unpack(&output.stdout).unwrap();
-        assert_eq!(unpacked.diff_id, crate::digest::of(&output.stdout), "{format}");
-        let layer = place.layer();
+        let sandbox = LayerSandbox::new();
+        let unpacked = sandbox.unpack(&output.stdout).unwrap();
+        assert_eq!(
+            unpacked.diff_id,
+            crate::digest::sha256(&output.stdout),
+            "{format}"
+        );
+        let layer = sandbox.layer();
         assert_eq!(fs::read(layer.join("big")).unwrap(), vec![7; 300_000]);
         assert_eq!(
             layer.join("big").metadata().unwrap().ino(),
@@ -261,9 +269,9 @@ fn what_the_systems_tar_writes_is_understood() {
 }
 
 #[test]
-fn links_and_nodes_are_made() {
-    let place = check(
-        Tar::default()
+fn creates_links_devices_and_fifos() {
+    let sandbox = check(
+        RawTarBuilder::default()
             .file("a/file", "content")
             .hard_link("b/hard", "a/file")
             .symlink("b/soft", "../../../outside/secret")
@@ -276,7 +284,7 @@ fn links_and_nodes_are_made() {
             .entry(b'6', "fifo", ""),
         Ok(()),
     );
-    let layer = place.layer();
+    let layer = sandbox.layer();
     assert_eq!(
         layer.join("a/file").metadata().unwrap().ino(),
         layer.join("b/hard").metadata().unwrap().ino()
@@ -294,72 +302,80 @@ fn links_and_nodes_are_made() {
 }
 
 #[test]
-fn paths_stay_in_the_layer() {
+fn paths_cannot_escape_the_layer() {
     for path in ["../outside/new", "a/../../outside/new", "..", "a/.."] {
         let message = format!("entry {path:?} leads out of the layer");
-        check(Tar::default().file(path, "x"), Err(&message));
+        check(RawTarBuilder::default().file(path, "x"), Err(&message));
     }
-    let place = check(Tar::default().file("/outside/./secret", "mine"), Ok(()));
+    let sandbox = check(RawTarBuilder::default().file("/outside/./secret", "mine"), Ok(()));
     assert_eq!(
-        fs::read_to_string(place.layer().join("outside/secret")).unwrap(),
+        fs::read_to_string(sandbox.layer().join("outside/secret")).unwrap(),
         "mine"
     );
-    check(Tar::default().file("", "x"), Err("entry \"\" has an empty name"));
     check(
-        Tar::default().file("./", "x"),
+        RawTarBuilder::default().file("", "x"),
+        Err("entry \"\" has an empty name"),
+    );
+    check(
+        RawTarBuilder::default().file("./", "x"),
         Err("content for an entry that is not a file"),
     );
-    check(Tar::default().file(&format!("{}x", "d/".repeat(40)), "x"), Ok(()));
+    check(
+        RawTarBuilder::default().file(&format!("{}x", "d/".repeat(40)), "x"),
+        Ok(()),
+    );
     let deep = "d/".repeat(300);
     let message = format!("entry {:?} is too deep", format!("{deep}x"));
     check(
-        Tar::default()
-            .records(b'x', &[("path", format!("{deep}x").as_bytes())])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("path", format!("{deep}x").as_bytes())])
             .file("x", ""),
         Err(&message),
     );
     let wide = "n".repeat(256);
     let message = format!("entry {wide:?} has a name that is too long");
     check(
-        Tar::default()
-            .records(b'x', &[("path", wide.as_bytes())])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("path", wide.as_bytes())])
             .file("x", ""),
         Err(&message),
     );
 }
 
 #[test]
-fn symlinks_are_not_walked_through() {
+fn symlinks_are_not_followed() {
     for target in ["/etc", "../outside", "/proc/self/root/etc", "."] {
         check(
-            Tar::default().symlink("way", target).file("way/new", "x"),
+            RawTarBuilder::default()
+                .symlink("way", target)
+                .file("way/new", "x"),
             Err("entry \"way/new\" lies below what is not a directory of the layer"),
         );
         check(
-            Tar::default()
+            RawTarBuilder::default()
                 .directory("a")
                 .symlink("a/way", target)
                 .file("a/way/b/new", "x"),
             Err("entry \"a/way/b/new\" lies below what is not a directory of the layer"),
         );
     }
-    let place = check(
-        Tar::default()
+    let sandbox = check(
+        RawTarBuilder::default()
             .symlink("file", "../outside/secret")
             .file("file", "mine"),
         Ok(()),
     );
-    assert_eq!(fs::read_to_string(place.layer().join("file")).unwrap(), "mine");
-    let place = check(
-        Tar::default()
+    assert_eq!(fs::read_to_string(sandbox.layer().join("file")).unwrap(), "mine");
+    let sandbox = check(
+        RawTarBuilder::default()
             .symlink("d", "../outside")
             .directory("d")
             .file("d/new", "x"),
         Ok(()),
     );
-    assert!(place.layer().join("d").symlink_metadata().unwrap().is_dir());
+    assert!(sandbox.layer().join("d").symlink_metadata().unwrap().is_dir());
     check(
-        Tar::default()
+        RawTarBuilder::default()
             .directory("d")
             .file("d/x", "")
             .symlink("d", "../outside"),
@@ -368,36 +384,51 @@ fn symlinks_are_not_walked_through() {
 }
 
 #[test]
-fn hard_links_stay_in_the_layer() {
-    let leads_out = Err("entry \"hard\" leads out of the layer");
-    let nothing = Err("entry \"hard\" links to what is not a file of the layer");
-    check(Tar::default().hard_link("hard", "../outside/secret"), leads_out);
-    check(Tar::default().hard_link("hard", "/etc/passwd"), nothing);
-    check(Tar::default().hard_link("hard", "missing"), nothing);
-    check(Tar::default().directory("d").hard_link("hard", "d"), nothing);
-    check(Tar::default().hard_link("hard", "/"), nothing);
+fn hard_links_cannot_escape_the_layer() {
+    let escapes = Err("entry \"hard\" leads out of the layer");
+    let invalid_target = Err("entry \"hard\" links to what is not a file of the layer");
     check(
-        Tar::default()
+        RawTarBuilder::default().hard_link("hard", "../outside/secret"),
+        escapes,
+    );
+    check(
+        RawTarBuilder::default().hard_link("hard", "/etc/passwd"),
+        invalid_target,
+    );
+    check(
+        RawTarBuilder::default().hard_link("hard", "missing"),
+        invalid_target,
+    );
+    check(
+        RawTarBuilder::default().directory("d").hard_link("hard", "d"),
+        invalid_target,
+    );
+    check(RawTarBuilder::default().hard_link("hard", "/"), invalid_target);
+    check(
+        RawTarBuilder::default()
             .symlink("way", "../outside")
             .hard_link("hard", "way/secret"),
         Err("entry \"hard\" lies below what is not a directory of the layer"),
     );
-    let place = check(
-        Tar::default()
+    let sandbox = check(
+        RawTarBuilder::default()
             .symlink("soft", "../outside/secret")
             .hard_link("hard", "soft")
             .file("hard", "mine"),
         Ok(()),
     );
-    assert_eq!(fs::read_to_string(place.layer().join("hard")).unwrap(), "mine");
-    let place = check(Tar::default().file("a", "kept").hard_link("a", "a"), Ok(()));
-    assert_eq!(fs::read_to_string(place.layer().join("a")).unwrap(), "kept");
+    assert_eq!(fs::read_to_string(sandbox.layer().join("hard")).unwrap(), "mine");
+    let sandbox = check(
+        RawTarBuilder::default().file("a", "kept").hard_link("a", "a"),
+        Ok(()),
+    );
+    assert_eq!(fs::read_to_string(sandbox.layer().join("a")).unwrap(), "kept");
 }
 
 #[test]
-fn whiteouts_become_those_of_overlay() {
-    let place = check(
-        Tar::default()
+fn whiteouts_are_converted_to_overlayfs_format() {
+    let sandbox = check(
+        RawTarBuilder::default()
             .file("d/.wh.gone", "")
             .file("d/again", "x")
             .file("d/.wh.again", "")
@@ -407,7 +438,7 @@ fn whiteouts_become_those_of_overlay() {
             .file("d/.wh..wh.plnk", ""),
         Ok(()),
     );
-    let layer = place.layer();
+    let layer = sandbox.layer();
     for name in ["d/gone", "d/again"] {
         let found = layer.join(name).symlink_metadata().unwrap();
         assert!(found.file_type().is_char_device() && found.rdev() == 0, "{name}");
@@ -424,14 +455,14 @@ fn whiteouts_become_those_of_overlay() {
     assert_eq!(fs::read_dir(layer.join("o")).unwrap().count(), 0);
     for name in [".wh.", ".wh..", ".wh..."] {
         let message = format!("entry {name:?} is a whiteout of nothing");
-        check(Tar::default().file(name, ""), Err(&message));
+        check(RawTarBuilder::default().file(name, ""), Err(&message));
     }
     check(
-        Tar::default().directory("d").file(".wh.d", ""),
+        RawTarBuilder::default().directory("d").file(".wh.d", ""),
         Err("entry \".wh.d\" takes the place of a directory"),
     );
     check(
-        Tar::default().header(
+        RawTarBuilder::default().header(
             Header::new(b'3', "x", "00000000000\0")
                 .with(329, b"0000000\0")
                 .with(337, b"0000000\0"),
@@ -441,11 +472,11 @@ fn whiteouts_become_those_of_overlay() {
 }
 
 #[test]
-fn attributes_are_chosen() {
+fn only_allowed_xattrs_are_applied() {
     let capability = b"\x01\x00\x00\x02\x00\x04\x00\x00\x0a\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
-    let place = check(
-        Tar::default()
-            .records(
+    let sandbox = check(
+        RawTarBuilder::default()
+            .pax_records(
                 b'x',
                 &[
                     ("SCHILY.xattr.security.capability", capability),
@@ -456,7 +487,7 @@ fn attributes_are_chosen() {
                 ],
             )
             .directory("d")
-            .records(
+            .pax_records(
                 b'x',
                 &[
                     ("SCHILY.xattr.security.capability", capability),
@@ -466,167 +497,177 @@ fn attributes_are_chosen() {
             .file("f", "x"),
         Ok(()),
     );
-    let directory = place.layer().join("d");
+    let directory = sandbox.layer().join("d");
     assert_eq!(attribute(&directory, "trusted.overlay.opaque"), None);
     assert_eq!(attribute(&directory, "user.overlay.opaque"), None);
-    let file = place.layer().join("f");
+    let file = sandbox.layer().join("f");
     assert_eq!(attribute(&file, "security.capability").unwrap(), capability);
     let found = file.metadata().unwrap();
     assert_eq!((found.mtime(), found.mtime_nsec()), (-2, 750_000_000));
 }
 
 #[test]
-fn lies_about_sizes_are_refused() {
-    let header = |size: &str| Tar::default().header(Header::new(b'0', "f", size));
-    let ends = Err("cannot be read: it ends within an entry");
-    check(header("00000100000\0").content(b"short"), ends);
-    check(header("77777777777\0").content(b"short"), ends);
+fn invalid_entry_sizes_are_rejected() {
+    let header = |size: &str| RawTarBuilder::default().header(Header::new(b'0', "f", size));
+    let truncated = Err("cannot be read: it ends within an entry");
+    check(header("00000100000\0").content(b"short"), truncated);
+    check(header("77777777777\0").content(b"short"), truncated);
     // What fills the last block may be missing: all content has come.
-    let place = Scratch::new();
-    let mut cut = Tar::default().file("f", "content").0;
+    let sandbox = LayerSandbox::new();
+    let mut cut = RawTarBuilder::default().file("f", "content").0;
     cut.truncate(512 + "content".len());
-    place.unpack(&cut).unwrap();
-    assert_eq!(fs::read_to_string(place.layer().join("f")).unwrap(), "content");
-    let negative = Tar::default().header(Header::new(b'0', "f", "").with(124, &[0xff; 12]));
+    sandbox.unpack(&cut).unwrap();
+    assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "content");
+    let negative = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xff; 12]));
     check(negative, Err("a negative number in a header"));
-    let huge = Tar::default().header(Header::new(b'0', "f", "").with(124, &[0xbf; 12]));
+    let huge = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xbf; 12]));
     check(huge, Err("a number that is none, in a header"));
     check(
         header("0000000008\0\0"),
         Err("a number that is none, in a header"),
     );
     check(header("-0000000001\0"), Err("a number that is none, in a header"));
-    let two = Tar::default().records(b'x', &[("size", b"3")]);
+    let two = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
     check(
         two.header(Header::new(b'0', "f", "00000000005\0"))
             .content(b"abcde"),
         Err("two sizes for one entry"),
     );
-    let one = Tar::default().records(b'x', &[("size", b"3")]);
-    let place = check(
+    let one = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
+    let sandbox = check(
         one.header(Header::new(b'0', "f", "00000000000\0"))
             .content(b"abc")
             .file("g", "x"),
         Ok(()),
     );
-    assert_eq!(fs::read_to_string(place.layer().join("f")).unwrap(), "abc");
-    let vast = Tar::default().records(b'x', &[("size", b"18446744073709551615")]);
+    assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "abc");
+    let vast = RawTarBuilder::default().pax_records(b'x', &[("size", b"18446744073709551615")]);
     check(vast.file("f", ""), Err("a damaged extension header"));
-    let symlink = Tar::default().header(Header::new(b'2', "s", "00000000005\0").with(157, b"x"));
+    let symlink = RawTarBuilder::default().header(Header::new(b'2', "s", "00000000005\0").with(157, b"x"));
     check(
         symlink.content(b"abcde"),
         Err("content for an entry that is not a file"),
     );
-    let extension = Tar::default().header(Header::new(b'x', "f", "77777777777\0"));
+    let extension = RawTarBuilder::default().header(Header::new(b'x', "f", "77777777777\0"));
     check(extension, Err("more than 1048576 bytes in an extension header"));
 }
 
 #[test]
-fn headers_that_can_be_read_in_two_ways_are_refused() {
+fn ambiguous_headers_are_rejected() {
     let disagree = Err("two extension records that disagree");
     check(
-        Tar::default()
-            .records(b'x', &[("path", b"a"), ("path", b"b")])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("path", b"a"), ("path", b"b")])
             .file("f", ""),
         disagree,
     );
-    let twice = Tar::default()
-        .records(b'x', &[("path", b"a")])
-        .records(b'x', &[("path", b"b")]);
+    let twice = RawTarBuilder::default()
+        .pax_records(b'x', &[("path", b"a")])
+        .pax_records(b'x', &[("path", b"b")]);
     check(
         twice.file("f", ""),
         Err("two extension headers of one kind for one entry"),
     );
-    let names = Tar::default()
+    let names = RawTarBuilder::default()
         .header(Header::new(b'L', "././@LongLink", "00000000002\0"))
         .content(b"a\0")
-        .records(b'x', &[("path", b"b")]);
+        .pax_records(b'x', &[("path", b"b")]);
     check(names.file("f", ""), Err("two names for one entry"));
     check(
-        Tar::default().records(b'g', &[("path", b"a")]).file("f", ""),
+        RawTarBuilder::default()
+            .pax_records(b'g', &[("path", b"a")])
+            .file("f", ""),
         Err("a global extension header that changes entries"),
     );
     check(
-        Tar::default().records(b'g', &[("comment", b"a")]).file("f", ""),
+        RawTarBuilder::default()
+            .pax_records(b'g', &[("comment", b"a")])
+            .file("f", ""),
         Ok(()),
     );
     check(
-        Tar::default().records(b'x', &[("path", b"a")]),
+        RawTarBuilder::default().pax_records(b'x', &[("path", b"a")]),
         Err("an extension header without an entry"),
     );
     check(
-        Tar::default().records(b'x', &[("path", b"a\0b")]).file("f", ""),
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("path", b"a\0b")])
+            .file("f", ""),
         Err("a zero byte in a name"),
     );
     check(
-        Tar::default()
-            .records(b'x', &[("uid", b"4294967296")])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("uid", b"4294967296")])
             .file("f", ""),
         Err("a user or group number that does not fit"),
     );
     check(
-        Tar::default()
-            .records(b'x', &[("GNU.sparse.major", b"9")])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("GNU.sparse.major", b"9")])
             .file("f", ""),
         Err("a sparse file in a form that is not known"),
     );
     let long = "n".repeat(5000);
     check(
-        Tar::default()
-            .records(b'x', &[("path", long.as_bytes())])
+        RawTarBuilder::default()
+            .pax_records(b'x', &[("path", long.as_bytes())])
             .file("f", ""),
         Err("more than 4096 bytes in a name"),
     );
-    let mut hidden = Tar::default().file("f", "");
+    let mut hidden = RawTarBuilder::default().file("f", "");
     hidden.0.extend_from_slice(&[0; 512]);
     check(hidden.file("g", ""), Err("entries behind an empty block"));
-    let place = Scratch::new();
-    let mut damaged = Tar::default().file("f", "").finish();
+    let sandbox = LayerSandbox::new();
+    let mut damaged = RawTarBuilder::default().file("f", "").finish();
     damaged[0] ^= 1;
     assert_eq!(
-        place.unpack(&damaged).unwrap_err(),
+        sandbox.unpack(&damaged).unwrap_err(),
         "not a tar archive, or a damaged one: a header's checksum is wrong"
     );
     assert_eq!(
-        place.unpack(b"#!/bin/sh\necho this is no archive\n").unwrap_err(),
+        sandbox
+            .unpack(b"#!/bin/sh\necho this is no archive\n")
+            .unwrap_err(),
         "cannot be read: it ends within an entry"
     );
 }
 
 #[test]
-fn counts_and_bytes_are_limited() {
+fn entry_and_byte_limits_are_enforced() {
     let many = (0..100)
-        .fold(Tar::default(), |tar, number| tar.file(&format!("f{number}"), ""))
+        .fold(RawTarBuilder::default(), |tar, number| {
+            tar.file(&format!("f{number}"), "")
+        })
         .finish();
-    let limits = Limits {
+    let limits = ArchiveLimits {
         entries: 99,
         bytes: 1 << 20,
     };
-    let place = Scratch::new();
+    let sandbox = LayerSandbox::new();
     assert_eq!(
-        place.unpack_within(&many, limits).unwrap_err(),
+        sandbox.unpack_with_limits(&many, limits).unwrap_err(),
         "more than 99 entries"
     );
-    let limits = Limits {
+    let limits = ArchiveLimits {
         entries: 10,
         bytes: 1 << 20,
     };
     let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
-    bomb.write_all(&Tar::default().file("f", &"\0".repeat(8 << 20)).finish())
+    bomb.write_all(&RawTarBuilder::default().file("f", &"\0".repeat(8 << 20)).finish())
         .unwrap();
     let bomb = bomb.finish().unwrap();
     assert!(bomb.len() < 20_000);
-    let place = Scratch::new();
+    let sandbox = LayerSandbox::new();
     assert_eq!(
-        place.unpack_within(&bomb, limits).unwrap_err(),
+        sandbox.unpack_with_limits(&bomb, limits).unwrap_err(),
         "cannot be read: more than 1048576 bytes"
     );
 }
 
 #[test]
-fn compressed_archives_are_the_same() {
-    let plain = Tar::default().file("f", "text").finish();
-    let wanted = Scratch::new().unpack(&plain).unwrap();
+fn compression_does_not_change_the_layer() {
+    let plain = RawTarBuilder::default().file("f", "text").finish();
+    let expected = LayerSandbox::new().unpack(&plain).unwrap();
     let mut bzip2 = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
     bzip2.write_all(&plain).unwrap();
     let mut xz = liblzma::write::XzEncoder::new(Vec::new(), 1);
@@ -636,21 +677,23 @@ fn compressed_archives_are_the_same() {
     let (head, rest) = plain.split_at(700);
     let frames = [zstd(head), b"\x5f\x2a\x4d\x18\x02\0\0\0no".to_vec(), zstd(rest)].concat();
     for packed in [bzip2.finish().unwrap(), xz.finish().unwrap(), frames] {
-        assert_eq!(Scratch::new().unpack(&packed).unwrap(), wanted);
-        Scratch::new().unpack(&packed[..packed.len() / 2]).unwrap_err();
+        assert_eq!(LayerSandbox::new().unpack(&packed).unwrap(), expected);
+        LayerSandbox::new()
+            .unpack(&packed[..packed.len() / 2])
+            .unwrap_err();
     }
-    Scratch::new().unpack(b"\x28\xb5\x2f\xfd\0\0").unwrap_err();
-    Scratch::new().unpack(b"\x1f\x8b\x08").unwrap_err();
+    LayerSandbox::new().unpack(b"\x28\xb5\x2f\xfd\0\0").unwrap_err();
+    LayerSandbox::new().unpack(b"\x1f\x8b\x08").unwrap_err();
 }
 
 #[test]
-fn files_with_holes_have_them() {
-    let place = tempfile::tempdir().unwrap();
-    let file = File::create(place.path().join("holes")).unwrap();
+fn sparse_files_stay_sparse() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = File::create(temp_dir.path().join("holes")).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"one", 1 << 20).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"two", 5 << 20).unwrap();
     file.set_len(9 << 20).unwrap();
-    let wanted = fs::read(place.path().join("holes")).unwrap();
+    let expected = fs::read(temp_dir.path().join("holes")).unwrap();
     for form in [
         &["--format=gnu"][..],
         &["--format=posix", "--sparse-version=0.1"],
@@ -659,7 +702,7 @@ fn files_with_holes_have_them() {
         let packed = std::process::Command::new("tar")
             .args(form)
             .args(["--sparse", "-cC"])
-            .arg(place.path())
+            .arg(temp_dir.path())
             .arg("holes")
             .output()
             .unwrap();
@@ -667,15 +710,18 @@ fn files_with_holes_have_them() {
             packed.stdout.len() < 1 << 20,
             "{form:?} was not packed with holes"
         );
-        let layer = Scratch::new();
+        let layer = LayerSandbox::new();
         layer.unpack(&packed.stdout).unwrap();
         let found = layer.layer().join("holes");
-        assert!(fs::read(&found).unwrap() == wanted, "{form:?} has other content");
+        assert!(
+            fs::read(&found).unwrap() == expected,
+            "{form:?} has other content"
+        );
         assert!(found.metadata().unwrap().blocks() < 2048, "{form:?} has no holes");
     }
     let hostile = |map: &str| {
-        Tar::default()
-            .records(
+        RawTarBuilder::default()
+            .pax_records(
                 b'x',
                 &[("GNU.sparse.map", map.as_bytes()), ("GNU.sparse.size", b"10")],
             )
@@ -688,9 +734,15 @@ fn files_with_holes_have_them() {
 }
 
 #[test]
-fn an_empty_archive_makes_an_empty_layer() {
-    assert_eq!(Scratch::new().unpack(b"").unwrap().size, 0);
-    assert_eq!(Scratch::new().unpack(&Tar::default().finish()).unwrap().size, 0);
+fn empty_archive_gives_empty_layer() {
+    assert_eq!(LayerSandbox::new().unpack(b"").unwrap().size, 0);
+    assert_eq!(
+        LayerSandbox::new()
+            .unpack(&RawTarBuilder::default().finish())
+            .unwrap()
+            .size,
+        0
+    );
 }
 
 proptest! {
@@ -698,10 +750,10 @@ proptest! {
 
     /// Whatever the bytes, the neighbours stay as they are and nothing panics.
     #[test]
-    fn damage_anywhere_does_no_harm(changes in prop::collection::vec((0_usize..4096, any::<u8>()), 1..6), sum in any::<bool>()) {
-        let mut archive = Tar::default()
+    fn random_corruption_is_contained(changes in prop::collection::vec((0_usize..4096, any::<u8>()), 1..6), fix_checksum in any::<bool>()) {
+        let mut archive = RawTarBuilder::default()
             .directory("d")
-            .records(b'x', &[("path", b"d/long"), ("SCHILY.xattr.user.a", b"b")])
+            .pax_records(b'x', &[("path", b"d/long"), ("SCHILY.xattr.user.a", b"b")])
             .file("f", "content")
             .symlink("d/s", "../../outside")
             .hard_link("h", "d/long")
@@ -709,7 +761,7 @@ proptest! {
         for (at, byte) in changes {
             let at = at % archive.len();
             archive[at] = byte;
-            if sum {
+            if fix_checksum {
                 let block = at / 512 * 512;
                 let header = &mut archive[block..block + 512];
                 header[148..156].copy_from_slice(b"        ");
@@ -717,6 +769,6 @@ proptest! {
                 header[148..156].copy_from_slice(format!("{total:06o}\0 ").as_bytes());
             }
         }
-        let _ = Scratch::new().unpack(&archive);
+        let _ = LayerSandbox::new().unpack(&archive);
     }
 }

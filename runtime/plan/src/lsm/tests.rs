@@ -4,12 +4,12 @@ use super::*;
 
 fn policy() -> Selinux {
     Selinux {
-        process: Context::parse("system_u:system_r:container_t:s0"),
-        file: Context::parse("system_u:object_r:container_file_t:s0"),
+        process: SelinuxContext::parse("system_u:system_r:container_t:s0"),
+        file: SelinuxContext::parse("system_u:object_r:container_file_t:s0"),
     }
 }
 
-fn made(host: &Selinux, options: &[&str]) -> Result<Option<(String, String)>, String> {
+fn compute_labels(host: &Selinux, options: &[&str]) -> Result<Option<(String, String)>, String> {
     let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
     let labels = labels(host, &options, || Some("s0:c1,c2".to_owned()));
     labels
@@ -18,16 +18,16 @@ fn made(host: &Selinux, options: &[&str]) -> Result<Option<(String, String)>, St
 }
 
 #[test]
-fn contexts_are_taken_apart_and_put_together() {
+fn contexts_round_trip() {
     for text in [
         "system_u:system_r:container_t:s0",
         "system_u:system_r:container_t:s0:c1,c2",
         "u:r:t:s0-s0:c0.c1023",
         "u:r:t",
     ] {
-        assert_eq!(Context::parse(text).unwrap().to_string(), text);
+        assert_eq!(SelinuxContext::parse(text).unwrap().to_string(), text);
     }
-    let long = format!("u:r:{}", "t".repeat(LONGEST));
+    let long = format!("u:r:{}", "t".repeat(MAX_CONTEXT_BYTES));
     for text in [
         "",
         "u",
@@ -40,7 +40,7 @@ fn contexts_are_taken_apart_and_put_together() {
         "u:r:\"t\"",
         &long,
     ] {
-        assert_eq!(Context::parse(text), None, "{text:?}");
+        assert_eq!(SelinuxContext::parse(text), None, "{text:?}");
     }
 }
 
@@ -88,13 +88,13 @@ fn options_change_labels() {
             "system_u:object_r:container_file_t:s0:c1,c2",
         ),
     ] {
-        let wanted = Some((process.to_owned(), mount.to_owned()));
-        assert_eq!(made(&policy(), options), Ok(wanted), "{options:?}");
+        let expected = Some((process.to_owned(), mount.to_owned()));
+        assert_eq!(compute_labels(&policy(), options), Ok(expected), "{options:?}");
     }
 }
 
 #[test]
-fn options_that_are_none() {
+fn invalid_label_options_are_rejected() {
     for option in [
         "nested",
         "colour:red",
@@ -105,30 +105,30 @@ fn options_that_are_none() {
         "level:s0 c1",
         "Type:x",
     ] {
-        let refused = format!("invalid --security-opt 2: \"label={option}\"");
-        assert_eq!(made(&policy(), &[option]), Err(refused));
+        let expected = format!("invalid --security-opt 2: \"label={option}\"");
+        assert_eq!(compute_labels(&policy(), &[option]), Err(expected));
     }
 }
 
 #[test]
 fn policies_without_containers_or_levels() {
     let none = Selinux::default();
-    assert_eq!(made(&none, &[]), Ok(None));
-    assert_eq!(made(&none, &["disable"]), Ok(None));
-    made(&none, &["type:x_t"]).unwrap_err();
+    assert_eq!(compute_labels(&none, &[]), Ok(None));
+    assert_eq!(compute_labels(&none, &["disable"]), Ok(None));
+    compute_labels(&none, &["type:x_t"]).unwrap_err();
     let flat = Selinux {
-        process: Context::parse("u:r:t"),
-        file: Context::parse("u:o:f"),
+        process: SelinuxContext::parse("u:r:t"),
+        file: SelinuxContext::parse("u:o:f"),
     };
     assert_eq!(
-        made(&flat, &[]),
+        compute_labels(&flat, &[]),
         Ok(Some(("u:r:t".to_owned(), "u:o:f".to_owned())))
     );
     assert_eq!(file_label("u:o:f", Relabel::Shared), "u:o:f");
 }
 
 #[test]
-fn levels_are_pairs_and_differ() {
+fn mcs_levels_are_unique_category_pairs() {
     assert_eq!(
         (level(0), level(1020)),
         ("s0:c0,c1".to_owned(), "s0:c0,c1021".to_owned())
@@ -141,28 +141,28 @@ fn levels_are_pairs_and_differ() {
         // The same beginning each time.
         assert!(taken.insert(free_level("ffffffff00", &taken).unwrap()));
     }
-    let around = (0..=last).map(level).collect::<BTreeSet<_>>();
-    assert_eq!(u32::try_from(around.len()).unwrap(), last + 1);
-    assert_eq!(free_level("ffffffff00", &around), None);
+    let all_levels = (0..=last).map(level).collect::<BTreeSet<_>>();
+    assert_eq!(u32::try_from(all_levels.len()).unwrap(), last + 1);
+    assert_eq!(free_level("ffffffff00", &all_levels), None);
     assert_eq!(free_level("short", &BTreeSet::new()), Some("s0:c0,c1".to_owned()));
 }
 
 #[test]
-fn labels_of_others_are_taken_over() {
+fn label_is_copied_from_another_container() {
     let label = "u:r:t:s0:c3,c4";
-    let options = same_as(label);
+    let options = options_for_label(label);
     let options: Vec<&str> = options.iter().map(|option| option.as_str()).collect();
-    let (process, mount) = made(&policy(), &options).unwrap().unwrap();
+    let (process, mount) = compute_labels(&policy(), &options).unwrap().unwrap();
     assert_eq!(
         (process.as_str(), mount.as_str()),
         (label, "u:object_r:container_file_t:s0:c3,c4")
     );
     assert_eq!(level_of(label).as_deref(), Some("s0:c3,c4"));
-    assert!(same_as("").is_empty());
+    assert!(options_for_label("").is_empty());
 }
 
 #[test]
-fn files_of_the_host() {
+fn relabeling_modes_and_protected_host_paths() {
     let label = "u:o:f:s0:c3,c4";
     assert_eq!(file_label(label, Relabel::Private), label);
     assert_eq!(file_label(label, Relabel::Shared), "u:o:f:s0");

@@ -11,11 +11,11 @@ use crate::step::{DeviceKind, DeviceRule};
 const MAX_DEVICES: usize = 128;
 
 pub(super) fn device_requests(host: &HostConfig) -> Result<Vec<DeviceRequest>, PlanError> {
-    let asked = host.devices.as_deref().unwrap_or_default();
-    if asked.len() > MAX_DEVICES {
+    let requested = host.devices.as_deref().unwrap_or_default();
+    if requested.len() > MAX_DEVICES {
         return Err(PlanError::Limit("too many devices: the limit is 128"));
     }
-    asked.iter().map(device_request).collect()
+    requested.iter().map(device_request).collect()
 }
 
 fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
@@ -36,7 +36,7 @@ fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
         access => access,
     };
     let (read, write, mknod) =
-        self::access(access).ok_or_else(|| PlanError::DeviceMode(access.to_owned()))?;
+        self::parse_access(access).ok_or_else(|| PlanError::DeviceMode(access.to_owned()))?;
     Ok(DeviceRequest {
         host,
         container,
@@ -47,10 +47,10 @@ fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
 }
 
 /// Each of `r`, `w` and `m` at most once.
-fn access(text: &str) -> Option<(bool, bool, bool)> {
+fn parse_access(text: &str) -> Option<(bool, bool, bool)> {
     let (mut read, mut write, mut mknod) = (false, false, false);
-    for letter in text.chars() {
-        let flag = match letter {
+    for ch in text.chars() {
+        let flag = match ch {
             'r' => &mut read,
             'w' => &mut write,
             'm' => &mut mknod,
@@ -64,12 +64,12 @@ fn access(text: &str) -> Option<(bool, bool, bool)> {
 }
 
 pub(super) fn rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
-    let asked = host.device_cgroup_rules.as_deref().unwrap_or_default();
-    if asked.len() > MAX_DEVICES {
+    let requested = host.device_cgroup_rules.as_deref().unwrap_or_default();
+    if requested.len() > MAX_DEVICES {
         return Err(PlanError::Limit("too many rules for devices: the limit is 128"));
     }
     let mut rules = Vec::new();
-    for text in asked {
+    for text in requested {
         rules.extend(rule(text).ok_or_else(|| PlanError::DeviceRule(text.clone()))?);
     }
     Ok(rules)
@@ -77,8 +77,8 @@ pub(super) fn rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
 
 /// `c 1:3 rwm`; `a` for both kinds, `*` for all numbers.
 fn rule(text: &str) -> Option<Vec<DeviceRule>> {
-    let words: Vec<&str> = text.split(' ').collect();
-    let [kind, numbers, access] = words.as_slice() else {
+    let fields: Vec<&str> = text.split(' ').collect();
+    let [kind, numbers, access] = fields.as_slice() else {
         return None;
     };
     let kinds: &[DeviceKind] = match *kind {
@@ -94,7 +94,7 @@ fn rule(text: &str) -> Option<Vec<DeviceRule>> {
     };
     let (major, minor) = numbers.split_once(':')?;
     let (major, minor) = (number(major)?, number(minor)?);
-    let (read, write, mknod) = self::access(access)?;
+    let (read, write, mknod) = self::parse_access(access)?;
     let rule = |kind: &DeviceKind| DeviceRule {
         kind: *kind,
         major,

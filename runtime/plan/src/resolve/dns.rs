@@ -12,9 +12,9 @@ const MAX_ENTRIES: usize = 1024;
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// `name:address`; the address may have colons itself.
-pub(super) fn extra_hosts(asked: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
-    bounded(asked)?;
-    let one = |text: &String| {
+pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
+    check_entry_limit(requested)?;
+    let parse_entry = |text: &String| {
         let invalid = |reason| PlanError::Invalid {
             option: "ExtraHosts",
             value: text.clone(),
@@ -23,7 +23,7 @@ pub(super) fn extra_hosts(asked: &[String], network: Network) -> Result<Vec<Extr
         let (name, address) = text
             .split_once([':', '='])
             .ok_or_else(|| invalid("the address is missing"))?;
-        if !word(name) || name.contains('#') {
+        if !is_token(name) || name.contains('#') {
             return Err(invalid("the name is empty or has a blank in it"));
         }
         if address == HOST_GATEWAY {
@@ -49,7 +49,7 @@ pub(super) fn extra_hosts(asked: &[String], network: Network) -> Result<Vec<Extr
             address: Some(address),
         })
     };
-    asked.iter().map(one).collect()
+    requested.iter().map(parse_entry).collect()
 }
 
 pub(super) fn resolve(host: &HostConfig) -> Result<Dns, PlanError> {
@@ -61,19 +61,19 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Dns, PlanError> {
         })
     };
     let servers = host.dns.as_deref().unwrap_or_default();
-    bounded(servers)?;
+    check_entry_limit(servers)?;
     Ok(Dns {
         servers: servers.iter().map(server).collect::<Result<_, _>>()?,
-        search: words("DnsSearch", host.dns_search.as_deref())?,
-        options: words("DnsOptions", host.dns_options.as_deref())?,
+        search: validate_tokens("DnsSearch", host.dns_search.as_deref())?,
+        options: validate_tokens("DnsOptions", host.dns_options.as_deref())?,
     })
 }
 
-fn words(option: &'static str, asked: Option<&[String]>) -> Result<Vec<String>, PlanError> {
-    let asked = asked.unwrap_or_default();
-    bounded(asked)?;
-    match asked.iter().find(|text| !word(text)) {
-        None => Ok(asked.to_vec()),
+fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result<Vec<String>, PlanError> {
+    let requested = requested.unwrap_or_default();
+    check_entry_limit(requested)?;
+    match requested.iter().find(|text| !is_token(text)) {
+        None => Ok(requested.to_vec()),
         Some(text) => Err(PlanError::Invalid {
             option,
             value: text.clone(),
@@ -82,11 +82,11 @@ fn words(option: &'static str, asked: Option<&[String]>) -> Result<Vec<String>, 
     }
 }
 
-fn word(text: &str) -> bool {
-    !text.is_empty() && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control())
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|ch: char| ch.is_whitespace() || ch.is_control())
 }
 
-fn bounded(list: &[String]) -> Result<(), PlanError> {
+fn check_entry_limit(list: &[String]) -> Result<(), PlanError> {
     if list.len() > MAX_ENTRIES {
         return Err(PlanError::Limit("too many entries for names: the limit is 1024"));
     }

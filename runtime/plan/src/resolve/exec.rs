@@ -22,8 +22,8 @@ pub fn resolve_exec(
     if command.first().is_none_or(String::is_empty) {
         return Err(PlanError::NoExecCommand);
     }
-    process::without_zeros("Cmd", &command)?;
-    process::without_zeros("User", std::slice::from_ref(&config.user))?;
+    process::reject_nul_in_all("Cmd", &command)?;
+    process::reject_nul_in_all("User", std::slice::from_ref(&config.user))?;
     let working_dir = match config.working_dir.as_str() {
         "" => None,
         path => Some(clean(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))?),
@@ -32,7 +32,7 @@ pub fn resolve_exec(
     Ok(ExecSpec {
         id: id.to_owned(),
         command,
-        env: process::overlay(&spec.env, config.env.as_deref().unwrap_or_default())?,
+        env: process::merge_env(&spec.env, config.env.as_deref().unwrap_or_default())?,
         user: Some(config.user.clone()).filter(|user| !user.is_empty()),
         working_dir,
         stdin: match (config.attach_stdin, config.tty) {

@@ -3,7 +3,7 @@
 use berth_wire::docker::{HostConfig, Ulimit};
 
 use crate::error::PlanError;
-use crate::facts::{Facts, IoWeight};
+use crate::host_features::{HostFeatures, IoWeight};
 use crate::spec::{CpuQuota, Limits};
 use crate::step::Rlimit;
 
@@ -11,10 +11,10 @@ use crate::step::Rlimit;
 const MIN_MEMORY: u64 = 6 * 1024 * 1024;
 
 /// The period of CPU time unless one is asked for, in microseconds; the kernel's own.
-const PERIOD: u64 = 100_000;
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
 
 /// What the kernel takes for a period, in microseconds.
-const PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
+const VALID_CPU_PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 
 /// The kernel's smallest quota, in microseconds.
 const MIN_QUOTA: u64 = 1_000;
@@ -49,7 +49,7 @@ const RESOURCES: [(&str, u32); 15] = [
     ("rttime", 15),
 ];
 
-pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Limits, PlanError> {
+pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
     let memory = bytes(host.memory)?;
     if memory.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum memory limit allowed is 6MB"));
@@ -66,15 +66,15 @@ pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Limits, PlanEr
     };
     Ok(Limits {
         memory,
-        memory_and_swap: swap(host.memory_swap, memory, facts)?,
+        memory_and_swap: swap(host.memory_swap, memory, features)?,
         memory_reservation: reservation(host.memory_reservation, memory)?,
         swappiness,
         oom_kill_disable: host.oom_kill_disable == Some(true),
         cpu_shares: shares(host.cpu_shares)?,
-        cpu_quota: quota(host, facts)?,
-        cpuset_cpus: cpuset("cpus", &host.cpuset_cpus, &facts.cpu_list)?,
-        cpuset_mems: cpuset("mems", &host.cpuset_mems, &facts.node_list)?,
-        io_weight: io_weight(host.blkio_weight, facts)?,
+        cpu_quota: quota(host, features)?,
+        cpuset_cpus: cpuset("cpus", &host.cpuset_cpus, &features.cpu_list)?,
+        cpuset_mems: cpuset("mems", &host.cpuset_mems, &features.node_list)?,
+        io_weight: io_weight(host.blkio_weight, features)?,
         // 0 and every negative number mean none.
         pids: host
             .pids_limit
@@ -84,14 +84,14 @@ pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Limits, PlanEr
 }
 
 /// Twice the memory unless the request says otherwise.
-fn swap(asked: i64, memory: Option<u64>, facts: &Facts) -> Result<Option<u64>, PlanError> {
-    let total = match (asked, memory) {
+fn swap(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<Option<u64>, PlanError> {
+    let total = match (requested, memory) {
         (-1, _) | (0, None) => return Ok(None),
         (0, Some(memory)) => {
-            return Ok(facts.swap_limit.then(|| memory.saturating_mul(2)));
+            return Ok(features.swap_limit.then(|| memory.saturating_mul(2)));
         }
-        (asked, _) => {
-            u64::try_from(asked).map_err(|_| PlanError::Limit("MemorySwap can not be less than -1"))?
+        (requested, _) => {
+            u64::try_from(requested).map_err(|_| PlanError::Limit("MemorySwap can not be less than -1"))?
         }
     };
     let Some(memory) = memory else {
@@ -104,7 +104,7 @@ fn swap(asked: i64, memory: Option<u64>, facts: &Facts) -> Result<Option<u64>, P
             "Minimum memoryswap limit should be larger than memory limit, see usage",
         ));
     }
-    if !facts.swap_limit {
+    if !features.swap_limit {
         return Err(PlanError::Limit(
             "MemorySwap cannot be set: the kernel does not count swap, or the cgroup is not mounted",
         ));
@@ -112,8 +112,8 @@ fn swap(asked: i64, memory: Option<u64>, facts: &Facts) -> Result<Option<u64>, P
     Ok(Some(total))
 }
 
-fn reservation(asked: i64, memory: Option<u64>) -> Result<Option<u64>, PlanError> {
-    let Some(reservation) = bytes(asked)? else {
+fn reservation(requested: i64, memory: Option<u64>) -> Result<Option<u64>, PlanError> {
+    let Some(reservation) = bytes(requested)? else {
         return Ok(None);
     };
     if reservation < MIN_MEMORY {
@@ -127,16 +127,16 @@ fn reservation(asked: i64, memory: Option<u64>) -> Result<Option<u64>, PlanError
     Ok(Some(reservation))
 }
 
-fn bytes(asked: i64) -> Result<Option<u64>, PlanError> {
-    match u64::try_from(asked) {
+fn bytes(requested: i64) -> Result<Option<u64>, PlanError> {
+    match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(bytes) => Ok(Some(bytes)),
         Err(_) => Err(PlanError::Limit("a limit on memory can not be negative")),
     }
 }
 
-fn shares(asked: i64) -> Result<Option<u64>, PlanError> {
-    match u64::try_from(asked) {
+fn shares(requested: i64) -> Result<Option<u64>, PlanError> {
+    match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(shares) if (2..=MAX_SHARES).contains(&shares) => Ok(Some(shares)),
         _ => Err(PlanError::Limit(
@@ -146,26 +146,26 @@ fn shares(asked: i64) -> Result<Option<u64>, PlanError> {
 }
 
 /// A weight that the kernel has no place for is left out; whoever asked is told so.
-fn io_weight(asked: u16, facts: &Facts) -> Result<Option<(IoWeight, u16)>, PlanError> {
-    match (asked, facts.io_weight) {
+fn io_weight(requested: u16, features: &HostFeatures) -> Result<Option<(IoWeight, u16)>, PlanError> {
+    match (requested, features.io_weight) {
         (0, _) | (_, None) => Ok(None),
-        (10..=1000, Some(place)) => Ok(Some((place, asked))),
+        (10..=1000, Some(file)) => Ok(Some((file, requested))),
         _ => Err(PlanError::Limit("Range of blkio weight is from 10 to 1000")),
     }
 }
 
-fn quota(host: &HostConfig, facts: &Facts) -> Result<Option<CpuQuota>, PlanError> {
+fn quota(host: &HostConfig, features: &HostFeatures) -> Result<Option<CpuQuota>, PlanError> {
     if host.nano_cpus != 0 {
-        return cpus(host, facts).map(Some);
+        return cpus(host, features).map(Some);
     }
     if host.cpu_period == 0 && host.cpu_quota <= 0 {
         return Ok(None);
     }
     let period = match host.cpu_period {
-        0 => PERIOD,
+        0 => DEFAULT_CPU_PERIOD,
         period => u64::try_from(period)
             .ok()
-            .filter(|period| PERIODS.contains(period))
+            .filter(|period| VALID_CPU_PERIODS.contains(period))
             .ok_or(PlanError::Limit(
                 "CPU cfs period can not be less than 1ms (i.e. 1000) or larger than 1s (i.e. 1000000)",
             ))?,
@@ -176,11 +176,11 @@ fn quota(host: &HostConfig, facts: &Facts) -> Result<Option<CpuQuota>, PlanError
             "CPU cfs quota can not be less than 1ms (i.e. 1000)",
         ));
     }
-    countable(facts)?;
+    require_cpu_quota(features)?;
     Ok(Some(CpuQuota { quota, period }))
 }
 
-fn cpus(host: &HostConfig, facts: &Facts) -> Result<CpuQuota, PlanError> {
+fn cpus(host: &HostConfig, features: &HostFeatures) -> Result<CpuQuota, PlanError> {
     if host.cpu_period != 0 {
         return Err(PlanError::Limit(
             "Conflicting options: Nano CPUs and CPU Period cannot both be set",
@@ -192,22 +192,22 @@ fn cpus(host: &HostConfig, facts: &Facts) -> Result<CpuQuota, PlanError> {
         ));
     }
     let smallest = NANOS_PER_CPU / 100;
-    let largest = NANOS_PER_CPU.saturating_mul(i64::from(facts.cpus));
+    let largest = NANOS_PER_CPU.saturating_mul(i64::from(features.cpus));
     let nanos = u64::try_from(host.nano_cpus).ok();
     let nanos = nanos.filter(|_| (smallest..=largest).contains(&host.nano_cpus));
     let nanos = nanos.ok_or(PlanError::Cpus {
-        available: facts.cpus,
+        available: features.cpus,
     })?;
-    countable(facts)?;
+    require_cpu_quota(features)?;
     Ok(CpuQuota {
         // Nanoseconds of a second are the ten-thousandth part of microseconds of a period of 100 ms.
-        quota: Some(nanos / NANOS_PER_MICRO / (1_000_000 / PERIOD)),
-        period: PERIOD,
+        quota: Some(nanos / NANOS_PER_MICRO / (1_000_000 / DEFAULT_CPU_PERIOD)),
+        period: DEFAULT_CPU_PERIOD,
     })
 }
 
-fn countable(facts: &Facts) -> Result<(), PlanError> {
-    if facts.cpu_quota {
+fn require_cpu_quota(features: &HostFeatures) -> Result<(), PlanError> {
+    if features.cpu_quota {
         Ok(())
     } else {
         Err(PlanError::Limit(
@@ -217,32 +217,32 @@ fn countable(facts: &Facts) -> Result<(), PlanError> {
 }
 
 /// A list of numbers and ranges, all of which must be there.
-fn cpuset(kind: &'static str, text: &str, there: &str) -> Result<Option<String>, PlanError> {
+fn cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<String>, PlanError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let asked = spans(text).ok_or_else(|| PlanError::CpusetFormat {
+    let requested = parse_ranges(text).ok_or_else(|| PlanError::CpusetFormat {
         kind,
         value: text.to_owned(),
     })?;
     // The kernel decides where it does not say what there is.
-    let available = spans(there).unwrap_or_default();
+    let available = parse_ranges(host_list).unwrap_or_default();
     let has = |number: u16| available.iter().any(|span| span.contains(&number));
-    if !available.is_empty() && !asked.into_iter().flatten().all(has) {
+    if !available.is_empty() && !requested.into_iter().flatten().all(has) {
         return Err(PlanError::CpusetAbsent {
             what: if kind == "cpus" { "CPUs" } else { "memory nodes" },
-            asked: text.to_owned(),
-            available: there.to_owned(),
+            requested: text.to_owned(),
+            available: host_list.to_owned(),
         });
     }
     Ok(Some(text.to_owned()))
 }
 
 /// Each part of a list such as `0-3,7`.
-fn spans(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
+fn parse_ranges(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
     let number = |text: &str| {
-        let plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u16>().ok().filter(|_| plain)
+        let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<u16>().ok().filter(|_| is_numeric)
     };
     let span = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));
@@ -252,10 +252,10 @@ fn spans(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
     text.split(',').map(span).collect()
 }
 
-pub(super) fn rlimits(asked: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
+pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
     // Twice the same: the last one counts, as with the client's flag.
     let mut limits = std::collections::BTreeMap::new();
-    for Ulimit { name, soft, hard } in asked {
+    for Ulimit { name, soft, hard } in requested {
         let known = RESOURCES.iter().find(|(known, _)| known == name);
         let (_, resource) = known.ok_or_else(|| PlanError::UlimitType(name.clone()))?;
         let limit = Rlimit {
@@ -288,27 +288,27 @@ fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
 
 /// The parent of the control group without the slash before it; none for the engine's own. It begins at the root of each
 /// hierarchy, also without that slash: Docker's begins at the daemon's own group then, which is another in each.
-pub(super) fn cgroup_parent(asked: &str) -> Result<Option<String>, PlanError> {
+pub(super) fn cgroup_parent(requested: &str) -> Result<Option<String>, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option: "CgroupParent",
-        value: asked.to_owned(),
+        value: requested.to_owned(),
         reason,
     };
-    match asked {
+    match requested {
         "" => return Ok(None),
         "/" => return Ok(Some(String::new())),
         _ => {}
     }
-    if asked.len() > MAX_CGROUP_PARENT {
+    if requested.len() > MAX_CGROUP_PARENT {
         return Err(invalid("longer than 512 bytes"));
     }
-    let path = asked.strip_prefix('/').unwrap_or(asked);
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-@:".contains(&byte);
+    let path = requested.strip_prefix('/').unwrap_or(requested);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-@:".contains(&byte);
     for name in path.split('/') {
         if ["", ".", ".."].contains(&name) {
             return Err(invalid("an empty name, '.' and '..' are not allowed in it"));
         }
-        if !name.bytes().all(plain) {
+        if !name.bytes().all(is_allowed) {
             return Err(invalid(
                 "only letters, digits, '_', '.', '-', '@' and ':' are allowed between the slashes",
             ));

@@ -12,7 +12,7 @@ use crate::step::LogLimit;
 const MAX_FILES: u32 = 1000;
 
 /// What the driver `local` keeps unless somebody says otherwise; Docker's.
-const LOCAL: LogLimit = LogLimit {
+const LOCAL_DRIVER_LIMITS: LogLimit = LogLimit {
     max_size: 20_000_000,
     max_files: 5,
 };
@@ -21,16 +21,16 @@ const LOCAL: LogLimit = LogLimit {
 const ATTRIBUTES: [&str; 5] = ["env", "env-regex", "labels", "labels-regex", "tag"];
 
 /// Those of syslog alone.
-const OF_SYSLOG: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
+const SYSLOG_OPTIONS: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
 
 pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
     let options = &host.log_config.config;
-    let kept = |limit| Ok(Log { kept: true, limit });
+    let stored = |limit| Ok(Log { kept: true, limit });
     match host.log_config.driver.as_str() {
-        "" | "json-file" => kept(files("json-file", options, None)?),
-        "local" => kept(files("local", options, Some(LOCAL))?),
+        "" | "json-file" => stored(rotation_limit("json-file", options, None)?),
+        "local" => stored(rotation_limit("local", options, Some(LOCAL_DRIVER_LIMITS))?),
         // They are kept here too, so that they can be read.
-        "journald" => kept(files("journald", options, Some(LOCAL))?),
+        "journald" => stored(rotation_limit("journald", options, Some(LOCAL_DRIVER_LIMITS))?),
         "syslog" => {
             let address = options.get("syslog-address").map_or("", String::as_str);
             let known = ["udp://", "tcp://", "unix://", "unixgram://"];
@@ -41,7 +41,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
                     reason: "it begins with udp://, tcp://, unix:// or unixgram://",
                 });
             }
-            kept(files("syslog", options, Some(LOCAL))?)
+            stored(rotation_limit("syslog", options, Some(LOCAL_DRIVER_LIMITS))?)
         }
         "none" => Ok(Log {
             kept: false,
@@ -51,13 +51,13 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
     }
 }
 
-fn files(
+fn rotation_limit(
     driver: &'static str,
     options: &BTreeMap<String, String>,
-    usual: Option<LogLimit>,
+    default: Option<LogLimit>,
 ) -> Result<Option<LogLimit>, PlanError> {
-    let mut max_size = usual.map(|limit| limit.max_size);
-    let mut max_files = usual.map_or(1, |limit| limit.max_files);
+    let mut max_size = default.map(|limit| limit.max_size);
+    let mut max_files = default.map_or(1, |limit| limit.max_files);
     for (name, value) in options {
         let invalid = |reason| PlanError::Invalid {
             option: "LogConfig.Config",
@@ -67,7 +67,7 @@ fn files(
         match name.as_str() {
             "max-size" if value == "-1" => max_size = None,
             "max-size" => {
-                let size = size(value).filter(|size| *size > 0);
+                let size = parse_size(value).filter(|size| *size > 0);
                 max_size = Some(size.ok_or_else(|| invalid("not a size such as 10m"))?);
             }
             "max-file" => {
@@ -86,10 +86,10 @@ fn files(
             // Lines go to a file, which holds nobody up; none is ever dropped.
             "mode" if ["blocking", "non-blocking"].contains(&value.as_str()) => {}
             "mode" => return Err(invalid("neither blocking nor non-blocking")),
-            "max-buffer-size" if size(value).is_some() => {}
+            "max-buffer-size" if parse_size(value).is_some() => {}
             "max-buffer-size" => return Err(invalid("not a size such as 1m")),
             name if ATTRIBUTES.contains(&name) && driver != "local" => {}
-            name if OF_SYSLOG.contains(&name) && driver == "syslog" => {}
+            name if SYSLOG_OPTIONS.contains(&name) && driver == "syslog" => {}
             _ => {
                 return Err(PlanError::LogOption {
                     option: name.clone(),
@@ -102,7 +102,7 @@ fn files(
 }
 
 /// A size as Docker reads those of logs: thousands, not 1024.
-fn size(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let text = text.strip_suffix('b').unwrap_or(&text);
     let digits = text.trim_end_matches(['k', 'm', 'g', 't']);
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn drivers_and_options() {
-        for (request, wanted) in [
+        for (request, expected) in [
             ("{}", "endless"),
             (r#"{"Type":"none","Config":{"x":"y"}}"#, "none"),
             (r#"{"Type":"local"}"#, "20000000 x 5"),
@@ -172,7 +172,7 @@ mod tests {
                 "unknown log opt 'syslog-facility' for journald log driver",
             ),
         ] {
-            assert_eq!(check(request), wanted, "{request}");
+            assert_eq!(check(request), expected, "{request}");
         }
         for size in ["x", "", "0", "1q", "99999999999999999999g", "1mm"] {
             let request = format!(r#"{{"Config":{{"max-size":"{size}"}}}}"#);

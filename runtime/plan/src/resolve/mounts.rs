@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions};
 
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::lsm::{self, Relabel};
 use crate::spec::{MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
@@ -27,7 +27,7 @@ const PROC_FILES: [&str; 8] = [
 ];
 
 /// Places that the system itself is made of: only something of the host can stand there instead.
-const SYSTEM: [&str; 3] = ["/dev", "/dev/pts", "/sys"];
+const SYSTEM_MOUNT_POINTS: [&str; 3] = ["/dev", "/dev/pts", "/sys"];
 
 /// Where processes are seen.
 const PROC: &str = "/proc";
@@ -35,12 +35,16 @@ const PROC: &str = "/proc";
 pub(super) fn resolve(
     request: &CreateRequest,
     image: &ImageConfig,
-    facts: &Facts,
+    features: &HostFeatures,
     inherited: &[UserMount],
 ) -> Result<Vec<UserMount>, PlanError> {
     let host = &request.host_config;
-    let binds = host.binds.iter().flatten().map(|text| bind(text, facts));
-    let listed = host.mounts.iter().flatten().map(|asked| mount(asked, facts));
+    let binds = host.binds.iter().flatten().map(|text| parse_bind(text, features));
+    let listed = host
+        .mounts
+        .iter()
+        .flatten()
+        .map(|requested| mount(requested, features));
     let tmpfs = host.tmpfs.iter().map(|(path, options)| tmpfs(path, options));
     let mut mounts = Vec::new();
     let mut targets = BTreeSet::new();
@@ -63,7 +67,7 @@ pub(super) fn resolve(
     mounts.extend(others);
     // Clients name the targets of binds here too.
     for text in request.config.volumes.keys().chain(image.volumes.keys()) {
-        let path = target(text)?;
+        let path = validate_target(text)?;
         if targets.insert(path.clone()) {
             mounts.push(anonymous(path));
         }
@@ -108,13 +112,13 @@ pub(super) fn clean(text: &str) -> Option<PathBuf> {
 }
 
 /// The place of a mount, if something may be mounted there.
-fn target(text: &str) -> Result<PathBuf, PlanError> {
-    target_of(text, None)
+fn validate_target(text: &str) -> Result<PathBuf, PlanError> {
+    validate_target_for(text, None)
 }
 
 /// The same for a path of the host. The host's own devices, `/sys` and `/proc` may take the place of the container's.
-fn target_of(text: &str, of_host: Option<&Path>) -> Result<PathBuf, PlanError> {
-    let refuse = |reason| PlanError::MountTarget {
+fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, PlanError> {
+    let invalid = |reason| PlanError::MountTarget {
         target: text.to_owned(),
         reason,
     };
@@ -122,54 +126,55 @@ fn target_of(text: &str, of_host: Option<&Path>) -> Result<PathBuf, PlanError> {
     if path == Path::new("/") {
         return Err(PlanError::MountRoot);
     }
-    if of_host.is_none() && SYSTEM.iter().any(|system| path == Path::new(system)) {
-        return Err(refuse("the system itself is made of it"));
+    if host_path.is_none() && SYSTEM_MOUNT_POINTS.iter().any(|system| path == Path::new(system)) {
+        return Err(invalid("the system itself is made of it"));
     }
-    if path == Path::new(PROC) && of_host == Some(Path::new(PROC)) {
+    if path == Path::new(PROC) && host_path == Some(Path::new(PROC)) {
         return Ok(path);
     }
-    let of_proc = path.strip_prefix(PROC).ok();
-    if of_proc.is_some_and(|rest| !PROC_FILES.iter().any(|file| rest == Path::new(file))) {
-        return Err(refuse("nothing can be mounted on /proc or below it"));
+    let under_proc = path.strip_prefix(PROC).ok();
+    if under_proc.is_some_and(|rest| !PROC_FILES.iter().any(|file| rest == Path::new(file))) {
+        return Err(invalid("nothing can be mounted on /proc or below it"));
     }
     Ok(path)
 }
 
 /// What is wrong with a mount, with the type of the mount.
-fn mount_of(kind: &str, reason: PlanError) -> PlanError {
-    PlanError::MountOf {
+fn mount_error(kind: &str, reason: PlanError) -> PlanError {
+    PlanError::InvalidMount {
         kind: kind.to_owned(),
         reason: Box::new(reason),
     }
 }
 
 /// What is wrong with a bind, with its text.
-fn bind_of(text: &str, kind: &str, reason: PlanError) -> PlanError {
+fn bind_error(text: &str, kind: &str, reason: PlanError) -> PlanError {
     PlanError::Bind {
         text: text.to_owned(),
-        reason: Box::new(mount_of(kind, reason)),
+        reason: Box::new(mount_error(kind, reason)),
     }
 }
 
 /// `source:target[:options]`
-fn bind(text: &str, facts: &Facts) -> Result<UserMount, PlanError> {
+fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanError> {
     let parts: Vec<&str> = text.split(':').collect();
-    let (source, place, options) = match parts.as_slice() {
-        [source, place] => (source, place, ""),
-        [source, place, options] => (source, place, *options),
+    let (source, destination, options) = match parts.as_slice() {
+        [source, destination] => (source, destination, ""),
+        [source, destination, options] => (source, destination, *options),
         [path] if path.starts_with('/') => {
-            let place = target(path).map_err(|reason| bind_of(text, "volume", reason))?;
-            return Ok(anonymous(place));
+            let destination = validate_target(path).map_err(|reason| bind_error(text, "volume", reason))?;
+            return Ok(anonymous(destination));
         }
         _ => return Err(PlanError::Volume(text.to_owned())),
     };
-    if source.is_empty() || place.is_empty() {
+    if source.is_empty() || destination.is_empty() {
         return Err(PlanError::Volume(text.to_owned()));
     }
     let host_path = clean(source);
-    let options = mode(options, host_path.as_deref(), facts)?;
+    let options = mode(options, host_path.as_deref(), features)?;
     let kind = if host_path.is_some() { "bind" } else { "volume" };
-    let target = target_of(place, host_path.as_deref()).map_err(|reason| bind_of(text, kind, reason))?;
+    let target = validate_target_for(destination, host_path.as_deref())
+        .map_err(|reason| bind_error(text, kind, reason))?;
     let relabels = |path: &PathBuf| options.relabel.is_some() && !lsm::may_be_relabelled(path);
     if let Some(path) = host_path.as_ref().filter(|path| relabels(path)) {
         return Err(PlanError::Relabel(path.display().to_string()));
@@ -199,7 +204,7 @@ fn bind(text: &str, facts: &Facts) -> Result<UserMount, PlanError> {
 }
 
 /// What stands behind the second colon of a bind.
-struct Mode {
+struct BindMode {
     read_only: bool,
     copy: bool,
     propagation: Propagation,
@@ -208,10 +213,10 @@ struct Mode {
 
 /// How mounts travel that nobody has said anything about. What holds the engine's own mounts, or is among them, follows the host: a
 /// container that kept its copies would keep the layers of others from being unmounted.
-fn usual_propagation(path: &Path, facts: &Facts) -> Propagation {
-    let data = &facts.data_dir;
-    let is_near = data.is_absolute() && (data.starts_with(path) || path.starts_with(data));
-    if is_near {
+fn default_propagation(path: &Path, features: &HostFeatures) -> Propagation {
+    let data = &features.data_dir;
+    let overlaps = data.is_absolute() && (data.starts_with(path) || path.starts_with(data));
+    if overlaps {
         Propagation::Slave
     } else {
         Propagation::Private
@@ -219,15 +224,15 @@ fn usual_propagation(path: &Path, facts: &Facts) -> Propagation {
 }
 
 /// Each kind of option at most once. Without a path of the host it is about a volume.
-fn mode(text: &str, host_path: Option<&Path>, facts: &Facts) -> Result<Mode, PlanError> {
+fn mode(text: &str, host_path: Option<&Path>, features: &HostFeatures) -> Result<BindMode, PlanError> {
     let volume = host_path.is_none();
-    let mut mode = Mode {
+    let mut mode = BindMode {
         read_only: false,
         copy: true,
-        propagation: host_path.map_or(Propagation::Private, |path| usual_propagation(path, facts)),
+        propagation: host_path.map_or(Propagation::Private, |path| default_propagation(path, features)),
         relabel: None,
     };
-    let (mut access, mut label, mut copies, mut travels, mut consistency) = (0, 0, 0, 0, 0);
+    let (mut access, mut label, mut copies, mut propagations, mut consistency) = (0, 0, 0, 0, 0);
     for option in text.split(',').filter(|option| !option.is_empty()) {
         let count = match option {
             "ro" | "rw" => {
@@ -236,12 +241,12 @@ fn mode(text: &str, host_path: Option<&Path>, facts: &Facts) -> Result<Mode, Pla
             }
             // Labels of SELinux: nothing to do when it is off.
             "z" | "Z" => {
-                let how = if option == "z" {
+                let relabel_mode = if option == "z" {
                     Relabel::Shared
                 } else {
                     Relabel::Private
                 };
-                mode.relabel = facts.selinux.is_some().then_some(how);
+                mode.relabel = features.selinux.is_some().then_some(relabel_mode);
                 &mut label
             }
             "nocopy" if volume => {
@@ -249,10 +254,10 @@ fn mode(text: &str, host_path: Option<&Path>, facts: &Facts) -> Result<Mode, Pla
                 &mut copies
             }
             "consistent" | "cached" | "delegated" => &mut consistency,
-            _ => match propagation(option) {
+            _ => match parse_propagation(option) {
                 Some(kind) if !volume || kind == Propagation::Private => {
                     mode.propagation = kind;
-                    &mut travels
+                    &mut propagations
                 }
                 _ => return Err(PlanError::VolumeMode(text.to_owned())),
             },
@@ -265,8 +270,8 @@ fn mode(text: &str, host_path: Option<&Path>, facts: &Facts) -> Result<Mode, Pla
     Ok(mode)
 }
 
-fn propagation(word: &str) -> Option<Propagation> {
-    match word {
+fn parse_propagation(name: &str) -> Option<Propagation> {
+    match name {
         "private" | "rprivate" => Some(Propagation::Private),
         "slave" | "rslave" => Some(Propagation::Slave),
         "shared" | "rshared" => Some(Propagation::Shared),
@@ -280,13 +285,13 @@ fn propagation(word: &str) -> Option<Propagation> {
 /// Why it cannot be one.
 pub fn volume_name(text: &str) -> Result<String, PlanError> {
     /// The kernel's limit for the name of a directory.
-    const LONGEST: usize = 255;
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    const MAX_NAME_BYTES: usize = 255;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let first = text
         .bytes()
         .next()
         .is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if !first || !text.bytes().all(plain) || text.len() > LONGEST {
+    if !first || !text.bytes().all(is_allowed) || text.len() > MAX_NAME_BYTES {
         return Err(PlanError::VolumeName(text.to_owned()));
     }
     if text.len() < 2 {
@@ -296,24 +301,24 @@ pub fn volume_name(text: &str) -> Result<String, PlanError> {
 }
 
 /// An entry of `Mounts`.
-fn mount(mount: &Mount, facts: &Facts) -> Result<UserMount, PlanError> {
-    let wrong = |reason| PlanError::MountConfig {
+fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError> {
+    let invalid = |reason| PlanError::MountConfig {
         kind: mount.kind.clone(),
         reason,
     };
     if mount.target.is_empty() {
-        return Err(wrong("field Target must not be empty"));
+        return Err(invalid("field Target must not be empty"));
     }
-    let of_host = (mount.kind == "bind").then(|| clean(&mount.source)).flatten();
-    let place =
-        target_of(&mount.target, of_host.as_deref()).map_err(|reason| mount_of(&mount.kind, reason))?;
+    let host_path = (mount.kind == "bind").then(|| clean(&mount.source)).flatten();
+    let destination = validate_target_for(&mount.target, host_path.as_deref())
+        .map_err(|reason| mount_error(&mount.kind, reason))?;
     if !["", "default", "consistent", "cached", "delegated"].contains(&mount.consistency.as_str()) {
         return Err(PlanError::UnsupportedValue {
             option: "Mounts.Consistency",
             value: mount.consistency.clone(),
         });
     }
-    let foreign = [
+    let mismatched = [
         (
             mount.kind != "bind" && mount.bind_options.is_some(),
             "field BindOptions must not be specified",
@@ -327,44 +332,43 @@ fn mount(mount: &Mount, facts: &Facts) -> Result<UserMount, PlanError> {
             "field TmpfsOptions must not be specified",
         ),
     ];
-    if let Some((_, reason)) = foreign.into_iter().find(|(there, _)| *there) {
-        return Err(wrong(reason));
+    if let Some((_, reason)) = mismatched.into_iter().find(|(is_set, _)| *is_set) {
+        return Err(invalid(reason));
     }
     let mut flags = flags(mount.read_only);
     let source = match mount.kind.as_str() {
-        "bind" if mount.source.is_empty() => return Err(wrong("field Source must not be empty")),
-        "bind" => host_source(mount, facts)?,
+        "bind" if mount.source.is_empty() => return Err(invalid("field Source must not be empty")),
+        "bind" => host_source(mount, features)?,
         "volume" => volume_source(mount)?,
         "tmpfs" => {
             if !mount.source.is_empty() {
-                return Err(wrong("field Source must not be specified"));
+                return Err(invalid("field Source must not be specified"));
             }
             flags = MountFlags {
                 read_only: mount.read_only,
-                ..crate::mounts::system_mount()
+                ..crate::mounts::system_mount_flags()
             };
             let options = tmpfs_options(&mount.tmpfs_options.clone().unwrap_or_default())?;
             MountSource::Tmpfs { options }
         }
-        _ => return Err(wrong("mount type unknown")),
+        _ => return Err(invalid("mount type unknown")),
     };
     Ok(UserMount {
-        target: place,
+        target: destination,
         flags,
         source,
         relabel: None,
     })
 }
 
-fn host_source(mount: &Mount, facts: &Facts) -> Result<MountSource, PlanError> {
+fn host_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
     let path = clean(&mount.source)
-        .ok_or_else(|| mount_of(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
-    let travels = match options.propagation.as_str() {
-        "" => usual_propagation(&path, facts),
-        word => {
-            propagation(word).ok_or_else(|| mount_of(&mount.kind, PlanError::Propagation(word.to_owned())))?
-        }
+        .ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
+    let propagation_mode = match options.propagation.as_str() {
+        "" => default_propagation(&path, features),
+        name => parse_propagation(name)
+            .ok_or_else(|| mount_error(&mount.kind, PlanError::Propagation(name.to_owned())))?,
     };
     if options.read_only_force_recursive && (!mount.read_only || options.non_recursive) {
         return Err(PlanError::MountConfig {
@@ -375,7 +379,7 @@ fn host_source(mount: &Mount, facts: &Facts) -> Result<MountSource, PlanError> {
     Ok(MountSource::Host {
         path,
         recursive: !options.non_recursive,
-        propagation: travels,
+        propagation: propagation_mode,
         make: options.create_mountpoint,
         read_only_below: !options.read_only_non_recursive,
     })
@@ -408,23 +412,23 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     }))
 }
 
-fn tmpfs_options(asked: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError> {
+fn tmpfs_options(requested: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError> {
     let mut options = Vec::new();
-    if asked.size_bytes < 0 {
+    if requested.size_bytes < 0 {
         return Err(PlanError::Limit("the size of a tmpfs can not be negative"));
     }
-    if asked.size_bytes > 0 {
-        options.push(MountOption::new("size", asked.size_bytes.to_string()));
+    if requested.size_bytes > 0 {
+        options.push(MountOption::new("size", requested.size_bytes.to_string()));
     }
-    if asked.mode > 0 {
-        options.push(MountOption::new("mode", format!("{:o}", asked.mode & 0o7777)));
+    if requested.mode > 0 {
+        options.push(MountOption::new("mode", format!("{:o}", requested.mode & 0o7777)));
     }
     Ok(options)
 }
 
 /// An entry of `Tmpfs`: options as `mount -o` takes them.
 fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
-    let mut flags = crate::mounts::system_mount();
+    let mut flags = crate::mounts::system_mount_flags();
     let mut options = Vec::new();
     for option in text.split(',').filter(|option| !option.is_empty()) {
         match option {
@@ -442,7 +446,7 @@ fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
         }
     }
     Ok(UserMount {
-        target: target(path)?,
+        target: validate_target(path)?,
         flags,
         source: MountSource::Tmpfs { options },
         relabel: None,
@@ -452,7 +456,7 @@ fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
 fn tmpfs_option(option: &str) -> Option<MountOption> {
     let (key, value) = option.split_once('=')?;
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let right = match key {
+    let is_valid = match key {
         "size" | "nr_blocks" | "nr_inodes" => {
             let suffixes: &[char] = if key == "size" {
                 &['k', 'K', 'm', 'M', 'g', 'G', '%']
@@ -465,7 +469,7 @@ fn tmpfs_option(option: &str) -> Option<MountOption> {
         "uid" | "gid" => digits(value) && value.parse::<u32>().is_ok_and(|id| id != u32::MAX),
         _ => false,
     };
-    right.then(|| MountOption::new(key, value))
+    is_valid.then(|| MountOption::new(key, value))
 }
 
 fn flags(read_only: bool) -> MountFlags {

@@ -11,7 +11,7 @@ use crate::step::Protocol;
 
 /// Ports of one container that sockets hold, one for each family. Where there are more, those that follow each other are led by rules
 /// of the kernel alone; what is left over beyond this is refused.
-const MAX_HELD: usize = 4096;
+const MAX_RESERVED_PORTS: usize = 4096;
 
 /// Ports of one container that are published, for each family: all that both protocols have. More are refused.
 const MAX_PUBLISHED: usize = 2 * 65_535;
@@ -30,12 +30,12 @@ pub(super) fn resolve(
         .keys()
         .chain(image.exposed_ports.keys())
     {
-        for port in range("ExposedPorts", key)? {
+        for port in parse_port_range("ExposedPorts", key)? {
             ports.entry(port).or_default();
         }
     }
     for (key, bindings) in &request.host_config.port_bindings {
-        let (container_port, protocol) = single("PortBindings", key)?;
+        let (container_port, protocol) = parse_single_port("PortBindings", key)?;
         let list = ports.entry((container_port, protocol)).or_default();
         for PortBinding { host_ip, host_port } in bindings.iter().flatten() {
             let (host_port, last_port) = self::host_port(host_port)?;
@@ -59,7 +59,7 @@ pub(super) fn resolve(
         .into_iter()
         .flat_map(|((container_port, protocol), mut list)| {
             if list.is_empty() && all {
-                list.extend(EVERYWHERE.map(|host_ip| PublishedPort {
+                list.extend(WILDCARD_ADDRESSES.map(|host_ip| PublishedPort {
                     container_port,
                     protocol,
                     host_ip,
@@ -71,54 +71,56 @@ pub(super) fn resolve(
             list
         })
         .collect();
-    if of_family(&published) > MAX_PUBLISHED {
+    if max_per_family(&published) > MAX_PUBLISHED {
         return Err(PlanError::Limit("too many published ports: the limit is 131070"));
     }
-    if of_family(&published) <= MAX_HELD {
+    if max_per_family(&published) <= MAX_RESERVED_PORTS {
         return Ok(published);
     }
-    let rows = in_rows(published);
-    if of_family(&rows) > MAX_HELD {
+    let ranges = merge_into_ranges(published);
+    if max_per_family(&ranges) > MAX_RESERVED_PORTS {
         return Err(PlanError::Limit(
             "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host",
         ));
     }
-    Ok(rows)
+    Ok(ranges)
 }
 
 /// How many there are of the family that has more.
-fn of_family(ports: &[PublishedPort]) -> usize {
-    let six = ports.iter().filter(|port| port.host_ip.is_ipv6()).count();
-    six.max(ports.len() - six)
+fn max_per_family(ports: &[PublishedPort]) -> usize {
+    let ipv6_count = ports.iter().filter(|port| port.host_ip.is_ipv6()).count();
+    ipv6_count.max(ports.len() - ipv6_count)
 }
 
 /// Takes ports together that follow each other on both sides. They come in the order of the container's ports.
-fn in_rows(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
-    let mut rows: Vec<PublishedPort> = Vec::new();
+fn merge_into_ranges(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
+    let mut ranges: Vec<PublishedPort> = Vec::new();
     // The last row of those that have an address and the distance between both sides in common.
     let mut last: BTreeMap<(Protocol, IpAddr, u16), usize> = BTreeMap::new();
     for port in ports {
         if port.host_port == 0 || port.last_port > 0 {
-            rows.push(port);
+            ranges.push(port);
             continue;
         }
-        let distance = port.host_port.wrapping_sub(port.container_port);
-        let place = last
-            .entry((port.protocol, port.host_ip, distance))
-            .or_insert(rows.len());
-        let follows = |row: &PublishedPort| port.container_port - row.container_port == row.more + 1;
-        if rows.get(*place).is_some_and(follows) {
-            rows[*place].more += 1;
+        let offset = port.host_port.wrapping_sub(port.container_port);
+        let index = last
+            .entry((port.protocol, port.host_ip, offset))
+            .or_insert(ranges.len());
+        let follows = |port_range: &PublishedPort| {
+            port.container_port - port_range.container_port == port_range.more + 1
+        };
+        if ranges.get(*index).is_some_and(follows) {
+            ranges[*index].more += 1;
         } else {
-            *place = rows.len();
-            rows.push(port);
+            *index = ranges.len();
+            ranges.push(port);
         }
     }
-    rows
+    ranges
 }
 
-fn single(option: &'static str, text: &str) -> Result<(u16, Protocol), PlanError> {
-    match range(option, text)?.as_slice() {
+fn parse_single_port(option: &'static str, text: &str) -> Result<(u16, Protocol), PlanError> {
+    match parse_port_range(option, text)?.as_slice() {
         [port] => Ok(*port),
         _ => Err(PlanError::UnsupportedValue {
             option,
@@ -128,7 +130,7 @@ fn single(option: &'static str, text: &str) -> Result<(u16, Protocol), PlanError
 }
 
 /// `80`, `80/tcp`, `8000-8010/udp`
-fn range(option: &'static str, text: &str) -> Result<Vec<(u16, Protocol)>, PlanError> {
+fn parse_port_range(option: &'static str, text: &str) -> Result<Vec<(u16, Protocol)>, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option,
         value: text.to_owned(),
@@ -175,14 +177,14 @@ fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
 }
 
 /// Where a port without an address of the host is published.
-const EVERYWHERE: [IpAddr; 2] = [
+const WILDCARD_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
 fn addresses(text: &str) -> Result<Vec<IpAddr>, PlanError> {
     if text.is_empty() {
-        return Ok(EVERYWHERE.to_vec());
+        return Ok(WILDCARD_ADDRESSES.to_vec());
     }
     let address: IpAddr = text.parse().map_err(|_| PlanError::Invalid {
         option: "HostIp",

@@ -9,17 +9,17 @@ use berth_wire::signal;
 use super::HOSTNAME_DIGITS;
 use super::mounts::clean;
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::spec::{Ipc, Network};
 
 /// Where commands are looked for unless somebody says otherwise.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The kernel's limit for host and domain names, in bytes.
 const NAME_LIMIT: usize = 64;
 
 /// Kernel settings that belong to the container's own namespaces.
-const SETTINGS: [&str; 9] = [
+const NAMESPACED_SYSCTLS: [&str; 9] = [
     "kernel.domainname",
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -34,8 +34,8 @@ const SETTINGS: [&str; 9] = [
 /// Entrypoint and arguments. An entrypoint of the request drops the image's arguments too; one empty word is an
 /// entrypoint of nothing.
 pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<Vec<String>, PlanError> {
-    let own = |words: &Option<Words>| words.clone().filter(|words| !words.0.is_empty());
-    let (mut entrypoint, mut arguments) = (own(&config.entrypoint), own(&config.cmd));
+    let non_empty = |args: &Option<Words>| args.clone().filter(|args| !args.0.is_empty());
+    let (mut entrypoint, mut arguments) = (non_empty(&config.entrypoint), non_empty(&config.cmd));
     if entrypoint.is_none() {
         if arguments.is_none() {
             arguments.clone_from(&image.cmd);
@@ -54,7 +54,7 @@ pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<V
     if command.is_empty() {
         return Err(PlanError::NoCommand);
     }
-    without_zeros("Cmd", &command)?;
+    reject_nul_in_all("Cmd", &command)?;
     Ok(command)
 }
 
@@ -66,21 +66,21 @@ pub(super) fn environment(
 ) -> Result<Vec<String>, PlanError> {
     let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let named: BTreeSet<String> = config.env.iter().map(|variable| key(variable)).collect();
-    let of_image = image
+    let from_image = image
         .env
         .iter()
         .filter(|variable| !named.contains(&key(variable)));
-    let defaults = [format!("PATH={PATH}"), format!("HOSTNAME={hostname}")];
-    let more: Vec<String> = config.env.iter().chain(of_image).cloned().collect();
-    overlay(&defaults, &more)
+    let defaults = [format!("PATH={DEFAULT_PATH}"), format!("HOSTNAME={hostname}")];
+    let overrides: Vec<String> = config.env.iter().chain(from_image).cloned().collect();
+    merge_env(&defaults, &overrides)
 }
 
 /// Variables with others in their places. A name without a value takes the variable away.
-pub(super) fn overlay(env: &[String], more: &[String]) -> Result<Vec<String>, PlanError> {
+pub(super) fn merge_env(env: &[String], overrides: &[String]) -> Result<Vec<String>, PlanError> {
     let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let mut env = env.to_vec();
-    for variable in more {
-        without_zero("Env", variable)?;
+    for variable in overrides {
+        reject_nul("Env", variable)?;
         let name = key(variable);
         if name.is_empty() {
             return Err(PlanError::Invalid {
@@ -89,10 +89,10 @@ pub(super) fn overlay(env: &[String], more: &[String]) -> Result<Vec<String>, Pl
                 reason: "the name is empty",
             });
         }
-        let place = env.iter().position(|other| key(other) == name);
-        match (place, variable.contains('=')) {
-            (Some(place), true) => env[place].clone_from(variable),
-            (Some(place), false) => drop(env.remove(place)),
+        let index = env.iter().position(|other| key(other) == name);
+        match (index, variable.contains('=')) {
+            (Some(index), true) => env[index].clone_from(variable),
+            (Some(index), false) => drop(env.remove(index)),
             (None, true) => env.push(variable.clone()),
             (None, false) => {}
         }
@@ -109,36 +109,41 @@ pub(super) fn working_dir(config: &ContainerConfig, image: &ImageConfig) -> Resu
 }
 
 /// The first digits of the id unless one is given; with the host's network the host's name.
-pub(super) fn hostname(asked: &str, network: Network, id: &str, facts: &Facts) -> Result<String, PlanError> {
-    if asked.is_empty() {
+pub(super) fn hostname(
+    requested: &str,
+    network: Network,
+    id: &str,
+    features: &HostFeatures,
+) -> Result<String, PlanError> {
+    if requested.is_empty() {
         let digits = || id.chars().take(HOSTNAME_DIGITS).collect();
-        let host = (network == Network::Host).then(|| facts.hostname.clone());
+        let host = (network == Network::Host).then(|| features.hostname.clone());
         return Ok(host.filter(|name| !name.is_empty()).unwrap_or_else(digits));
     }
-    name("Hostname", asked)
+    validate_uts_name("Hostname", requested)
 }
 
-pub(super) fn domainname(asked: &str) -> Result<String, PlanError> {
-    if asked.is_empty() {
+pub(super) fn domainname(requested: &str) -> Result<String, PlanError> {
+    if requested.is_empty() {
         return Ok(String::new());
     }
-    name("Domainname", asked)
+    validate_uts_name("Domainname", requested)
 }
 
-fn name(option: &'static str, asked: &str) -> Result<String, PlanError> {
-    let refuse = |reason| PlanError::Invalid {
+fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, PlanError> {
+    let invalid = |reason| PlanError::Invalid {
         option,
-        value: asked.to_owned(),
+        value: requested.to_owned(),
         reason,
     };
-    if asked.len() > NAME_LIMIT {
-        return Err(refuse("longer than 64 bytes"));
+    if requested.len() > NAME_LIMIT {
+        return Err(invalid("longer than 64 bytes"));
     }
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    if !asked.bytes().all(plain) {
-        return Err(refuse("only letters, digits, '-', '.' and '_' are allowed"));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if !requested.bytes().all(is_allowed) {
+        return Err(invalid("only letters, digits, '-', '.' and '_' are allowed"));
     }
-    Ok(asked.to_owned())
+    Ok(requested.to_owned())
 }
 
 /// 0 when nobody asks for one.
@@ -151,24 +156,26 @@ pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Resu
 
 /// Names as paths below `/proc/sys`.
 pub(super) fn sysctls(
-    asked: &BTreeMap<String, String>,
+    requested: &BTreeMap<String, String>,
     network: Network,
     ipc: &Ipc,
-    host_names: bool,
+    host_uts: bool,
 ) -> Result<Vec<(String, String)>, PlanError> {
-    let one = |(name, value): (&String, &String)| {
-        let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
-        let clean = name.bytes().all(plain) && name.split('.').all(|part| !part.is_empty());
-        let of_network = name.starts_with("net.");
-        let own = of_network || SETTINGS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
-        if !clean || !own {
+    let validate = |(name, value): (&String, &String)| {
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+        let is_valid = name.bytes().all(is_allowed) && name.split('.').all(|part| !part.is_empty());
+        let is_network = name.starts_with("net.");
+        let is_namespaced =
+            is_network || NAMESPACED_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
+        if !is_valid || !is_namespaced {
             return Err(PlanError::Sysctl(name.clone()));
         }
-        if of_network && network == Network::Host {
+        if is_network && network == Network::Host {
             return Err(PlanError::HostSysctl(name.clone()));
         }
-        let of_names = name == "kernel.domainname";
-        if !of_network && (if of_names { host_names } else { *ipc == Ipc::Host }) {
+        let is_uts = name == "kernel.domainname";
+        if !is_network && (if is_uts { host_uts } else { *ipc == Ipc::Host }) {
             return Err(PlanError::SharedSysctl(name.clone()));
         }
         // Some readers of settings take a plus sign or a line break for the begin of the next one.
@@ -181,14 +188,14 @@ pub(super) fn sysctls(
         }
         Ok((name.replace('.', "/"), value.clone()))
     };
-    asked.iter().map(one).collect()
+    requested.iter().map(validate).collect()
 }
 
-pub(super) fn without_zeros(option: &'static str, words: &[String]) -> Result<(), PlanError> {
-    words.iter().try_for_each(|word| without_zero(option, word))
+pub(super) fn reject_nul_in_all(option: &'static str, values: &[String]) -> Result<(), PlanError> {
+    values.iter().try_for_each(|value| reject_nul(option, value))
 }
 
-fn without_zero(option: &'static str, text: &str) -> Result<(), PlanError> {
+fn reject_nul(option: &'static str, text: &str) -> Result<(), PlanError> {
     if text.contains('\0') {
         return Err(PlanError::Invalid {
             option,

@@ -7,7 +7,7 @@ use berth_wire::docker::{HostConfig, Words};
 use super::mounts::clean;
 use crate::capabilities;
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 use crate::lsm;
 
 /// What is hidden from a container by default: docker's list. The engine reports it, so a request may send it back.
@@ -26,7 +26,7 @@ pub const MASKED_PATHS: [&str; 11] = [
 ];
 
 /// Hidden whenever anything is: it tells from outside what others compute.
-const POWER: &str = "/sys/devices/virtual/powercap";
+const POWERCAP_PATH: &str = "/sys/devices/virtual/powercap";
 
 /// What a container cannot change by default: docker's list.
 pub const READ_ONLY_PATHS: [&str; 5] = [
@@ -51,7 +51,7 @@ pub(super) struct Security {
     pub(super) apparmor: Option<String>,
 }
 
-pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Security, PlanError> {
+pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Security, PlanError> {
     let mut security = Security {
         // Without a word about it a privileged container has no filter.
         seccomp: !host.privileged,
@@ -61,7 +61,7 @@ pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Security, Plan
     };
     for option in host.security_opt.iter().flatten() {
         let (name, value) = match option.find(['=', ':']) {
-            Some(place) => (&option[..place], Some(&option[place + 1..])),
+            Some(index) => (&option[..index], Some(&option[index + 1..])),
             None => (option.as_str(), None),
         };
         match (name, value) {
@@ -72,11 +72,11 @@ pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Security, Plan
             ("seccomp", Some(profile)) => {
                 (security.seccomp, security.profile) = (true, Some(profile.to_owned()));
             }
-            ("apparmor", Some(profile)) => security.apparmor = Some(apparmor(profile, facts)?),
+            ("apparmor", Some(profile)) => security.apparmor = Some(apparmor(profile, features)?),
             ("label", Some("disable")) => {}
             // Nothing to do on a host without SELinux, as with `:z`.
             ("label", Some(label)) if is_label(label) => {
-                if facts.selinux.is_some() && label == "nested" {
+                if features.selinux.is_some() && label == "nested" {
                     return Err(PlanError::Unsupported("a nested SELinux label"));
                 }
             }
@@ -89,34 +89,34 @@ pub(super) fn resolve(host: &HostConfig, facts: &Facts) -> Result<Security, Plan
             _ => return Err(PlanError::SecurityOption(option.clone())),
         }
     }
-    if security.seccomp && (!facts.seccomp || facts.architecture.is_none()) {
+    if security.seccomp && (!features.seccomp || features.architecture.is_none()) {
         return Err(PlanError::NoSeccomp);
     }
-    if let (Some(profile), Some(architecture)) = (&security.profile, facts.architecture) {
+    if let (Some(profile), Some(architecture)) = (&security.profile, features.architecture) {
         // It is made again at every start; what is wrong with it is said now.
-        crate::seccomp::filter_of(profile, architecture, u64::MAX, facts)?;
+        crate::seccomp::compile_custom(profile, architecture, u64::MAX, features)?;
     }
     Ok(security)
 }
 
 /// No profile is a profile everywhere; another one has to be loaded.
-fn apparmor(profile: &str, facts: &Facts) -> Result<String, PlanError> {
-    if profile != lsm::UNCONFINED && facts.apparmor.is_none() {
+fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError> {
+    if profile != lsm::UNCONFINED && features.apparmor.is_none() {
         return Err(PlanError::Unsupported(
             "an AppArmor profile on a host without AppArmor",
         ));
     }
-    lsm::profile(Some(profile), false, facts)?;
+    lsm::profile(Some(profile), false, features)?;
     Ok(profile.to_owned())
 }
 
 /// What its root user has: everything in privileged mode.
-pub(super) fn capabilities(host: &HostConfig, facts: &Facts) -> Result<u64, PlanError> {
+pub(super) fn capabilities(host: &HostConfig, features: &HostFeatures) -> Result<u64, PlanError> {
     if host.privileged {
-        return Ok(capabilities::held(facts));
+        return Ok(capabilities::grantable(features));
     }
-    let list = |words: &Option<Words>| words.clone().unwrap_or_default().0;
-    capabilities::resolve(&list(&host.cap_add), &list(&host.cap_drop), facts)
+    let list = |names: &Option<Words>| names.clone().unwrap_or_default().0;
+    capabilities::resolve(&list(&host.cap_add), &list(&host.cap_drop), features)
 }
 
 fn is_label(label: &str) -> bool {
@@ -130,7 +130,7 @@ pub(super) fn masked_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError>
         return Ok(Vec::new());
     }
     let mut paths = paths(host.masked_paths.as_deref(), &MASKED_PATHS)?;
-    let power = PathBuf::from(POWER);
+    let power = PathBuf::from(POWERCAP_PATH);
     if !paths.is_empty() && !paths.contains(&power) {
         paths.push(power);
     }
@@ -145,22 +145,24 @@ pub(super) fn readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanErro
 }
 
 /// A list replaces the default; the empty one leaves everything open, which `systempaths=unconfined` means.
-fn paths(asked: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
-    let Some(asked) = asked else {
+fn paths(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
+    let Some(requested) = requested else {
         return Ok(default.iter().map(PathBuf::from).collect());
     };
-    if asked.len() > MAX_PATHS {
+    if requested.len() > MAX_PATHS {
         return Err(PlanError::Limit(
             "too many masked or read-only paths: the limit is 128",
         ));
     }
-    let of_system = |path: &PathBuf| path.starts_with("/proc") || path.starts_with("/sys");
-    let one = |text: &String| {
-        clean(text).filter(of_system).ok_or_else(|| PlanError::Invalid {
-            option: "MaskedPaths or ReadonlyPaths",
-            value: text.clone(),
-            reason: "only paths below /proc and /sys can be hidden or made read-only",
-        })
+    let is_proc_or_sys = |path: &PathBuf| path.starts_with("/proc") || path.starts_with("/sys");
+    let validate = |text: &String| {
+        clean(text)
+            .filter(is_proc_or_sys)
+            .ok_or_else(|| PlanError::Invalid {
+                option: "MaskedPaths or ReadonlyPaths",
+                value: text.clone(),
+                reason: "only paths below /proc and /sys can be hidden or made read-only",
+            })
     };
-    asked.iter().map(one).collect()
+    requested.iter().map(validate).collect()
 }

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::{CreateRequest, HostConfig};
 
 use crate::error::PlanError;
-use crate::facts::Facts;
-use crate::spec::{Ipc, Network, Sharing};
+use crate::host_features::HostFeatures;
+use crate::spec::{Ipc, NamespaceMode, Network};
 
 /// Modes that name another container begin with this.
-const OTHER: &str = "container:";
+const CONTAINER_PREFIX: &str = "container:";
 
 /// What is known of the other containers that a request names.
 #[derive(Debug, Clone, Default)]
-pub struct Given {
+pub struct ResolveContext {
     /// The id of each container that a mode names, by the word for it.
     pub ids: BTreeMap<String, String>,
     /// The host name of the container whose network is joined.
@@ -28,47 +28,53 @@ pub struct Given {
     pub levels: BTreeSet<String>,
 }
 
-impl Given {
+impl ResolveContext {
     /// The id that a word stands for; the word itself when it is not known.
-    fn id(&self, word: &str) -> String {
-        self.ids.get(word).cloned().unwrap_or_else(|| word.to_owned())
+    fn id(&self, reference: &str) -> String {
+        self.ids
+            .get(reference)
+            .cloned()
+            .unwrap_or_else(|| reference.to_owned())
     }
 }
 
 /// The words for other containers in the modes of a request.
 #[must_use]
-pub fn named(request: &CreateRequest) -> Vec<&str> {
+pub fn referenced_containers(request: &CreateRequest) -> Vec<&str> {
     let host = &request.host_config;
     [&host.network_mode, &host.pid_mode, &host.ipc_mode]
         .into_iter()
-        .filter_map(|mode| mode.strip_prefix(OTHER))
+        .filter_map(|mode| mode.strip_prefix(CONTAINER_PREFIX))
         .collect()
 }
 
 /// Whose processes, IPC and names a container has.
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) processes: Sharing,
+pub(super) struct NamespaceModes {
+    pub(super) processes: NamespaceMode,
     pub(super) ipc: Ipc,
-    pub(super) host_names: bool,
+    pub(super) host_uts: bool,
     pub(super) network_of: Option<String>,
 }
 
-pub(super) fn resolve(request: &CreateRequest, given: &Given) -> Result<Shared, PlanError> {
+pub(super) fn resolve(
+    request: &CreateRequest,
+    context: &ResolveContext,
+) -> Result<NamespaceModes, PlanError> {
     let host = &request.host_config;
     let other = |mode: &str| {
-        mode.strip_prefix(OTHER)
-            .filter(|word| !word.is_empty())
-            .map(|word| given.id(word))
+        mode.strip_prefix(CONTAINER_PREFIX)
+            .filter(|reference| !reference.is_empty())
+            .map(|reference| context.id(reference))
     };
     let invalid = |option, value: &str| PlanError::Mode {
         option,
         value: value.to_owned(),
     };
     let processes = match host.pid_mode.as_str() {
-        "" => Sharing::Own,
-        "host" => Sharing::Host,
-        mode => Sharing::Container(other(mode).ok_or_else(|| invalid("PID", mode))?),
+        "" => NamespaceMode::Own,
+        "host" => NamespaceMode::Host,
+        mode => NamespaceMode::Container(other(mode).ok_or_else(|| invalid("PID", mode))?),
     };
     let ipc = match host.ipc_mode.as_str() {
         "" | "private" => Ipc::Private,
@@ -77,49 +83,52 @@ pub(super) fn resolve(request: &CreateRequest, given: &Given) -> Result<Shared, 
         "host" => Ipc::Host,
         mode => Ipc::Container(other(mode).ok_or_else(|| invalid("IPC", mode))?),
     };
-    let host_names = match host.uts_mode.as_str() {
+    let host_uts = match host.uts_mode.as_str() {
         "" => false,
         "host" => true,
         mode => return Err(invalid("UTS", mode)),
     };
     let network_of = host
         .network_mode
-        .starts_with(OTHER)
+        .starts_with(CONTAINER_PREFIX)
         .then(|| other(&host.network_mode));
     let network_of = match network_of {
         Some(None) => return Err(invalid("network", &host.network_mode)),
         Some(id) => id,
         None => None,
     };
-    conflicts(request, host_names, network_of.is_some())?;
-    Ok(Shared {
+    check_conflicts(request, host_uts, network_of.is_some())?;
+    Ok(NamespaceModes {
         processes,
         ipc,
-        host_names,
+        host_uts,
         network_of,
     })
 }
 
 /// What belongs to a namespace cannot be chosen for one that is somebody else's.
-fn conflicts(request: &CreateRequest, host_names: bool, joined: bool) -> Result<(), PlanError> {
+fn check_conflicts(request: &CreateRequest, host_uts: bool, joined: bool) -> Result<(), PlanError> {
     let (config, host) = (&request.config, &request.host_config);
-    let some = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|list| !list.is_empty());
-    let named = !config.hostname.is_empty() || !config.domainname.is_empty();
+    let is_non_empty = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|list| !list.is_empty());
+    let has_hostname = !config.hostname.is_empty() || !config.domainname.is_empty();
     for (conflict, text) in [
         (
-            host_names && named,
+            host_uts && has_hostname,
             "conflicting options: hostname and the UTS mode",
         ),
         (
-            joined && named,
+            joined && has_hostname,
             "conflicting options: hostname and the network mode",
         ),
         (
-            joined && (some(&host.dns) || some(&host.dns_search) || some(&host.dns_options)),
+            joined
+                && (is_non_empty(&host.dns)
+                    || is_non_empty(&host.dns_search)
+                    || is_non_empty(&host.dns_options)),
             "conflicting options: dns and the network mode",
         ),
         (
-            joined && some(&host.extra_hosts),
+            joined && is_non_empty(&host.extra_hosts),
             "conflicting options: custom host-to-IP mapping and the network mode",
         ),
         (
@@ -136,24 +145,24 @@ fn conflicts(request: &CreateRequest, host_names: bool, joined: bool) -> Result<
 
 /// What does not go together with users of its own; the words are Docker's as far as Docker refuses it. A namespace of
 /// another container is to be had only with the one that it belongs to, which comes with its network.
-pub(super) fn check_users(
+pub(super) fn check_userns_conflicts(
     host: &HostConfig,
-    facts: &Facts,
+    features: &HostFeatures,
     network: Network,
-    shared: &Shared,
-    given: &Given,
+    shared: &NamespaceModes,
+    context: &ResolveContext,
 ) -> Result<(), PlanError> {
-    if facts.users.is_none() || host.userns_mode == "host" {
+    if features.users.is_none() || host.userns_mode == "host" {
         return Ok(());
     }
     let other = |id: &str| shared.network_of.as_deref() != Some(id);
-    let foreign = matches!(&shared.processes, Sharing::Container(id) if other(id))
+    let foreign = matches!(&shared.processes, NamespaceMode::Container(id) if other(id))
         || matches!(&shared.ipc, Ipc::Container(id) if other(id));
     // The others share nothing that it does not.
     let with_host = shared
         .network_of
         .as_ref()
-        .is_some_and(|id| given.host_users.contains(id));
+        .is_some_and(|id| context.host_users.contains(id));
     for (conflict, text) in [
         (
             host.privileged,
@@ -164,7 +173,7 @@ pub(super) fn check_users(
             "cannot share the host's network namespace when user namespaces are enabled",
         ),
         (
-            shared.processes == Sharing::Host,
+            shared.processes == NamespaceMode::Host,
             "cannot share the host PID namespace when user namespaces are enabled",
         ),
         (
@@ -197,7 +206,7 @@ pub(super) fn network(request: &CreateRequest) -> Result<Network, PlanError> {
         "" | "default" | "bridge" => Ok(Network::Bridge),
         "none" => Ok(Network::None),
         "host" => Ok(Network::Host),
-        other if other.starts_with(OTHER) => Ok(Network::Joined),
+        other if other.starts_with(CONTAINER_PREFIX) => Ok(Network::Joined),
         // A network that somebody made, by name or id.
         _ => Ok(Network::Bridge),
     }

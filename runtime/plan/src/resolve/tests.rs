@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use berth_wire::docker::{ContainerConfig, CreateRequest, ImageConfig, Words};
 
 use super::*;
-use crate::facts::{Architecture, CgroupLayout};
+use crate::host_features::{Architecture, CgroupLayout};
 
-fn facts() -> Facts {
-    Facts {
+fn features() -> HostFeatures {
+    HostFeatures {
         cgroup: CgroupLayout::V2 {
             mount: PathBuf::from("/cg"),
             controllers: vec!["pids".to_owned()],
@@ -36,20 +36,20 @@ fn facts() -> Facts {
     }
 }
 
-fn spec(request: &str, facts: &Facts) -> Result<Spec, PlanError> {
+fn spec(request: &str, features: &HostFeatures) -> Result<Spec, PlanError> {
     let mut request: CreateRequest = serde_json::from_str(request).unwrap();
     request.config.cmd = Some(Words(vec!["true".to_owned()]));
-    resolve(&request, &ImageConfig::default(), "abcdef", "name", facts)
+    resolve(&request, &ImageConfig::default(), "abcdef", "name", features)
 }
 
-fn error(request: &str, facts: &Facts) -> String {
-    spec(request, facts).unwrap_err().to_string()
+fn error(request: &str, features: &HostFeatures) -> String {
+    spec(request, features).unwrap_err().to_string()
 }
 
 #[test]
-fn what_the_host_lacks_is_refused() {
-    let facts = facts();
-    for (request, wanted) in [
+fn options_unsupported_by_the_host_are_rejected() {
+    let features = features();
+    for (request, expected) in [
         (
             r#"{"HostConfig":{"Memory":10000000}}"#,
             "the kernel has no memory cgroup controller, or it is not mounted",
@@ -71,10 +71,10 @@ fn what_the_host_lacks_is_refused() {
             "SELinux relabeling of /usr is not allowed",
         ),
     ] {
-        assert_eq!(error(request, &facts), wanted, "{request}");
+        assert_eq!(error(request, &features), expected, "{request}");
     }
     assert_eq!(
-        spec(r#"{"HostConfig":{"PidsLimit":7}}"#, &facts)
+        spec(r#"{"HostConfig":{"PidsLimit":7}}"#, &features)
             .unwrap()
             .limits
             .pids,
@@ -83,71 +83,74 @@ fn what_the_host_lacks_is_refused() {
 }
 
 #[test]
-fn a_container_without_a_filter_has_to_be_asked_for() {
-    for facts in [
-        Facts {
+fn host_without_seccomp_requires_unconfined() {
+    for features in [
+        HostFeatures {
             seccomp: false,
-            ..facts()
+            ..features()
         },
-        Facts {
+        HostFeatures {
             architecture: None,
-            ..facts()
+            ..features()
         },
     ] {
-        assert_eq!(error("{}", &facts), PlanError::NoSeccomp.to_string());
+        assert_eq!(error("{}", &features), PlanError::NoSeccomp.to_string());
         let open = r#"{"HostConfig":{"SecurityOpt":["seccomp:unconfined"]}}"#;
-        assert!(!spec(open, &facts).unwrap().seccomp);
+        assert!(!spec(open, &features).unwrap().seccomp);
     }
 }
 
 #[test]
 fn capabilities_are_limited_by_the_daemon_and_the_kernel() {
-    let set = |request: &str, facts: &Facts| spec(request, facts).unwrap().capabilities;
+    let set = |request: &str, features: &HostFeatures| spec(request, features).unwrap().capabilities;
     let all = r#"{"HostConfig":{"CapAdd":["all"]}}"#;
-    assert_eq!(set("{}", &facts()), 0xa804_25fb);
-    assert_eq!(set(all, &facts()), 0x1ff_ffff_ffff);
-    let old = Facts {
+    assert_eq!(set("{}", &features()), 0xa804_25fb);
+    assert_eq!(set(all, &features()), 0x1ff_ffff_ffff);
+    let old = HostFeatures {
         last_capability: 37,
-        ..facts()
+        ..features()
     };
     assert_eq!(set(all, &old), 0x3f_ffff_ffff);
     assert_eq!(
         error(r#"{"HostConfig":{"CapAdd":["BPF"]}}"#, &old),
         "capability CAP_BPF cannot be added: the daemon itself does not have it"
     );
-    let poor = Facts {
+    let restricted = HostFeatures {
         bounding: 1,
-        ..facts()
+        ..features()
     };
-    assert_eq!(set("{}", &poor), 1);
-    let highest = Facts {
+    assert_eq!(set("{}", &restricted), 1);
+    let highest = HostFeatures {
         last_capability: 255,
-        ..facts()
+        ..features()
     };
     assert_eq!(set(all, &highest), u64::MAX);
     // What is both added and dropped is added; all that is added is what is not dropped.
     assert_eq!(
         set(
             r#"{"HostConfig":{"CapAdd":["CHOWN"],"CapDrop":["CHOWN"]}}"#,
-            &facts()
+            &features()
         ) & 1,
         1
     );
     assert_eq!(
         set(
             r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["CHOWN"]}}"#,
-            &facts()
+            &features()
         ) & 1,
         0
     );
     assert_eq!(
-        set(r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#, &facts()),
+        set(
+            r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#,
+            &features()
+        ),
         0x1ff_ffff_ffff
     );
 }
 
 #[test]
-fn signals() {
+fn parses_stop_signals() {
     let signal = |text: &str| {
         let config = ContainerConfig {
             stop_signal: text.to_owned(),
@@ -178,13 +181,13 @@ fn signals() {
 }
 
 #[test]
-fn the_image_fills_what_the_request_leaves_open() {
+fn image_config_supplies_defaults() {
     let request: CreateRequest = serde_json::from_str(r#"{"HostConfig":{"NetworkMode":"host"}}"#).unwrap();
     let image: ImageConfig = serde_json::from_str(
         r#"{"Cmd":["a"],"User":"web","StopSignal":"SIGINT","WorkingDir":"/w","Env":["A=1"]}"#,
     )
     .unwrap();
-    let spec = resolve(&request, &image, "abcdef", "name", &facts()).unwrap();
+    let spec = resolve(&request, &image, "abcdef", "name", &features()).unwrap();
     assert_eq!((spec.user.as_str(), spec.stop_signal), ("web", 2));
     assert_eq!(spec.working_dir, PathBuf::from("/w"));
     assert_eq!(spec.command, ["a"]);
@@ -194,7 +197,7 @@ fn the_image_fills_what_the_request_leaves_open() {
 
 #[test]
 fn paths_are_cleaned() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("/", Some("/")),
         ("/a/", Some("/a")),
         ("//a//b", Some("/a/b")),
@@ -204,43 +207,47 @@ fn paths_are_cleaned() {
         ("a", None),
         ("/a\0", None),
     ] {
-        assert_eq!(mounts::clean(text), wanted.map(PathBuf::from), "{text:?}");
+        assert_eq!(mounts::clean(text), expected.map(PathBuf::from), "{text:?}");
     }
 }
 
 #[test]
-fn bounds() {
-    let facts = facts();
+fn mount_host_and_port_counts_are_limited() {
+    let features = features();
     let list =
         |count: usize, one: &dyn Fn(usize) -> String| (0..count).map(one).collect::<Vec<_>>().join(",");
     let mounts = list(257, &|index| format!("\"/h:/m{index}\""));
     assert_eq!(
-        error(&format!(r#"{{"HostConfig":{{"Binds":[{mounts}]}}}}"#), &facts),
+        error(&format!(r#"{{"HostConfig":{{"Binds":[{mounts}]}}}}"#), &features),
         "too many mounts: the limit is 256"
     );
     let hosts = list(1025, &|index| format!("\"h{index}:1.2.3.4\""));
     assert_eq!(
-        error(&format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#), &facts),
+        error(
+            &format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#),
+            &features
+        ),
         "too many entries for names: the limit is 1024"
     );
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
     assert_eq!(
-        error(ports, &facts),
+        error(ports, &features),
         "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host"
     );
 }
 
 #[test]
-fn many_ports_become_rows() {
+fn many_ports_are_merged_into_ranges() {
     let binding = |port: u32, host: u32| format!(r#""{port}/udp":[{{"HostPort":"{host}"}}]"#);
     let published = |bindings: Vec<String>| {
         let request = format!(
             r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#,
             bindings.join(",")
         );
-        let rows = spec(&request, &facts()).expect("understood").published;
-        let rows = rows.into_iter().filter(|row| row.host_ip.is_ipv4());
-        rows.map(|row| (row.container_port, row.host_port, row.more))
+        let ranges = spec(&request, &features()).expect("understood").published;
+        let ranges = ranges.into_iter().filter(|row| row.host_ip.is_ipv4());
+        ranges
+            .map(|row| (row.container_port, row.host_port, row.more))
             .collect::<Vec<_>>()
     };
     // As many as sockets can hold stay by themselves.
@@ -258,15 +265,15 @@ fn many_ports_become_rows() {
 }
 
 #[test]
-fn parents_of_control_groups_are_plain_and_short() {
-    let facts = facts();
+fn cgroup_parent_is_validated() {
+    let features = features();
     let parent = |path: &str| {
         let request = format!(r#"{{"HostConfig":{{"CgroupParent":"{path}"}}}}"#);
-        spec(&request, &facts).map(|spec| spec.cgroup_parent)
+        spec(&request, &features).map(|spec| spec.cgroup_parent)
     };
     let name = "a".repeat(255);
     let longest = format!("/{name}/{name}");
-    for (path, wanted) in [
+    for (path, expected) in [
         ("", None),
         ("/", Some("")),
         ("/a", Some("a")),
@@ -274,7 +281,7 @@ fn parents_of_control_groups_are_plain_and_short() {
         ("/user@1000.service/..a", Some("user@1000.service/..a")),
         (&longest, Some(&longest[1..])),
     ] {
-        assert_eq!(parent(path), Ok(wanted.map(ToOwned::to_owned)), "{path}");
+        assert_eq!(parent(path), Ok(expected.map(ToOwned::to_owned)), "{path}");
     }
     for (path, reason) in [
         (format!("/{name}a"), "a name in it is longer than 255 bytes"),
@@ -284,15 +291,15 @@ fn parents_of_control_groups_are_plain_and_short() {
             "an empty name, '.' and '..' are not allowed in it",
         ),
     ] {
-        let refused = parent(&path).unwrap_err().to_string();
-        assert_eq!(refused, format!("invalid CgroupParent: {path:?}: {reason}"));
+        let message = parent(&path).unwrap_err().to_string();
+        assert_eq!(message, format!("invalid CgroupParent: {path:?}: {reason}"));
     }
 }
 
 #[test]
-fn calls_that_a_profile_forbids_in_vain_are_named() {
-    let facts = facts();
-    for (profile, named) in [
+fn unknown_syscalls_in_deny_rules_are_reported() {
+    let features = features();
+    for (profile, expected) in [
         (
             r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[
                 {"names":["ptrce","mkdir"],"action":"SCMP_ACT_ERRNO"},
@@ -309,7 +316,7 @@ fn calls_that_a_profile_forbids_in_vain_are_named() {
         ),
     ] {
         let option = serde_json::json!({ "HostConfig": { "SecurityOpt": [format!("seccomp={profile}")] } });
-        let spec = spec(&option.to_string(), &facts).unwrap();
-        assert_eq!(crate::unknown_calls(&spec, &facts), named);
+        let spec = spec(&option.to_string(), &features).unwrap();
+        assert_eq!(crate::unknown_syscalls(&spec, &features), expected);
     }
 }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::is_let_through;
+use super::allows_syscall;
 use super::program::{Action, Comparison, Rule};
-use super::tables::Table;
+use super::tables::SyscallTable;
 use crate::capabilities;
 use crate::error::PlanError;
-use crate::facts::Facts;
+use crate::host_features::HostFeatures;
 
 /// Bytes of a profile; docker's own has 12,000. More is refused.
 const MAX_BYTES: usize = 1024 * 1024;
@@ -24,7 +24,7 @@ const MAX_ERRNO: u32 = 4095;
 const EPERM: u32 = 1;
 
 /// The kernel's number of arguments.
-const ARGUMENTS: u32 = 6;
+const MAX_SYSCALL_ARGS: u32 = 6;
 
 /// Fields that are not known are passed over, as docker does: Debian's own profile has some.
 #[derive(Debug, Deserialize)]
@@ -39,7 +39,7 @@ pub(super) struct Profile {
     #[serde(default)]
     arch_map: Option<Vec<ArchitectureMap>>,
     #[serde(default)]
-    syscalls: Option<Vec<Calls>>,
+    syscalls: Option<Vec<SyscallRule>>,
     #[serde(default, rename = "listenerPath")]
     listener_path: Option<String>,
 }
@@ -54,7 +54,7 @@ struct ArchitectureMap {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Calls {
+struct SyscallRule {
     #[serde(default)]
     name: Option<String>,
     #[serde(default)]
@@ -65,9 +65,9 @@ struct Calls {
     #[serde(default)]
     args: Option<Vec<Argument>>,
     #[serde(default)]
-    includes: Option<Filter>,
+    includes: Option<RuleCondition>,
     #[serde(default)]
-    excludes: Option<Filter>,
+    excludes: Option<RuleCondition>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -82,7 +82,7 @@ struct Argument {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Filter {
+struct RuleCondition {
     #[serde(default)]
     caps: Option<Vec<String>>,
     #[serde(default)]
@@ -91,33 +91,33 @@ struct Filter {
     min_kernel: Option<String>,
 }
 
-fn bad(reason: impl Into<String>) -> PlanError {
+fn invalid_profile(reason: impl Into<String>) -> PlanError {
     PlanError::Profile(reason.into())
 }
 
 pub(super) fn parse(text: &str) -> Result<Profile, PlanError> {
     if text.len() > MAX_BYTES {
-        return Err(bad("it has more than 1048576 bytes"));
+        return Err(invalid_profile("it has more than 1048576 bytes"));
     }
-    let profile: Profile = serde_json::from_str(text).map_err(|error| bad(error.to_string()))?;
+    let profile: Profile = serde_json::from_str(text).map_err(|error| invalid_profile(error.to_string()))?;
     if profile
         .listener_path
         .as_ref()
         .is_some_and(|path| !path.is_empty())
     {
-        return Err(bad("a listener is not supported"));
+        return Err(invalid_profile("a listener is not supported"));
     }
     Ok(profile)
 }
 
 impl Profile {
     /// What becomes of a call that nothing is said about.
-    pub(super) fn default(&self) -> Result<u32, PlanError> {
-        answer(&self.default_action, self.default_errno_ret)
+    pub(super) fn default_return_value(&self) -> Result<u32, PlanError> {
+        parse_action(&self.default_action, self.default_errno_ret)
     }
 
     /// Whether calls by this interface may be made at all.
-    pub(super) fn covers(&self, table: &Table) -> bool {
+    pub(super) fn covers(&self, table: &SyscallTable) -> bool {
         let native = table.names.first().copied().unwrap_or_default();
         let lists = |name: &&str| {
             let plain = self.architectures.iter().flatten().any(|own| own == name);
@@ -132,57 +132,65 @@ impl Profile {
                     .any(|own| own == name)
         };
         // A profile that names none is for the machine's own interface.
-        let silent = self.architectures.as_ref().is_none_or(Vec::is_empty)
+        let is_unspecified = self.architectures.as_ref().is_none_or(Vec::is_empty)
             && self.arch_map.as_ref().is_none_or(Vec::is_empty);
-        table.is_native() || (!silent && table.names.last().is_some_and(lists))
+        table.is_native() || (!is_unspecified && table.names.last().is_some_and(lists))
     }
 
     /// The names of the calls that are forbidden though others are not.
-    pub(super) fn forbidden(&self, table: &Table, capabilities: u64, facts: &Facts) -> BTreeSet<&str> {
-        let forbids = |answer: Result<u32, PlanError>| answer.is_ok_and(|answer| !is_let_through(answer));
-        if forbids(self.default()) {
+    pub(super) fn forbidden(
+        &self,
+        table: &SyscallTable,
+        capabilities: u64,
+        features: &HostFeatures,
+    ) -> BTreeSet<&str> {
+        let forbids = |return_value: Result<u32, PlanError>| {
+            return_value.is_ok_and(|return_value| !allows_syscall(return_value))
+        };
+        if forbids(self.default_return_value()) {
             return BTreeSet::new();
         }
         let calls = self.syscalls.iter().flatten();
-        let calls = calls.filter(|calls| forbids(answer(&calls.action, calls.errno_ret)));
-        let calls = calls.filter(|calls| calls.applies(table, capabilities, facts));
-        calls.flat_map(Calls::names).collect()
+        let calls = calls.filter(|calls| forbids(parse_action(&calls.action, calls.errno_ret)));
+        let calls = calls.filter(|calls| calls.applies(table, capabilities, features));
+        calls.flat_map(SyscallRule::names).collect()
     }
 
     /// What becomes of each call of one table.
     pub(super) fn actions(
         &self,
-        table: &Table,
+        table: &SyscallTable,
         capabilities: u64,
-        facts: &Facts,
+        features: &HostFeatures,
     ) -> Result<BTreeMap<u32, Action>, PlanError> {
-        let default = self.default()?;
+        let default = self.default_return_value()?;
         let mut rules: BTreeMap<u32, (Vec<Rule>, Option<u32>)> = BTreeMap::new();
         for calls in self.syscalls.iter().flatten() {
-            let answer = answer(&calls.action, calls.errno_ret)?;
+            let return_value = parse_action(&calls.action, calls.errno_ret)?;
             let arguments = calls.args.as_deref().unwrap_or_default();
-            let comparisons: Vec<Comparison> = arguments.iter().map(compare).collect::<Result<_, _>>()?;
-            if !calls.applies(table, capabilities, facts) {
+            let comparisons: Vec<Comparison> =
+                arguments.iter().map(parse_comparison).collect::<Result<_, _>>()?;
+            if !calls.applies(table, capabilities, features) {
                 continue;
             }
             // What this machine does not have cannot be called either.
             let numbers = calls.names().filter_map(|name| table.numbers.get(name));
             for number in numbers {
-                let (own, last) = rules.entry(*number).or_default();
+                let (conditional, fallback) = rules.entry(*number).or_default();
                 if comparisons.is_empty() {
-                    last.get_or_insert(answer);
+                    fallback.get_or_insert(return_value);
                 } else {
-                    own.push(Rule {
+                    conditional.push(Rule {
                         comparisons: comparisons.clone(),
-                        answer,
+                        return_value,
                     });
                 }
             }
         }
-        let action = |(rules, last): (Vec<Rule>, Option<u32>)| {
-            let otherwise = last.unwrap_or(default);
+        let action = |(rules, fallback): (Vec<Rule>, Option<u32>)| {
+            let otherwise = fallback.unwrap_or(default);
             if rules.is_empty() {
-                Action::Answer(otherwise)
+                Action::Return(otherwise)
             } else {
                 Action::Rules { rules, otherwise }
             }
@@ -194,43 +202,44 @@ impl Profile {
     }
 }
 
-impl Calls {
+impl SyscallRule {
     fn names(&self) -> impl Iterator<Item = &str> {
         let names = self.name.iter().chain(self.names.iter().flatten());
         names.map(String::as_str)
     }
 
-    fn applies(&self, table: &Table, capabilities: u64, facts: &Facts) -> bool {
+    fn applies(&self, table: &SyscallTable, capabilities: u64, features: &HostFeatures) -> bool {
         let held = |name: &String| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
-        let here = |name: &String| table.machines.contains(&name.as_str());
-        let newer = |text: &String| kernel(text) <= kernel(&facts.kernel_release);
+        let matches_arch = |name: &String| table.profile_arches.contains(&name.as_str());
+        let meets_min_kernel =
+            |text: &String| kernel_version(text) <= kernel_version(&features.kernel_release);
         let included = self.includes.as_ref().is_none_or(|filter| {
             filter.caps.iter().flatten().all(held)
                 && filter
                     .arches
                     .as_ref()
-                    .is_none_or(|list| list.is_empty() || list.iter().any(here))
-                && filter.min_kernel.as_ref().is_none_or(newer)
+                    .is_none_or(|list| list.is_empty() || list.iter().any(matches_arch))
+                && filter.min_kernel.as_ref().is_none_or(meets_min_kernel)
         });
         let excluded = self.excludes.as_ref().is_some_and(|filter| {
             filter.caps.iter().flatten().any(held)
-                || filter.arches.iter().flatten().any(here)
-                || filter.min_kernel.as_ref().is_some_and(newer)
+                || filter.arches.iter().flatten().any(matches_arch)
+                || filter.min_kernel.as_ref().is_some_and(meets_min_kernel)
         });
         included && !excluded
     }
 }
 
 /// The first two numbers of a release.
-fn kernel(release: &str) -> (u32, u32) {
+fn kernel_version(release: &str) -> (u32, u32) {
     let mut numbers = release
-        .split(|letter: char| !letter.is_ascii_digit())
+        .split(|ch: char| !ch.is_ascii_digit())
         .map(|digits| digits.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 /// What the kernel is told to do with a call.
-fn answer(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
+fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
     const KILL_PROCESS: u32 = 0x8000_0000;
     const KILL_THREAD: u32 = 0;
     const TRAP: u32 = 0x0003_0000;
@@ -241,7 +250,9 @@ fn answer(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
     let with_errno = |code: u32| {
         let errno = errno.unwrap_or(EPERM);
         if errno > MAX_ERRNO {
-            return Err(bad(format!("the error number {errno} is out of range")));
+            return Err(invalid_profile(format!(
+                "the error number {errno} is out of range"
+            )));
         }
         Ok(code | errno)
     };
@@ -253,19 +264,19 @@ fn answer(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
         "SCMP_ACT_TRACE" => with_errno(TRACE),
         "SCMP_ACT_LOG" => Ok(LOG),
         "SCMP_ACT_ALLOW" => Ok(ALLOW),
-        other => Err(bad(format!("the action {other:?} is not known"))),
+        other => Err(invalid_profile(format!("the action {other:?} is not known"))),
     }
 }
 
-fn compare(argument: &Argument) -> Result<Comparison, PlanError> {
+fn parse_comparison(argument: &Argument) -> Result<Comparison, PlanError> {
     let Argument {
         index,
         value,
         value_two,
         op,
     } = argument;
-    if *index >= ARGUMENTS {
-        return Err(bad(format!("there is no argument {index}")));
+    if *index >= MAX_SYSCALL_ARGS {
+        return Err(invalid_profile(format!("there is no argument {index}")));
     }
     let (index, value) = (*index, *value);
     Ok(match op.as_str() {
@@ -276,6 +287,6 @@ fn compare(argument: &Argument) -> Result<Comparison, PlanError> {
         "SCMP_CMP_GE" => Comparison::not_less(index, value),
         "SCMP_CMP_GT" => Comparison::greater(index, value),
         "SCMP_CMP_MASKED_EQ" => Comparison::masked(index, value, *value_two),
-        other => return Err(bad(format!("the comparison {other:?} is not known"))),
+        other => return Err(invalid_profile(format!("the comparison {other:?} is not known"))),
     })
 }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::program::{self, ALLOW, Action, Comparison, FAIL, FOREIGN_NUMBERS, KILL_PROCESS, Rule};
-use super::{ENOSYS, EPERM, NEWEST_KNOWN, tables};
-use crate::facts::Architecture;
+use super::program::{self, ALLOW, Action, Comparison, FAIL, KILL_PROCESS, Rule, X32_SYSCALL_BASE};
+use super::{ENOSYS, EPERM, NEWEST_KNOWN_SYSCALL, tables};
+use crate::host_features::Architecture;
 
 /// Calls with whatever arguments.
 const ALLOWED: [&str; 43] = [
@@ -63,7 +63,7 @@ const ALLOWED: [&str; 43] = [
 ];
 
 /// What only a process calls that somebody else has taken over. It ends at once, where other calls fail.
-const DEADLY: [&str; 60] = [
+const FATAL_SYSCALLS: [&str; 60] = [
     "acct",
     "add_key",
     "bpf",
@@ -153,7 +153,7 @@ const PR_SET_NAME: u64 = 15;
 /// Makes the filter, for a process whose threads are all there.
 #[must_use]
 pub fn front_filter(architecture: Architecture) -> Vec<u64> {
-    let [native, _] = tables::of(architecture);
+    let [native, _] = tables::for_architecture(architecture);
     let mut actions = BTreeMap::new();
     let mut set = |name: &str, action: Action| {
         // Newer machines lack the oldest calls.
@@ -164,24 +164,24 @@ pub fn front_filter(architecture: Architecture) -> Vec<u64> {
     for name in ALLOWED {
         set(name, Action::Allow);
     }
-    for name in DEADLY {
-        set(name, Action::Answer(KILL_PROCESS));
+    for name in FATAL_SYSCALLS {
+        set(name, Action::Return(KILL_PROCESS));
     }
-    for (name, choices) in conditions() {
+    for (name, choices) in conditional_syscalls() {
         set(name, any_of(choices));
     }
     let missing = |number: u32| {
-        let is_newer = (NEWEST_KNOWN + 1..FOREIGN_NUMBERS).contains(&number);
+        let is_newer = (NEWEST_KNOWN_SYSCALL + 1..X32_SYSCALL_BASE).contains(&number);
         match number {
-            FOREIGN_NUMBERS.. => Action::Answer(KILL_PROCESS),
+            X32_SYSCALL_BASE.. => Action::Return(KILL_PROCESS),
             _ => Action::Fail(if is_newer { ENOSYS } else { EPERM }),
         }
     };
-    program::compile_with(&[(native.audit, actions)], &missing, NEWEST_KNOWN)
+    program::compile_with(&[(native.audit, actions)], &missing, NEWEST_KNOWN_SYSCALL)
 }
 
 /// Calls that are allowed when one of the choices holds; all parts of a choice must.
-fn conditions() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
+fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     let equal = Comparison::equal;
     let not_executable = || vec![vec![Comparison::masked(2, PROT_EXEC, 0)]];
     let option = |level, name| vec![equal(1, level), equal(2, name)];
@@ -227,7 +227,7 @@ fn conditions() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
 fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
     let rule = |comparisons| Rule {
         comparisons,
-        answer: ALLOW,
+        return_value: ALLOW,
     };
     Action::Rules {
         rules: choices.into_iter().map(rule).collect(),
@@ -238,6 +238,10 @@ fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
 /// All names in the lists.
 #[cfg(test)]
 pub(super) fn names() -> Vec<&'static str> {
-    let conditions = conditions().into_iter().map(|(name, _)| name);
-    ALLOWED.into_iter().chain(DEADLY).chain(conditions).collect()
+    let conditions = conditional_syscalls().into_iter().map(|(name, _)| name);
+    ALLOWED
+        .into_iter()
+        .chain(FATAL_SYSCALLS)
+        .chain(conditions)
+        .collect()
 }

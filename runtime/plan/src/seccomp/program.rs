@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{ENOSYS, EPERM, Test};
+use super::{ArgumentTest, ENOSYS, EPERM};
 
 /// From here on numbers are those of x32, another interface of the same machine: never known, whatever a profile says.
-pub(crate) const FOREIGN_NUMBERS: u32 = 0x4000_0000;
+pub(crate) const X32_SYSCALL_BASE: u32 = 0x4000_0000;
 
 /// What becomes of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,10 +22,10 @@ pub(crate) enum Action {
         /// Which argument, from 0.
         argument: u32,
         /// What it has to be.
-        test: Test,
+        test: ArgumentTest,
     },
     /// The kernel is told this.
-    Answer(u32),
+    Return(u32),
     /// The first rule that fits says what the kernel is told.
     Rules {
         /// In order.
@@ -39,14 +39,14 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) comparisons: Vec<Comparison>,
-    pub(crate) answer: u32,
+    pub(crate) return_value: u32,
 }
 
 /// A comparison of all 64 bits of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Comparison {
     argument: u32,
-    order: Order,
+    order: ComparisonOp,
     value: u64,
     mask: u64,
     /// It must not hold.
@@ -54,14 +54,14 @@ pub(crate) struct Comparison {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum ComparisonOp {
     Equal,
     Greater,
     NotLess,
 }
 
 impl Comparison {
-    fn new(argument: u32, order: Order, value: u64, negated: bool) -> Self {
+    fn new(argument: u32, order: ComparisonOp, value: u64, negated: bool) -> Self {
         Self {
             argument,
             order,
@@ -72,34 +72,34 @@ impl Comparison {
     }
 
     pub(crate) fn equal(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::Equal, value, false)
+        Self::new(argument, ComparisonOp::Equal, value, false)
     }
 
     pub(crate) fn not_equal(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::Equal, value, true)
+        Self::new(argument, ComparisonOp::Equal, value, true)
     }
 
     pub(crate) fn greater(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::Greater, value, false)
+        Self::new(argument, ComparisonOp::Greater, value, false)
     }
 
     pub(crate) fn not_greater(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::Greater, value, true)
+        Self::new(argument, ComparisonOp::Greater, value, true)
     }
 
     pub(crate) fn not_less(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::NotLess, value, false)
+        Self::new(argument, ComparisonOp::NotLess, value, false)
     }
 
     pub(crate) fn less(argument: u32, value: u64) -> Self {
-        Self::new(argument, Order::NotLess, value, true)
+        Self::new(argument, ComparisonOp::NotLess, value, true)
     }
 
     /// Only the bits of the mask count.
     pub(crate) fn masked(argument: u32, mask: u64, value: u64) -> Self {
         Self {
             mask,
-            ..Self::new(argument, Order::Equal, value, false)
+            ..Self::new(argument, ComparisonOp::Equal, value, false)
         }
     }
 
@@ -113,28 +113,31 @@ impl Comparison {
             )
         };
         let ((high, low), (high_mask, low_mask)) = (halves(self.value), halves(self.mask));
-        let place = ARGUMENTS + ARGUMENT_SIZE * self.argument;
+        let offset = ARGS_OFFSET + ARGUMENT_SIZE * self.argument;
         // Distances from behind the last instruction: where it holds, and where it does not.
         let (yes, no) = if self.negated { (miss, 0) } else { (0, miss) };
         let short = |distance: usize| u8::try_from(distance).ok();
         let low_test = match self.order {
-            Order::Equal => JUMP_IF_EQUAL,
-            Order::Greater => JUMP_IF_GREATER,
-            Order::NotLess => JUMP_IF_GREATER_OR_EQUAL,
+            ComparisonOp::Equal => JUMP_IF_EQUAL,
+            ComparisonOp::Greater => JUMP_IF_GREATER,
+            ComparisonOp::NotLess => JUMP_IF_GREATER_OR_EQUAL,
         };
         let tail = [
-            plain(LOAD_WORD, place),
-            plain(AND, low_mask),
+            statement(LOAD_WORD, offset),
+            statement(AND, low_mask),
             condition(low_test, low, short(yes)?, short(no)?),
         ];
-        let behind = tail.len();
-        let mut code = vec![plain(LOAD_WORD, place + ARGUMENT_SIZE / 2), plain(AND, high_mask)];
-        if self.order == Order::Equal {
-            code.push(condition(JUMP_IF_EQUAL, high, 0, short(behind + no)?));
+        let tail_len = tail.len();
+        let mut code = vec![
+            statement(LOAD_WORD, offset + ARGUMENT_SIZE / 2),
+            statement(AND, high_mask),
+        ];
+        if self.order == ComparisonOp::Equal {
+            code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         } else {
             // A greater high half decides, and so does a smaller one.
-            code.push(condition(JUMP_IF_GREATER, high, short(behind + 1 + yes)?, 0));
-            code.push(condition(JUMP_IF_EQUAL, high, 0, short(behind + no)?));
+            code.push(condition(JUMP_IF_GREATER, high, short(tail_len + 1 + yes)?, 0));
+            code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         }
         code.extend(tail);
         Some(code)
@@ -155,11 +158,11 @@ pub(crate) const FAIL: u32 = 0x0005_0000;
 pub(crate) const KILL_PROCESS: u32 = 0x8000_0000;
 
 /// Where the number of the call is in the kernel's `struct seccomp_data`.
-const NUMBER: u32 = 0;
+const NR_OFFSET: u32 = 0;
 /// Where the binary interface is.
-const INTERFACE: u32 = 4;
+const ARCH_OFFSET: u32 = 4;
 /// Where the low half of the first argument is: both machines are little-endian.
-const ARGUMENTS: u32 = 16;
+const ARGS_OFFSET: u32 = 16;
 const ARGUMENT_SIZE: u32 = 8;
 
 /// Makes one program of the actions of each binary interface; calls by any other interface kill the process.
@@ -174,15 +177,15 @@ pub(crate) fn compile_with(
     missing: &dyn Fn(u32) -> Action,
     newest_known: u32,
 ) -> Vec<u64> {
-    let mut program = vec![plain(LOAD_WORD, INTERFACE)];
+    let mut program = vec![statement(LOAD_WORD, ARCH_OFFSET)];
     for (audit, actions) in parts {
         let tree = tree(&ranges(actions, missing, newest_known));
         program.push(condition(JUMP_IF_EQUAL, *audit, 1, 0));
         program.push(jump(tree.len() + 1));
-        program.push(plain(LOAD_WORD, NUMBER));
+        program.push(statement(LOAD_WORD, NR_OFFSET));
         program.extend(tree);
     }
-    program.push(plain(RETURN, KILL_PROCESS));
+    program.push(statement(RETURN, KILL_PROCESS));
     program
 }
 
@@ -193,8 +196,8 @@ fn ranges(
     newest_known: u32,
 ) -> Vec<(u32, Action)> {
     let mut starts = actions.clone();
-    let behind = actions.keys().filter_map(|number| number.checked_add(1));
-    for number in behind.chain([0, newest_known + 1, FOREIGN_NUMBERS]) {
+    let successors = actions.keys().filter_map(|number| number.checked_add(1));
+    for number in successors.chain([0, newest_known + 1, X32_SYSCALL_BASE]) {
         starts.entry(number).or_insert_with(|| missing(number));
     }
     let mut ranges: Vec<(u32, Action)> = starts.into_iter().collect();
@@ -231,14 +234,14 @@ fn leaf(action: &Action) -> Vec<u64> {
         Action::Allow => allow(),
         Action::Fail(errno) => fail(*errno),
         Action::Check { argument, test } => {
-            let mut program = vec![plain(LOAD_WORD, ARGUMENTS + ARGUMENT_SIZE * argument)];
+            let mut program = vec![statement(LOAD_WORD, ARGS_OFFSET + ARGUMENT_SIZE * argument)];
             program.extend(check(test));
             program
         }
-        Action::Answer(answer) => vec![plain(RETURN, *answer)],
+        Action::Return(return_value) => vec![statement(RETURN, *return_value)],
         Action::Rules { rules, otherwise } => {
             let mut program: Vec<u64> = rules.iter().flat_map(rule).collect();
-            program.push(plain(RETURN, *otherwise));
+            program.push(statement(RETURN, *otherwise));
             program
         }
     }
@@ -246,11 +249,11 @@ fn leaf(action: &Action) -> Vec<u64> {
 
 /// Its answer, or what comes behind it. From the last comparison to the first: each knows how far it is to the end.
 fn rule(rule: &Rule) -> Vec<u64> {
-    let mut program = vec![plain(RETURN, rule.answer)];
+    let mut program = vec![statement(RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
         // Six arguments of six instructions are within reach of a short jump, several tests of one argument may not be.
         let Some(mut code) = comparison.code(program.len()) else {
-            return vec![plain(RETURN, KILL_PROCESS); TOO_LONG];
+            return vec![statement(RETURN, KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
         code.append(&mut program);
         program = code;
@@ -259,9 +262,9 @@ fn rule(rule: &Rule) -> Vec<u64> {
 }
 
 /// More than the kernel takes: the caller refuses the program.
-const TOO_LONG: usize = 5000;
+const OVERSIZED_PROGRAM_LEN: usize = 5000;
 
-fn check(test: &Test) -> Vec<u64> {
+fn check(test: &ArgumentTest) -> Vec<u64> {
     let any_of = |values: &[u32], found: Vec<u64>, otherwise: Vec<u64>| {
         let one = |value: &u32| [vec![condition(JUMP_IF_EQUAL, *value, 0, 1)], found.clone()].concat();
         let mut program: Vec<u64> = values.iter().flat_map(one).collect();
@@ -269,9 +272,9 @@ fn check(test: &Test) -> Vec<u64> {
         program
     };
     match test {
-        Test::In { values } => any_of(values, allow(), fail(EPERM)),
-        Test::NotIn { values } => any_of(values, fail(EPERM), allow()),
-        Test::MaskZero { mask } => {
+        ArgumentTest::In { values } => any_of(values, allow(), fail(EPERM)),
+        ArgumentTest::NotIn { values } => any_of(values, fail(EPERM), allow()),
+        ArgumentTest::MaskZero { mask } => {
             let mut program = vec![condition(JUMP_IF_BITS, *mask, 0, 1)];
             program.extend(fail(EPERM));
             program.extend(allow());
@@ -282,21 +285,21 @@ fn check(test: &Test) -> Vec<u64> {
 
 /// One instruction: what `any_of` steps over.
 fn allow() -> Vec<u64> {
-    vec![plain(RETURN, ALLOW)]
+    vec![statement(RETURN, ALLOW)]
 }
 
 /// One instruction, as [`allow`].
 fn fail(errno: u16) -> Vec<u64> {
-    vec![plain(RETURN, FAIL | u32::from(errno))]
+    vec![statement(RETURN, FAIL | u32::from(errno))]
 }
 
-fn plain(code: u16, k: u32) -> u64 {
+fn statement(code: u16, k: u32) -> u64 {
     condition(code, k, 0, 0)
 }
 
 /// Goes so many instructions further. A program over the kernel's limit is refused before its jumps could be too long.
 fn jump(distance: usize) -> u64 {
-    plain(JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
+    statement(JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
 }
 
 fn condition(code: u16, k: u32, if_true: u8, if_false: u8) -> u64 {

@@ -22,16 +22,16 @@ const DENIED: Verdict = Verdict::Errno(1);
 const UNKNOWN: Verdict = Verdict::Errno(38);
 
 /// What the kernel would do; the second number says how many instructions it would take.
-fn run(program: &[u64], interface: u32, number: u32, arguments: [u64; 6]) -> (Verdict, usize) {
-    let call = Call {
-        interface,
+fn run(program: &[u64], abi: u32, number: u32, arguments: [u64; 6]) -> (Verdict, usize) {
+    let call = Syscall {
+        abi,
         number,
         arguments,
     };
-    let (answer, steps) = verdict(program, call).expect("a program that the kernel takes");
-    let verdict = match answer & 0xffff_0000 {
+    let (return_value, steps) = verdict(program, call).expect("a program that the kernel takes");
+    let verdict = match return_value & 0xffff_0000 {
         0x7fff_0000 => Verdict::Allow,
-        0x0005_0000 => Verdict::Errno(answer & 0xffff),
+        0x0005_0000 => Verdict::Errno(return_value & 0xffff),
         0x8000_0000 => Verdict::Kill,
         other => panic!("no such action: {other:#x}"),
     };
@@ -51,18 +51,18 @@ impl Filter {
         }
     }
 
-    fn number(&self, interface: u32, name: &str) -> u32 {
-        let table = tables::of(self.architecture)
+    fn number(&self, abi: u32, name: &str) -> u32 {
+        let table = tables::for_architecture(self.architecture)
             .iter()
-            .find(|table| table.audit == interface)
+            .find(|table| table.audit == abi)
             .unwrap();
         table.numbers[name]
     }
 
-    fn call(&self, interface: u32, name: &str, arguments: &[u64]) -> Verdict {
+    fn call(&self, abi: u32, name: &str, arguments: &[u64]) -> Verdict {
         let mut six = [0; 6];
         six[..arguments.len()].copy_from_slice(arguments);
-        run(&self.program, interface, self.number(interface, name), six).0
+        run(&self.program, abi, self.number(abi, name), six).0
     }
 }
 
@@ -109,7 +109,7 @@ fn ordinary_calls_are_allowed_and_dangerous_ones_are_not() {
 }
 
 #[test]
-fn namespaces_are_made_only_by_administrators() {
+fn creating_namespaces_requires_cap_sys_admin() {
     const CLONE_THREAD: u64 = 0x003d_0f00;
     let filter = default();
     assert_eq!(filter.call(X86_64, "clone", &[CLONE_THREAD]), Verdict::Allow);
@@ -138,7 +138,7 @@ fn namespaces_are_made_only_by_administrators() {
 }
 
 #[test]
-fn arguments_decide() {
+fn personality_and_socket_are_filtered_by_argument() {
     let filter = default();
     for (argument, verdict) in [
         (0, Verdict::Allow),
@@ -173,26 +173,26 @@ fn arguments_decide() {
 }
 
 #[test]
-fn unknown_numbers_and_interfaces() {
+fn unknown_syscalls_fail_and_foreign_abis_kill() {
     let filter = default();
-    let verdict = |interface, number| run(&filter.program, interface, number, [0; 6]).0;
+    let verdict = |abi, number| run(&filter.program, abi, number, [0; 6]).0;
     // Between the blocks of numbers nothing was ever assigned; behind the newest something will be.
     assert_eq!(verdict(X86_64, 400), DENIED);
-    assert_eq!(verdict(X86_64, NEWEST_KNOWN), DENIED);
-    for number in [NEWEST_KNOWN + 1, 1000, u32::MAX] {
+    assert_eq!(verdict(X86_64, NEWEST_KNOWN_SYSCALL), DENIED);
+    for number in [NEWEST_KNOWN_SYSCALL + 1, 1000, u32::MAX] {
         assert_eq!(verdict(X86_64, number), UNKNOWN, "{number}");
         assert_eq!(verdict(I386, number), UNKNOWN, "{number}");
     }
     // x32
     assert_eq!(verdict(X86_64, 0x4000_0000), UNKNOWN);
     assert_eq!(verdict(X86_64, 0x4000_0000 + 520), UNKNOWN);
-    for interface in [AARCH64, ARM, 0, u32::MAX] {
-        assert_eq!(verdict(interface, 0), Verdict::Kill, "{interface:#x}");
+    for abi in [AARCH64, ARM, 0, u32::MAX] {
+        assert_eq!(verdict(abi, 0), Verdict::Kill, "{abi:#x}");
     }
 }
 
 #[test]
-fn programs_of_32_bits_run() {
+fn i386_compat_syscalls_are_filtered() {
     let filter = default();
     for name in [
         "read",
@@ -211,9 +211,9 @@ fn programs_of_32_bits_run() {
 }
 
 #[test]
-fn the_other_machine() {
+fn aarch64_and_arm_syscalls_are_filtered() {
     let filter = Filter::new(Architecture::Aarch64, capabilities::DEFAULT);
-    for (interface, name, verdict) in [
+    for (abi, name, verdict) in [
         (AARCH64, "read", Verdict::Allow),
         (AARCH64, "openat", Verdict::Allow),
         (AARCH64, "clone3", UNKNOWN),
@@ -223,11 +223,7 @@ fn the_other_machine() {
         (ARM, "set_tls", Verdict::Allow),
         (ARM, "mount", DENIED),
     ] {
-        assert_eq!(
-            filter.call(interface, name, &[]),
-            verdict,
-            "{interface:#x} {name}"
-        );
+        assert_eq!(filter.call(abi, name, &[]), verdict, "{abi:#x} {name}");
     }
     assert_eq!(run(&filter.program, ARM, 983_043, [0; 6]).0, UNKNOWN);
     assert_eq!(run(&filter.program, X86_64, 0, [0; 6]).0, Verdict::Kill);
@@ -235,26 +231,26 @@ fn the_other_machine() {
 
 /// Each call of each table, with each single capability: the program does what the profile says.
 #[test]
-fn the_program_says_what_the_profile_says() {
+fn compiled_program_matches_the_profile() {
     for architecture in [Architecture::X86_64, Architecture::Aarch64] {
         for capability in 0..41 {
             let set = 1 << capability;
             let filter = Filter::new(architecture, set);
-            for table in tables::of(architecture) {
+            for table in tables::for_architecture(architecture) {
                 let actions = actions(&DEFAULT_PROFILE, table, set);
-                for number in 0..=NEWEST_KNOWN + 1 {
+                for number in 0..=NEWEST_KNOWN_SYSCALL + 1 {
                     let found = run(&filter.program, table.audit, number, [0; 6]).0;
-                    let wanted = match actions.get(&number) {
+                    let expected = match actions.get(&number) {
                         // All arguments are 0 here, which every test lets pass.
                         Some(Action::Allow | Action::Check { .. }) => Verdict::Allow,
                         Some(Action::Fail(errno)) => Verdict::Errno(u32::from(*errno)),
-                        Some(Action::Answer(_) | Action::Rules { .. }) => {
+                        Some(Action::Return(_) | Action::Rules { .. }) => {
                             panic!("the default profile has no rules of its own")
                         }
-                        None if number > NEWEST_KNOWN => UNKNOWN,
+                        None if number > NEWEST_KNOWN_SYSCALL => UNKNOWN,
                         None => DENIED,
                     };
-                    assert_eq!(found, wanted, "{:#x} {number} with {set:#x}", table.audit);
+                    assert_eq!(found, expected, "{:#x} {number} with {set:#x}", table.audit);
                 }
             }
         }
@@ -271,8 +267,8 @@ fn programs_are_short_and_quick() {
                 "{} instructions",
                 filter.program.len()
             );
-            for table in tables::of(architecture) {
-                for number in 0..=NEWEST_KNOWN {
+            for table in tables::for_architecture(architecture) {
+                for number in 0..=NEWEST_KNOWN_SYSCALL {
                     let steps = run(&filter.program, table.audit, number, [0; 6]).1;
                     assert!(steps < 32, "{number} takes {steps}");
                 }
@@ -290,19 +286,19 @@ fn long_jumps() {
         .collect();
     let program = program::compile(&[(X86_64, actions)], 3000);
     for number in 0..2000 {
-        let wanted = if number % 2 == 0 { Verdict::Allow } else { DENIED };
-        assert_eq!(run(&program, X86_64, number, [0; 6]).0, wanted, "{number}");
+        let expected = if number % 2 == 0 { Verdict::Allow } else { DENIED };
+        assert_eq!(run(&program, X86_64, number, [0; 6]).0, expected, "{number}");
     }
     assert_eq!(run(&program, X86_64, 3001, [0; 6]).0, UNKNOWN);
     assert_eq!(run(&program, I386, 0, [0; 6]).0, Verdict::Kill);
 }
 
 #[test]
-fn the_data_is_complete() {
+fn syscall_tables_and_profile_are_consistent() {
     let profile: serde_json::Value = serde_json::from_str(PROFILE).unwrap();
     assert_eq!(
         profile["newest_known"]["x86_64"],
-        format!("file_setattr({NEWEST_KNOWN})")
+        format!("file_setattr({NEWEST_KNOWN_SYSCALL})")
     );
     assert_eq!(profile["default_action"]["errno"], "EPERM");
     for text in [
@@ -323,16 +319,16 @@ fn the_data_is_complete() {
                 "{line}"
             );
         }
-        assert_eq!(numbers[&NEWEST_KNOWN], "file_setattr");
+        assert_eq!(numbers[&NEWEST_KNOWN_SYSCALL], "file_setattr");
     }
     for capability in DEFAULT_PROFILE.allow_with_cap.keys() {
         assert!(capabilities::bit(capability).is_some(), "{capability}");
     }
 }
 
-fn facts() -> Facts {
-    Facts {
-        cgroup: crate::facts::CgroupLayout::V2 {
+fn features() -> HostFeatures {
+    HostFeatures {
+        cgroup: crate::host_features::CgroupLayout::V2 {
             mount: "/cg".into(),
             controllers: Vec::new(),
         },
@@ -359,15 +355,15 @@ fn facts() -> Facts {
     }
 }
 
-fn own(profile: &str, capabilities: u64) -> Filter {
+fn custom_filter(profile: &str, capabilities: u64) -> Filter {
     Filter {
-        program: filter_of(profile, Architecture::X86_64, capabilities, &facts()).unwrap(),
+        program: compile_custom(profile, Architecture::X86_64, capabilities, &features()).unwrap(),
         architecture: Architecture::X86_64,
     }
 }
 
 #[test]
-fn a_profile_of_ones_own_says_what_is_allowed() {
+fn custom_profile_rules_are_applied() {
     let profile = r#"{"defaultAction":"SCMP_ACT_ERRNO","defaultErrnoRet":38,
         "archMap":[{"architecture":"SCMP_ARCH_X86_64","subArchitectures":["SCMP_ARCH_X86","SCMP_ARCH_X32"]}],
         "syscalls":[
@@ -378,7 +374,7 @@ fn a_profile_of_ones_own_says_what_is_allowed() {
         {"names":["ptrace"],"action":"SCMP_ACT_ALLOW","includes":{"minKernel":"4.8"}},
         {"names":["bpf"],"action":"SCMP_ACT_ALLOW","includes":{"minKernel":"99.1"}},
         {"names":["sync"],"action":"SCMP_ACT_ALLOW","includes":{"arches":["arm64"]}}]}"#;
-    for (interface, capabilities, name, wanted) in [
+    for (abi, capabilities, name, expected) in [
         (X86_64, 0, "read", Verdict::Allow),
         (I386, 0, "read", Verdict::Allow),
         (X86_64, 0, "write", UNKNOWN),
@@ -391,21 +387,21 @@ fn a_profile_of_ones_own_says_what_is_allowed() {
         (X86_64, 0, "bpf", UNKNOWN),
         (X86_64, 0, "sync", UNKNOWN),
     ] {
-        let filter = own(profile, capabilities);
-        assert_eq!(filter.call(interface, name, &[]), wanted, "{name}");
+        let filter = custom_filter(profile, capabilities);
+        assert_eq!(filter.call(abi, name, &[]), expected, "{name}");
     }
     // An interface that the profile does not name.
-    let alone = own(r#"{"defaultAction":"SCMP_ACT_ALLOW"}"#, 0);
-    assert_eq!(alone.call(X86_64, "write", &[]), Verdict::Allow);
-    assert_eq!(alone.call(I386, "write", &[]), Verdict::Kill);
+    let native_only = custom_filter(r#"{"defaultAction":"SCMP_ACT_ALLOW"}"#, 0);
+    assert_eq!(native_only.call(X86_64, "write", &[]), Verdict::Allow);
+    assert_eq!(native_only.call(I386, "write", &[]), Verdict::Kill);
     // A list of what is forbidden is not passed by x32.
-    assert_eq!(run(&alone.program, X86_64, 0x4000_0001, [0; 6]).0, UNKNOWN);
+    assert_eq!(run(&native_only.program, X86_64, 0x4000_0001, [0; 6]).0, UNKNOWN);
 }
 
 #[test]
-fn arguments_are_compared_with_all_their_bits() {
+fn arguments_are_compared_as_64_bit_values() {
     const BIG: u64 = 0x1_0000_0005;
-    for (op, value, two, argument, fits) in [
+    for (op, value, two, argument, is_match) in [
         ("EQ", 5_u64, 0_u64, 5_u64, true),
         ("EQ", 5, 0, BIG, false),
         ("EQ", BIG, 0, BIG, true),
@@ -433,32 +429,36 @@ fn arguments_are_compared_with_all_their_bits() {
             r#"{{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{{"names":["lseek"],"action":"SCMP_ACT_ALLOW",
             "args":[{{"index":1,"value":{value},"valueTwo":{two},"op":"SCMP_CMP_{op}"}}]}}]}}"#
         );
-        let wanted = if fits { Verdict::Allow } else { DENIED };
-        let found = own(&profile, 0).call(X86_64, "lseek", &[0, argument]);
-        assert_eq!(found, wanted, "{argument:#x} {op} {value:#x}");
+        let expected = if is_match { Verdict::Allow } else { DENIED };
+        let found = custom_filter(&profile, 0).call(X86_64, "lseek", &[0, argument]);
+        assert_eq!(found, expected, "{argument:#x} {op} {value:#x}");
     }
     // All arguments of a rule, any of the rules.
     let profile = r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[
         {"names":["lseek"],"action":"SCMP_ACT_ALLOW","args":[{"index":0,"value":1,"op":"SCMP_CMP_EQ"},
         {"index":2,"value":2,"op":"SCMP_CMP_GE"}]},
         {"names":["lseek"],"action":"SCMP_ACT_ALLOW","args":[{"index":0,"value":9,"op":"SCMP_CMP_EQ"}]}]}"#;
-    let filter = own(profile, 0);
-    for (arguments, wanted) in [
+    let filter = custom_filter(profile, 0);
+    for (arguments, expected) in [
         ([1, 0, 2], Verdict::Allow),
         ([1, 0, 1], DENIED),
         ([2, 0, 2], DENIED),
         ([9, 0, 0], Verdict::Allow),
     ] {
-        assert_eq!(filter.call(X86_64, "lseek", &arguments), wanted, "{arguments:?}");
+        assert_eq!(
+            filter.call(X86_64, "lseek", &arguments),
+            expected,
+            "{arguments:?}"
+        );
     }
 }
 
 #[test]
-fn hostile_profiles_are_refused_and_nothing_panics() {
+fn malformed_profiles_are_rejected_without_panic() {
     let good = r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{"names":["lseek"],"action":"SCMP_ACT_ALLOW","args":[{"index":1,"value":1,"op":"SCMP_CMP_EQ"}]}]}"#;
     for cut in 0..good.len() {
-        let refused = filter_of(&good[..cut], Architecture::X86_64, 0, &facts());
-        assert!(refused.is_err(), "{cut}");
+        let result = compile_custom(&good[..cut], Architecture::X86_64, 0, &features());
+        assert!(result.is_err(), "{cut}");
     }
     for bad in [
         r#"{"defaultAction":"SCMP_ACT_ERRNO","defaultErrnoRet":5000}"#,
@@ -467,8 +467,8 @@ fn hostile_profiles_are_refused_and_nothing_panics() {
         r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{"names":["read"],"action":"SCMP_ACT_ALLOW","args":[{"index":0,"value":-1,"op":"SCMP_CMP_EQ"}]}]}"#,
         r#"{"defaultAction":"SCMP_ACT_ALLOW","listenerPath":"/x"}"#,
     ] {
-        let refused = filter_of(bad, Architecture::X86_64, 0, &facts()).unwrap_err();
-        assert!(matches!(refused, PlanError::Profile(_)), "{refused}");
+        let result = compile_custom(bad, Architecture::X86_64, 0, &features()).unwrap_err();
+        assert!(matches!(result, PlanError::Profile(_)), "{result}");
     }
     let many = |count: usize| {
         let one = r#"{"index":1,"value":1,"op":"SCMP_CMP_EQ"}"#;
@@ -477,6 +477,6 @@ fn hostile_profiles_are_refused_and_nothing_panics() {
             r#"{{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{{"names":["read"],"action":"SCMP_ACT_ALLOW","args":[{list}]}}]}}"#
         )
     };
-    let refused = filter_of(&many(1000), Architecture::X86_64, 0, &facts()).unwrap_err();
-    assert!(matches!(refused, PlanError::FilterTooLong(_)), "{refused}");
+    let result = compile_custom(&many(1000), Architecture::X86_64, 0, &features()).unwrap_err();
+    assert!(matches!(result, PlanError::FilterTooLong(_)), "{result}");
 }

@@ -1,13 +1,13 @@
 //! What a filter says to one call: a small interpreter of classic BPF, as far as filters of ours use it.
 
 /// The number of bytes that the kernel shows to a filter.
-const DATA: usize = 64;
+const SECCOMP_DATA_BYTES: usize = 64;
 
 /// What is told of a call.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Call {
+pub(crate) struct Syscall {
     /// The kernel's `AUDIT_ARCH_*`.
-    pub(crate) interface: u32,
+    pub(crate) abi: u32,
     /// Its number there.
     pub(crate) number: u32,
     /// Its arguments; the rest are zero.
@@ -16,8 +16,8 @@ pub(crate) struct Call {
 
 /// The answer of the filter, an action with its data, and how many instructions it takes. None for a program that the
 /// kernel would not take either.
-pub(crate) fn verdict(program: &[u64], call: Call) -> Option<(u32, usize)> {
-    let data = data(call);
+pub(crate) fn verdict(program: &[u64], call: Syscall) -> Option<(u32, usize)> {
+    let data = seccomp_data(call);
     let (mut at, mut accumulator, mut steps) = (0, 0_u32, 0);
     // Jumps lead forward only, so this ends.
     loop {
@@ -27,8 +27,8 @@ pub(crate) fn verdict(program: &[u64], call: Call) -> Option<(u32, usize)> {
         steps += 1;
         at += match u16::from_le_bytes([code_low, code_high]) {
             0x20 => {
-                let place = usize::try_from(k).ok().filter(|place| place % 4 == 0)?;
-                let word = data.get(place..place.checked_add(4)?)?;
+                let offset = usize::try_from(k).ok().filter(|offset| offset % 4 == 0)?;
+                let word = data.get(offset..offset.checked_add(4)?)?;
                 accumulator = u32::from_le_bytes(word.try_into().ok()?);
                 1
             }
@@ -47,12 +47,12 @@ pub(crate) fn verdict(program: &[u64], call: Call) -> Option<(u32, usize)> {
     }
 }
 
-fn data(call: Call) -> [u8; DATA] {
-    let mut data = [0; DATA];
+fn seccomp_data(call: Syscall) -> [u8; SECCOMP_DATA_BYTES] {
+    let mut data = [0; SECCOMP_DATA_BYTES];
     data[0..4].copy_from_slice(&call.number.to_le_bytes());
-    data[4..8].copy_from_slice(&call.interface.to_le_bytes());
-    for (place, argument) in data[16..].chunks_exact_mut(8).zip(call.arguments) {
-        place.copy_from_slice(&argument.to_le_bytes());
+    data[4..8].copy_from_slice(&call.abi.to_le_bytes());
+    for (slot, argument) in data[16..].chunks_exact_mut(8).zip(call.arguments) {
+        slot.copy_from_slice(&argument.to_le_bytes());
     }
     data
 }

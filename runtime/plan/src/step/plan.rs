@@ -5,7 +5,7 @@ use serde::Serializer;
 use super::{HostStep, Namespace, Plan, StageStep};
 
 /// Writes the steps that can be undone: a keeper or an engine of an older version need not know the others.
-pub(super) fn undone<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn undoable<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))
 }
@@ -13,7 +13,7 @@ pub(super) fn undone<S: Serializer>(steps: &[HostStep], serializer: S) -> Result
 impl Plan {
     /// The same without what its process does: enough to take the rest back.
     #[must_use]
-    pub fn on_host(&self) -> Self {
+    pub fn without_stage(&self) -> Self {
         Self {
             version: self.version,
             id: self.id.clone(),
@@ -29,7 +29,7 @@ impl Plan {
 
     /// The running container that the plan's process enters; none when it is a container's first process.
     #[must_use]
-    pub fn enters(&self) -> Option<&str> {
+    pub fn exec_target(&self) -> Option<&str> {
         self.stage.iter().find_map(|step| {
             if let StageStep::EnterContainer { id, .. } = step {
                 Some(id.as_str())
@@ -42,7 +42,7 @@ impl Plan {
     /// The user namespace that the process takes before it has any other of its own: that of a container, or an empty
     /// choice for the one of the host steps.
     #[must_use]
-    pub fn users_of(&self) -> Option<Option<&str>> {
+    pub fn user_namespace(&self) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {
             if let StageStep::EnterUsers { with, .. } = step {
                 Some(with.as_deref())
@@ -68,7 +68,7 @@ impl Plan {
 
     /// Whose namespace of a kind the process has: none for its own, an empty choice for the host's.
     #[must_use]
-    pub fn shares(&self, kind: Namespace) -> Option<Option<&str>> {
+    pub fn shared_namespace(&self, kind: Namespace) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {
             if let StageStep::Share { namespace, with } = step
                 && *namespace == kind

@@ -10,24 +10,29 @@
 //!
 //! The containers of a group take each of these steps together.
 
-use super::{Agent, Instance, Local, Step};
+use super::{Agent, Instance, LocalState, ReconcileStep};
 use crate::documents::{Failure, Handover, Report, RunState};
 use crate::keys;
 use crate::state::{Container, State};
-use crate::writes::Writes;
+use crate::writes::TransactionBuilder;
 
 impl Agent<'_> {
-    fn progress(&self, id: &str, container: &Container, is_stopped: bool) -> Writes {
+    fn write_handover_progress(
+        &self,
+        id: &str,
+        container: &Container,
+        is_stopped: bool,
+    ) -> TransactionBuilder {
         let (key, mut writes) = (keys::container(id, "handover"), self.writes());
         writes
             .if_unchanged(id, container)
-            .if_still(key.clone(), container.handover.as_ref());
+            .if_key_unchanged(key.clone(), container.handover.as_ref());
         writes.set(key, &Handover { is_stopped });
         writes
     }
 
     /// Takes back a container that has ended. The scheduler then aborts the move of the rest of its group.
-    fn keep_ended(&self, id: &str, container: &Container, instance: &Instance) -> Option<Step> {
+    fn revert_exited(&self, id: &str, container: &Container, instance: &Instance) -> Option<ReconcileStep> {
         let report = Report {
             observed: instance.observed.clone(),
             ..Report::clone(container.report.as_ref()?)
@@ -35,26 +40,26 @@ impl Agent<'_> {
         let plan = container.aborted_plan("its move was aborted: it had ended".to_owned());
         let mut writes = self.writes();
         writes
-            .place_back(id, container, &plan)
+            .revert_placement(id, container, &plan)
             .set(keys::container(id, "report"), &report);
-        Some(Step::Write(writes.done()))
+        Some(ReconcileStep::Write(writes.build()))
     }
 
     /// On the old host.
     pub(super) fn hand_over(
         &self,
         state: &State,
-        local: &Local,
+        local: &LocalState,
         id: &str,
         container: &Container,
-    ) -> Option<Step> {
+    ) -> Option<ReconcileStep> {
         // There is none if the store has gone back to a backup from the middle of the move.
         let instance = local.instances.get(id);
         if instance.is_some_and(|instance| instance.observed.is_none()) {
-            return Some(self.forget(state, local, id, container));
+            return Some(self.delete_records(state, local, id, container));
         }
         // The move was planned from a report, which is old if this host was away or cut off.
-        let has_ended = |(id, other): (&str, &Container)| {
+        let has_exited = |(id, other): (&str, &Container)| {
             other.run_state() == RunState::Running
                 && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
         };
@@ -62,12 +67,12 @@ impl Agent<'_> {
             let stopped_for = local.instances.get(id).and_then(|instance| instance.stopped_for);
             other.is_old_stopped() || stopped_for == other.placement.as_ref().map(|placement| placement.index)
         };
-        if state.moving_with(container).any(has_ended) && !state.moving_with(container).any(is_stopping) {
-            return self.keep_ended(id, container, instance.filter(|_| has_ended((id, container)))?);
+        if state.moving_with(container).any(has_exited) && !state.moving_with(container).any(is_stopping) {
+            return self.revert_exited(id, container, instance.filter(|_| has_exited((id, container)))?);
         }
         let is_created = |(_, other): (&str, &Container)| {
             other.host() == container.host()
-                && (other.handover.is_some() || other.is_taken())
+                && (other.handover.is_some() || other.is_claimed())
                 && other.failed().is_none()
         };
         if container.is_old_stopped() || !state.moving_with(container).all(is_created) {
@@ -78,9 +83,9 @@ impl Agent<'_> {
             local.has_completed(id, container) && instance.run_state() != Some(RunState::Running)
         };
         Some(if instance.is_none_or(is_stopped) {
-            Step::Release(self.progress(id, container, true).done())
+            ReconcileStep::Release(self.write_handover_progress(id, container, true).build())
         } else {
-            Step::Stop
+            ReconcileStep::Stop
         })
     }
 
@@ -88,56 +93,68 @@ impl Agent<'_> {
     pub(super) fn take_over(
         &self,
         state: &State,
-        local: &Local,
+        local: &LocalState,
         id: &str,
         container: &Container,
-    ) -> Option<Step> {
+    ) -> Option<ReconcileStep> {
         let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
-        let is_coming =
+        let is_incoming =
             |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
-        let group: Vec<(&str, &Container)> = state.moving_with(container).filter(is_coming).collect();
+        let group: Vec<(&str, &Container)> = state.moving_with(container).filter(is_incoming).collect();
         let instance = local.instances.get(id);
         // The scheduler takes a reported failure to mean that no new instance runs.
         if let Some(failure) = local.failure(id, container) {
             return match instance {
-                Some(_) => Some(Step::Remove),
-                None => self.report_failure(id, container, failure).map(Step::Release),
+                Some(_) => Some(ReconcileStep::Remove),
+                None => self
+                    .report_failure(id, container, failure)
+                    .map(ReconcileStep::Release),
             };
         }
         if let Some(failure) = group
             .iter()
             .find_map(|(id, other)| local.failure(id, other).or(other.failed()))
         {
-            return Some(Step::Fail(Failure {
+            return Some(ReconcileStep::Fail(Failure {
                 placement: placement.index,
                 ..failure.clone()
             }));
         }
         let Some(instance) = instance else {
-            let is_next =
-                self.may_create(state, local, container) && !self.is_in_the_way(state, local, container);
-            return is_next.then_some(Step::Create);
+            let is_next = self.may_create(state, local, container)
+                && !self.conflicts_with_evicted(state, local, container);
+            return is_next.then_some(ReconcileStep::Create);
         };
         let Some(observed) = &instance.observed else {
-            return Some(Step::Remove);
+            return Some(ReconcileStep::Remove);
         };
         if container.handover.is_none() {
-            return Some(Step::Write(self.progress(id, container, false).done()));
+            return Some(ReconcileStep::Write(
+                self.write_handover_progress(id, container, false).build(),
+            ));
         }
         if !container.is_old_stopped() {
             let host = &old.placement.host;
             let is_gone = state.is_lost(host) && !state.registrations.contains_key(host);
-            return is_gone.then(|| Step::Write(self.progress(id, container, true).if_gone(host).done()));
+            return is_gone.then(|| {
+                ReconcileStep::Write(
+                    self.write_handover_progress(id, container, true)
+                        .if_lost_and_unregistered(host)
+                        .build(),
+                )
+            });
         }
         if !group.iter().all(|(_, other)| other.is_old_stopped()) {
             return None;
         }
-        if local.is_due(id, container) {
-            return self.may_start(state, local, id, container).then_some(Step::Start);
+        if local.needs_start(id, container) {
+            return self
+                .may_start(state, local, id, container)
+                .then_some(ReconcileStep::Start);
         }
         if group
             .iter()
-            .any(|(id, other)| !local.instances.contains_key(*id) || local.is_due(id, other))
+            .any(|(id, other)| !local.instances.contains_key(*id) || local.needs_start(id, other))
         {
             return None;
         }
@@ -155,6 +172,6 @@ impl Agent<'_> {
             .if_unchanged(id, container)
             .evict_reported(id, old)
             .set(keys::container(id, "report"), &report);
-        Some(Step::Write(writes.end_handover(id, container).done()))
+        Some(ReconcileStep::Write(writes.end_handover(id, container).build()))
     }
 }

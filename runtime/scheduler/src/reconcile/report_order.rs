@@ -1,14 +1,14 @@
 //! Each container has its own report. Their order ensures that the scheduler never sees a stopped container beside a running one
 //! that needs it and seems free to move: that one would start on no host.
 
-use super::Local;
-use crate::documents::{ContainerStatus, RunState, Tie};
+use super::LocalState;
+use crate::documents::{ContainerStatus, LocalResource, RunState};
 use crate::state::{Container, State};
 
 /// Whether the report of another container on the same host has to be written before `observed`.
 pub(super) fn must_wait(
     state: &State,
-    local: &Local,
+    local: &LocalState,
     (id, container): (&str, &Container),
     observed: &ContainerStatus,
 ) -> bool {
@@ -20,24 +20,32 @@ pub(super) fn must_wait(
         (other != id && stored.is_settled() && stored.host() == container.host()).then_some(())?;
         Some((other.as_str(), stored.observed()?, instance.observed.as_ref()?))
     });
-    let is_freed = is_bound(reported) && !is_bound(observed);
-    let has_ended = runs(reported) && !runs(observed);
-    (is_freed || has_ended)
+    let is_unpinned = is_pinned(reported) && !is_pinned(observed);
+    let has_exited = is_running(reported) && !is_running(observed);
+    (is_unpinned || has_exited)
         && others.any(|(other, before, now)| {
-            is_freed && names(observed, other) && !runs(before) && runs(now)
-                || has_ended && names(now, id) && !is_bound(before) && is_bound(now) && runs(now)
+            is_unpinned && references(observed, other) && !is_running(before) && is_running(now)
+                || has_exited
+                    && references(now, id)
+                    && !is_pinned(before)
+                    && is_pinned(now)
+                    && is_running(now)
         })
 }
 
-fn runs(status: &ContainerStatus) -> bool {
+fn is_running(status: &ContainerStatus) -> bool {
     status.run_state == RunState::Running
 }
 
-fn is_bound(status: &ContainerStatus) -> bool {
+fn is_pinned(status: &ContainerStatus) -> bool {
     status.requirements.bound.is_some()
 }
 
-fn names(status: &ContainerStatus, id: &str) -> bool {
-    let mut named = status.requirements.ties.iter().filter_map(Tie::container);
-    named.any(|named| named == id)
+fn references(status: &ContainerStatus, id: &str) -> bool {
+    let mut referenced = status
+        .requirements
+        .ties
+        .iter()
+        .filter_map(LocalResource::container);
+    referenced.any(|referenced| referenced == id)
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Agent, Local};
-use crate::documents::{Health, RunState, Tie};
+use super::{Agent, LocalState};
+use crate::documents::{Health, LocalResource, RunState};
 use crate::state::{Container, State};
 
 /// A container with its id.
@@ -14,13 +14,13 @@ fn compose_label<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
 }
 
 /// The containers whose namespaces or volumes a container shares, or that it is linked to.
-fn named<'a>(state: &'a State, container: &'a Container) -> impl Iterator<Item = Entry<'a>> {
+fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl Iterator<Item = Entry<'a>> {
     let ties = container
         .requirements()
         .into_iter()
         .flat_map(|requirements| &requirements.ties);
     let named = ties
-        .filter_map(Tie::container)
+        .filter_map(LocalResource::container)
         .filter_map(|id| Some((id, state.containers.get(id)?)));
     // In a planned move the old instances wait for this host, so it must not wait for containers that do not come.
     named.filter(|(_, other)| !container.is_handing_over() || other.host() == container.host())
@@ -46,11 +46,11 @@ fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, 
 
 /// Whether a container waits for `target`, through others too. Labels that were written by hand can form a cycle.
 fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
-    let (mut open, mut visited) = (vec![from], BTreeSet::new());
-    while let Some((id, container)) = open.pop() {
+    let (mut pending, mut visited) = (vec![from], BTreeSet::new());
+    while let Some((id, container)) = pending.pop() {
         if visited.insert(id) {
-            open.extend(
-                named(state, container)
+            pending.extend(
+                referenced_containers(state, container)
                     .chain(dependencies(state, container).into_iter().map(|(entry, _)| entry)),
             );
         }
@@ -71,38 +71,44 @@ pub(crate) fn chain_from_failure<'a>(
         return None;
     }
     // One that is not to start holds others up only until it is created, and that waits only for those that it names.
-    let is_due = container.run_state() == RunState::Running;
+    let needs_start = container.run_state() == RunState::Running;
     let dependencies = dependencies(state, container)
         .into_iter()
-        .filter(|_| is_due)
+        .filter(|_| needs_start)
         .map(|(entry, _)| entry);
-    let mut chain = named(state, container)
+    let mut chain = referenced_containers(state, container)
         .chain(dependencies)
         .filter(|(_, other)| other.host() == container.host())
         .find_map(|other| chain_from_failure(state, other, visited))?;
     chain.push((id, container));
-    (is_due || chain.iter().all(|(_, other)| !other.is_settled())).then_some(chain)
+    (needs_start || chain.iter().all(|(_, other)| !other.is_settled())).then_some(chain)
 }
 
 impl Agent<'_> {
     /// Whether this host has the instance that a container's placement means.
-    fn has_instance(&self, local: &Local, (id, container): Entry<'_>) -> bool {
+    fn has_instance(&self, local: &LocalState, (id, container): Entry<'_>) -> bool {
         let is_created = local
             .instances
             .get(id)
             .is_some_and(|instance| instance.observed.is_some());
-        is_created && (container.is_taken() || container.is_handing_over())
+        is_created && (container.is_claimed() || container.is_handing_over())
     }
 
-    pub(super) fn may_create(&self, state: &State, local: &Local, container: &Container) -> bool {
-        named(state, container).all(|other| self.has_instance(local, other))
+    pub(super) fn may_create(&self, state: &State, local: &LocalState, container: &Container) -> bool {
+        referenced_containers(state, container).all(|other| self.has_instance(local, other))
     }
 
     /// A dependency that has ended or is unhealthy holds nothing up.
-    pub(super) fn may_start(&self, state: &State, local: &Local, id: &str, container: &Container) -> bool {
+    pub(super) fn may_start(
+        &self,
+        state: &State,
+        local: &LocalState,
+        id: &str,
+        container: &Container,
+    ) -> bool {
         let is_started = |other: Entry<'_>| {
             self.has_instance(local, other)
-                && !local.is_due(other.0, other.1)
+                && !local.needs_start(other.0, other.1)
                 && !local.is_interrupted(other.0, other.1)
         };
         let is_starting = |id: &str| {
@@ -118,6 +124,7 @@ impl Agent<'_> {
                 || is_started(other) && !(needs_health && is_starting(other.0))
                 || waits_for(state, other, id)
         };
-        named(state, container).all(is_started) && dependencies(state, container).into_iter().all(is_met)
+        referenced_containers(state, container).all(is_started)
+            && dependencies(state, container).into_iter().all(is_met)
     }
 }

@@ -3,31 +3,31 @@
 
 use std::collections::BTreeMap;
 
-use super::moves::{MAX_MOVES, NO_POLICY};
-use super::round::Round;
-use crate::choice::Check;
-use crate::documents::{Order, RunState};
-use crate::group::{Group, Member};
+use super::moves::{MAX_MOVES, REASON_NO_RESTART_POLICY};
+use super::round::SchedulingRound;
+use crate::documents::{MoveOrder, RunState};
+use crate::group::{Group, GroupMember};
+use crate::host_selection::HostCheck;
 use crate::keys;
 use crate::state::Stored;
 
 /// Why a group stays on a drained host.
-const STOPPED: &str = "it does not run";
-const STARTED_LATER: &str = "it was started after the drain; repeat berth drain to move it";
-const WAS_SILENT: &str = "its host was silent; repeat berth drain to move it";
+const REASON_STOPPED: &str = "it does not run";
+const REASON_STARTED_AFTER_DRAIN: &str = "it was started after the drain; repeat berth drain to move it";
+const REASON_HOST_UNRESPONSIVE: &str = "its host was silent; repeat berth drain to move it";
 
-impl<'a> Round<'a, '_> {
+impl<'a> SchedulingRound<'a, '_> {
     /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
-    pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<Order>>) {
-        let (state, home) = (self.state, group.home());
+    pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<MoveOrder>>) {
+        let (state, source) = (self.state, group.current_host());
         // What went wrong before the operator's command does not count: repeating the command tries again.
         let since = order
             .map(|order| order.index)
-            .or(state.availability_index(home))
+            .or(state.availability_index(source))
             .unwrap_or(0);
         if let Some(stays) = self.reason_to_stay(group, since) {
             self.drop_orders(group);
-            return self.rest(group, &stays);
+            return self.keep_on_host(group, &stays);
         }
         let recent = group
             .members
@@ -35,20 +35,22 @@ impl<'a> Round<'a, '_> {
             .filter(|member| member.placement.index > since);
         let plans = recent.filter_map(|member| member.container.plan.as_ref());
         let failed: BTreeMap<&'a String, &'a String> = plans.flat_map(|plan| &plan.value.failed).collect();
-        let mut filters = vec![Check::Outside("another host".to_owned(), vec![home])];
+        let mut filters = vec![HostCheck::NoneOf("another host".to_owned(), vec![source])];
         filters.extend(
-            order.map(|order| Check::Among("the host that was asked for".to_owned(), vec![&order.value.to])),
+            order.map(|order| {
+                HostCheck::OneOf("the host that was asked for".to_owned(), vec![&order.value.to])
+            }),
         );
         filters.extend(
             failed
                 .iter()
-                .map(|(host, error)| Check::Outside(format!("can run it ({error})"), vec![host.as_str()])),
+                .map(|(host, error)| HostCheck::NoneOf(format!("can run it ({error})"), vec![host.as_str()])),
         );
-        filters.push(Check::can_fetch(state, group, since));
+        filters.push(HostCheck::can_fetch(state, group, since));
         let mut choice = self.choose_for(group, filters);
         let Some(host) = choice.host else {
             self.drop_orders(group);
-            return self.rest(group, &choice.rejection());
+            return self.keep_on_host(group, &choice.rejection());
         };
         self.mark_moving(group);
         if !group
@@ -57,9 +59,9 @@ impl<'a> Round<'a, '_> {
             .all(|member| state.has_image(host, &member.request.image.id))
         {
             let waits = format!("waits for {} to fetch its image", state.host_name(host));
-            return self.settle_plans(group, host, &waits, "");
+            return self.update_plans(group, host, &waits, "");
         }
-        if state.is_ready(home) && !self.has_newcomer(group) && self.handing_over.insert(home) {
+        if state.is_ready(source) && !self.has_pending_member(group) && self.handing_over.insert(source) {
             let why = if order.is_some() {
                 "to even out the hosts"
             } else {
@@ -67,7 +69,7 @@ impl<'a> Round<'a, '_> {
             };
             choice
                 .reasons
-                .insert(0, format!("moved from {}, {why}", state.host_name(home)));
+                .insert(0, format!("moved from {}, {why}", state.host_name(source)));
             let failed = failed
                 .into_iter()
                 .map(|(host, error)| (host.clone(), error.clone()))
@@ -82,10 +84,10 @@ impl<'a> Round<'a, '_> {
     }
 
     fn reason_to_stay(&self, group: &Group<'a>, since: u64) -> Option<String> {
-        if let Some(bound) = group.bound() {
-            return Some(bound);
+        if let Some(pin_reason) = group.pin_reason() {
+            return Some(pin_reason);
         }
-        if let Some(temporary) = group.temporary() {
+        if let Some(temporary) = group.auto_remove_member() {
             let name = if group.members.len() == 1 {
                 "it"
             } else {
@@ -93,25 +95,25 @@ impl<'a> Round<'a, '_> {
             };
             return Some(format!("a client waits for {name} (--rm)"));
         }
-        if !group.members.iter().any(Member::is_handed_over) {
-            return Some(STOPPED.to_owned());
+        if !group.members.iter().any(GroupMember::starts_after_handover) {
+            return Some(REASON_STOPPED.to_owned());
         }
         // `drain` has reported that it stays, and a move would lose its files.
         let plan = group.first().container.plan.as_ref();
         let stays = plan
             .filter(|plan| plan.index > since)
             .map(|plan| plan.stays.as_str());
-        if matches!(stays, Some(STOPPED | STARTED_LATER)) {
-            return Some(STARTED_LATER.to_owned());
+        if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
+            return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
         }
         // The same holds for a container that waited for its host.
-        let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(NO_POLICY));
-        let is_away = !self.state.is_ready(group.home()) && !group.fails_over();
-        if stays == Some(WAS_SILENT) || was_lost || is_away {
-            return Some(WAS_SILENT.to_owned());
+        let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
+        let is_away = !self.state.is_ready(group.current_host()) && !group.fails_over();
+        if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
+            return Some(REASON_HOST_UNRESPONSIVE.to_owned());
         }
         // Moving the next replica as well could take the whole service down.
-        self.troubled.iter().find_map(|other| {
+        self.unhealthy_after_move.iter().find_map(|other| {
             let (placement, service) = (other.placement.as_ref()?, &other.request.as_ref()?.service);
             let is_replica = group
                 .members
@@ -119,9 +121,9 @@ impl<'a> Round<'a, '_> {
                 .any(|member| member.request.service == *service);
             // An unhealthy replica may recover, so it counts until then. One that has exited counts for one command.
             let has_left = (placement.index > since || other.run_state() == RunState::Running)
-                && placement.host != group.home()
-                && other.plan.as_ref()?.from == group.home();
-            let trouble = other.trouble().filter(|_| is_replica && has_left)?;
+                && placement.host != group.current_host()
+                && other.plan.as_ref()?.from == group.current_host();
+            let trouble = other.problem_after_move().filter(|_| is_replica && has_left)?;
             Some(format!(
                 "its replica {} {trouble} on {}",
                 other.name(),
@@ -137,7 +139,7 @@ impl<'a> Round<'a, '_> {
             .members
             .iter()
             .filter(|member| member.container.is_handing_over());
-        let aborted: Vec<(&Member<'a>, String)> = moving
+        let aborted: Vec<(&GroupMember<'a>, String)> = moving
             .filter_map(|member| Some((member, self.reason_to_abort(member)?)))
             .collect();
         for members in aborted.chunks(MAX_MOVES) {
@@ -149,23 +151,25 @@ impl<'a> Round<'a, '_> {
                 if container.failed().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
                 } else if state.is_lost(target) {
-                    writes.if_gone(target).evict_staged(id, container);
+                    writes
+                        .if_lost_and_unregistered(target)
+                        .evict_staged(id, container);
                 }
-                writes.place_back(id, container, &plan);
+                writes.revert_placement(id, container, &plan);
             }
             self.send(&mut writes);
         }
     }
 
-    fn reason_to_abort(&mut self, member: &Member<'a>) -> Option<String> {
+    fn reason_to_abort(&mut self, member: &GroupMember<'a>) -> Option<String> {
         let (state, container, target) = (self.state, member.container, member.placement.value.host.as_str());
         if state.is_lost(target) {
             return self.unregister(target).then(|| "that host was lost".to_owned());
         }
-        let mut coming = state
+        let mut incoming = state
             .moving_with(container)
             .filter(|(_, other)| other.is_handing_over());
-        if coming.all(|(_, other)| other.failed().is_some()) {
+        if incoming.all(|(_, other)| other.failed().is_some()) {
             return container.failed().map(|failure| failure.message.clone());
         }
         // A large group takes several transactions, and the store may have rejected one.
@@ -182,13 +186,13 @@ impl<'a> Round<'a, '_> {
     }
 
     /// The host of a group is making a container that will belong to it.
-    fn has_newcomer(&self, group: &Group<'a>) -> bool {
-        let residents = self
+    fn has_pending_member(&self, group: &Group<'a>) -> bool {
+        let containers = self
             .ledger()
-            .account(group.home())
+            .account(group.current_host())
             .into_iter()
-            .flat_map(|account| &account.residents);
-        let uncreated = residents.filter(|(_, container)| container.observed().is_none());
+            .flat_map(|account| &account.containers);
+        let uncreated = containers.filter(|(_, container)| container.observed().is_none());
         let mut ties = uncreated
             .filter_map(|(_, container)| container.requirements())
             .flat_map(|requirements| &requirements.ties);
@@ -210,7 +214,7 @@ impl<'a> Round<'a, '_> {
             let mut writes = self.writes();
             self.send(
                 writes
-                    .if_still(key.clone(), member.container.order.as_ref())
+                    .if_key_unchanged(key.clone(), member.container.order.as_ref())
                     .delete(key),
             );
         }

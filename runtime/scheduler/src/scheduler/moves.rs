@@ -9,25 +9,25 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::{Availability, LEFT_DATA};
 
-use super::round::Round;
+use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::choice::{Check, Choice, Demand};
 use crate::documents::{Health, Placement, Plan};
-use crate::group::{Group, Member};
+use crate::group::{Group, GroupMember};
+use crate::host_selection::{HostCheck, HostSelection, PlacementQuery};
 use crate::keys;
 use crate::state::{ContainerState, State};
-use crate::writes::Writes;
+use crate::writes::TransactionBuilder;
 
 /// Containers of one transaction. The store takes 100 conditions and writes; a container needs eight at most.
 pub(super) const MAX_MOVES: usize = 12;
 /// Why a running container waits for its lost host.
-pub(super) const NO_POLICY: &str = "no restart policy";
+pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
 /// Milliseconds after which a host tries again that could not make a container, where no other one fits.
-const RETRY: u64 = 5_000;
+const RETRY_DELAY_MS: u64 = 5_000;
 
-impl<'a> Round<'a, '_> {
+impl<'a> SchedulingRound<'a, '_> {
     pub(super) fn reconcile_group(&mut self, group: &Group<'a>) {
-        let (state, home) = (self.state, group.home());
+        let (state, current_host) = (self.state, group.current_host());
         let is_settled = group.is_settled();
         if !is_settled {
             self.mark_moving(group);
@@ -39,14 +39,14 @@ impl<'a> Round<'a, '_> {
         {
             return self.supervise_handover(group);
         }
-        if let Some(holder) = self.returned_holder(group) {
+        if let Some(holder) = self.recovered_host(group) {
             let reasons = vec![format!(
                 "{} was back before another host had started it",
                 state.host_name(holder)
             )];
             return self.relocate(group, holder, &reasons, None);
         }
-        if state.is_lost(home) {
+        if state.is_lost(current_host) {
             return self.fail_over(group);
         }
         if let Some(member) = group
@@ -54,10 +54,14 @@ impl<'a> Round<'a, '_> {
             .iter()
             .find(|member| member.container.failed().is_some())
         {
-            return self.avoid_failure(group, *member);
+            return self.handle_failure(group, *member);
         }
-        if group.members.iter().any(|member| member.placement.host != home) {
-            return self.gather(group);
+        if group
+            .members
+            .iter()
+            .any(|member| member.placement.host != current_host)
+        {
+            return self.reunite_group(group);
         }
         if !is_settled
             || group
@@ -73,8 +77,8 @@ impl<'a> Round<'a, '_> {
             .find_map(|member| member.container.order.as_ref());
         match order {
             Some(order) => self.hand_over(group, Some(order)),
-            None if state.availability(home) == Availability::Drain => self.hand_over(group, None),
-            None => self.rest(group, ""),
+            None if state.availability(current_host) == Availability::Drain => self.hand_over(group, None),
+            None => self.keep_on_host(group, ""),
         }
     }
 
@@ -82,15 +86,15 @@ impl<'a> Round<'a, '_> {
         self.moving.extend(group.members.iter().map(|member| member.id));
     }
 
-    fn demand_of(&self, group: &Group<'a>) -> Demand<'a> {
-        Demand::new(
+    fn query_for(&self, group: &Group<'a>) -> PlacementQuery<'a> {
+        PlacementQuery::new(
             self.ledger(),
             group.members.iter().map(|member| (member.id, member.container)),
         )
     }
 
     /// The host that still has all copies of a group that was placed elsewhere, if it is back.
-    fn returned_holder(&self, group: &Group<'a>) -> Option<&'a str> {
+    fn recovered_host(&self, group: &Group<'a>) -> Option<&'a str> {
         let holder = group.first().container.intact_instance()?.host.as_str();
         let has_all = group.members.iter().all(|member| {
             member
@@ -103,35 +107,40 @@ impl<'a> Round<'a, '_> {
     }
 
     fn fail_over(&mut self, group: &Group<'a>) {
-        let (state, home) = (self.state, group.home());
-        let name = state.host_name(home);
-        let bound = group
-            .bound()
+        let (state, current_host) = (self.state, group.current_host());
+        let name = state.host_name(current_host);
+        let pin_reason = group
+            .pin_reason()
             .filter(|_| group.members.iter().any(|member| member.container.is_settled()));
-        if bound.is_some() || group.is_settled() && !group.fails_over() {
-            if !state.hosts.contains_key(home) {
-                return self.forget(group);
+        if pin_reason.is_some() || group.is_settled() && !group.fails_over() {
+            if !state.hosts.contains_key(current_host) {
+                return self.delete_group_records(group);
             }
-            let why = bound.unwrap_or_else(|| {
-                let runs = group.members.iter().any(Member::runs);
-                if runs { NO_POLICY } else { "it does not run" }.to_owned()
+            let why = pin_reason.unwrap_or_else(|| {
+                let is_running = group.members.iter().any(GroupMember::is_running);
+                if is_running {
+                    REASON_NO_RESTART_POLICY
+                } else {
+                    "it does not run"
+                }
+                .to_owned()
             });
-            return self.wait(group, &format!("waits for host {name}: {why}"));
+            return self.mark_waiting(group, &format!("waits for host {name}: {why}"));
         }
         self.mark_moving(group);
-        if self.losses.en_masse.contains(home) {
-            return self.wait(
+        if self.losses.mass_loss.contains(current_host) {
+            return self.mark_waiting(
                 group,
                 &format!("waits a minute for host {name}: most hosts have vanished at once"),
             );
         }
-        if self.losses.fresh.contains(home) {
+        if self.losses.recent.contains(current_host) {
             return;
         }
         let mut choice = self.choose_for(group, Vec::new());
         match choice.host {
             Some(host) => {
-                let origin = if state.hosts.contains_key(home) {
+                let origin = if state.hosts.contains_key(current_host) {
                     format!("moved from {name}, which was lost")
                 } else {
                     "moved from a host that was removed".to_owned()
@@ -139,22 +148,24 @@ impl<'a> Round<'a, '_> {
                 choice.reasons.insert(0, origin);
                 self.relocate(group, host, &choice.reasons, None);
             }
-            None => self.wait(group, &format!("waits: {}", choice.rejection())),
+            None => self.mark_waiting(group, &format!("waits: {}", choice.rejection())),
         }
     }
 
     /// The containers of a host that an operator has removed went with it. It may still run, and then keeps them.
-    fn forget(&mut self, group: &Group<'a>) {
-        let home = group.home();
+    fn delete_group_records(&mut self, group: &Group<'a>) {
+        let current_host = group.current_host();
         for member in group
             .members
             .iter()
-            .filter(|member| member.placement.host == home)
+            .filter(|member| member.placement.host == current_host)
         {
             let mut writes = self.writes();
-            writes.if_missing(keys::of("hosts", home));
-            if member.container.holder() == Some(home) {
-                writes.if_unchanged(member.id, member.container).forget(member.id);
+            writes.if_missing(keys::of("hosts", current_host));
+            if member.container.instance_host() == Some(current_host) {
+                writes
+                    .if_unchanged(member.id, member.container)
+                    .delete_container(member.id);
             } else {
                 writes.retire(member.id, member.container);
             }
@@ -163,16 +174,16 @@ impl<'a> Round<'a, '_> {
     }
 
     /// A new host: one that has not failed, with the same ports, and with the images at hand.
-    pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<Check<'a>>) -> Choice<'a> {
+    pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
         let plans = || {
             group
                 .members
                 .iter()
                 .filter_map(|member| member.container.plan.as_ref())
         };
-        let mut demand = self.demand_of(group);
-        demand.filters = filters;
-        demand.filters.push(Check::has_no_stray(self.state, group));
+        let mut query = self.query_for(group);
+        query.filters = filters;
+        query.filters.push(HostCheck::has_no_stray(self.state, group));
         let failed = plans()
             .flat_map(|plan| plan.value.failed.keys())
             .map(String::as_str);
@@ -181,18 +192,18 @@ impl<'a> Round<'a, '_> {
             .iter()
             .flat_map(|member| &member.observed.chosen_ports);
         let standby = plans().map(|plan| plan.value.standby.as_str());
-        demand.preferences = vec![
-            Check::Outside("has not failed with it".to_owned(), failed.collect()),
-            Check::Ports(chosen.map(String::as_str).collect()),
-            Check::Images,
-            Check::can_fetch(self.state, group, 0),
-            Check::Among("stand-by".to_owned(), standby.collect()),
+        query.preferences = vec![
+            HostCheck::NoneOf("has not failed with it".to_owned(), failed.collect()),
+            HostCheck::Ports(chosen.map(String::as_str).collect()),
+            HostCheck::Images,
+            HostCheck::can_fetch(self.state, group, 0),
+            HostCheck::OneOf("stand-by".to_owned(), standby.collect()),
         ];
-        demand.choose(self.ledger())
+        query.choose(self.ledger())
     }
 
     /// The new host of a group could not make or start a member.
-    fn avoid_failure(&mut self, group: &Group<'a>, member: Member<'a>) {
+    fn handle_failure(&mut self, group: &Group<'a>, member: GroupMember<'a>) {
         self.mark_moving(group);
         let message = member.container.failed().map_or("", |failure| &failure.message);
         let plans = group
@@ -202,19 +213,19 @@ impl<'a> Round<'a, '_> {
         let failed = plans
             .flat_map(|plan| plan.value.failed.keys())
             .chain([&member.placement.value.host]);
-        let others = Check::Outside(message.to_owned(), failed.map(String::as_str).collect());
+        let others = HostCheck::NoneOf(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.choose_for(group, vec![others]);
         // After an aborted move these are the original containers, with their files.
-        let is_resuming = |member: &Member<'_>| member.container.state() == ContainerState::Resuming;
+        let is_resuming = |member: &GroupMember<'_>| member.container.state() == ContainerState::Resuming;
         let has_started = group.members.iter().any(|member| {
-            member.container.is_settled() && member.runs() && member.observed.health != Health::Starting
+            member.container.is_settled() && member.is_running() && member.observed.health != Health::Starting
         });
         // Once the group has retried here, the members that run have files to lose.
-        let has_retried = |member: &Member<'_>| {
+        let has_retried = |member: &GroupMember<'_>| {
             let plan = member.container.plan.as_ref();
             plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
         };
-        let stays = group.bound().is_some()
+        let stays = group.pin_reason().is_some()
             || group.members.iter().any(is_resuming)
             || has_started && group.members.iter().any(has_retried);
         if let Some(host) = choice.host.filter(|_| !stays) {
@@ -222,9 +233,9 @@ impl<'a> Round<'a, '_> {
         }
         let is_due = self
             .timers
-            .has_lasted(Timer::Failed(member.placement.index), RETRY);
+            .has_elapsed(Timer::Failed(member.placement.index), RETRY_DELAY_MS);
         // Each round over the hosts would leave volumes behind, and restart the members that do run.
-        let has_volumes = |member: &Member<'_>| !member.observed.anonymous_volumes.is_empty();
+        let has_volumes = |member: &GroupMember<'_>| !member.observed.anonymous_volumes.is_empty();
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
         // All that have failed try again at once, so that a group does not wait once for each member.
         for member in &group.members {
@@ -241,8 +252,8 @@ impl<'a> Round<'a, '_> {
     }
 
     /// The same place under a new index is a new try. With `tries_others`, the hosts that have failed get another one too.
-    fn retry(&mut self, member: &Member<'a>, tries_others: bool) {
-        let mut plan = member.container.planned();
+    fn retry(&mut self, member: &GroupMember<'a>, tries_others: bool) {
+        let mut plan = member.container.clone_plan();
         if tries_others {
             plan.failed.clear();
         } else if let Some(failure) = member.container.failed() {
@@ -252,24 +263,24 @@ impl<'a> Round<'a, '_> {
         plan.waits.clear();
         let mut writes = self.writes();
         writes
-            .if_placed(member.id, member.container)
+            .if_placement_unchanged(member.id, member.container)
             .set(keys::container(member.id, "plan"), &plan);
         self.send(writes.set(keys::container(member.id, "place"), &**member.placement));
     }
 
     /// The first transactions of a move were written and the others were not.
-    fn gather(&mut self, group: &Group<'a>) {
-        let home = vec![Check::Among(
+    fn reunite_group(&mut self, group: &Group<'a>) {
+        let filters = vec![HostCheck::OneOf(
             "has a part of its group".to_owned(),
-            vec![group.home()],
+            vec![group.current_host()],
         )];
-        let mut choice = self.choose_for(group, home);
-        if choice.host.is_none() && group.bound().is_none() {
+        let mut choice = self.choose_for(group, filters);
+        if choice.host.is_none() && group.pin_reason().is_none() {
             choice = self.choose_for(group, Vec::new());
         }
         match choice.host {
             Some(host) => self.relocate(group, host, &choice.reasons, None),
-            None => self.wait(
+            None => self.mark_waiting(
                 group,
                 &format!("waits to be on one host with its group: {}", choice.rejection()),
             ),
@@ -277,61 +288,61 @@ impl<'a> Round<'a, '_> {
     }
 
     /// A group stays where it is. If it would fail over, another host keeps its images.
-    pub(super) fn rest(&mut self, group: &Group<'a>, stays: &str) {
-        let (state, home) = (self.state, group.home());
-        let known = group
+    pub(super) fn keep_on_host(&mut self, group: &Group<'a>, stays: &str) {
+        let (state, current_host) = (self.state, group.current_host());
+        let current_standby = group
             .first()
             .container
             .plan
             .as_ref()
             .map_or("", |plan| &plan.value.standby);
-        let standby = if group.bound().is_some() || !group.fails_over() {
+        let standby = if group.pin_reason().is_some() || !group.fails_over() {
             ""
-        } else if known != home
-            && state.is_ready(known)
-            && !Check::can_fetch(state, group, 0).excludes(known)
-            && !Check::has_no_stray(state, group).excludes(known)
-            && state.availability(known) == Availability::Active
+        } else if current_standby != current_host
+            && state.is_ready(current_standby)
+            && !HostCheck::can_fetch(state, group, 0).excludes(current_standby)
+            && !HostCheck::has_no_stray(state, group).excludes(current_standby)
+            && state.availability(current_standby) == Availability::Active
         {
-            known
+            current_standby
         } else {
             self.find_standby(group).unwrap_or_default()
         };
-        self.settle_plans(group, standby, "", stays);
+        self.update_plans(group, standby, "", stays);
     }
 
     fn find_standby(&mut self, group: &Group<'a>) -> Option<&'a str> {
         let placement = group.first().placement.index;
         self.timers.may_search(placement, self.state).then_some(())?;
-        let mut demand = self.demand_of(group);
-        demand
+        let mut query = self.query_for(group);
+        query
             .filters
-            .push(Check::Outside(String::new(), vec![group.home()]));
-        demand.filters.push(Check::can_fetch(self.state, group, 0));
-        demand.filters.push(Check::has_no_stray(self.state, group));
-        demand.is_standby = true;
-        let Some(host) = demand.choose(self.ledger()).host else {
+            .push(HostCheck::NoneOf(String::new(), vec![group.current_host()]));
+        query.filters.push(HostCheck::can_fetch(self.state, group, 0));
+        query.filters.push(HostCheck::has_no_stray(self.state, group));
+        query.is_standby = true;
+        let Some(host) = query.choose(self.ledger()).host else {
             self.timers.found_no_standby(placement);
             return None;
         };
-        self.ledger_mut().account_mut(host)?.standing_by += group.members.len();
+        self.ledger_mut().account_mut(host)?.standby_count += group.members.len();
         Some(host)
     }
 
-    pub(super) fn settle_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
+    pub(super) fn update_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
             // A reason to stay is written again after each command: `drain` does not believe an older one.
-            let commanded = self
+            let command_index = self
                 .state
                 .settings
                 .get(&member.placement.host)
                 .map_or(0, |settings| settings.index);
-            let is_right = member.container.plan.as_ref().is_some_and(|plan| {
+            let is_up_to_date = member.container.plan.as_ref().is_some_and(|plan| {
                 (&*plan.standby, &*plan.waits, &*plan.stays) == (standby, waits, stays)
-                    && (stays.is_empty() || plan.index >= commanded)
+                    && (stays.is_empty() || plan.index >= command_index)
             });
-            if !is_right {
-                let mut plan = member.container.planned();
+            if !is_up_to_date {
+                let mut plan = member.container.clone_plan();
                 (plan.standby, plan.waits, plan.stays) =
                     (standby.to_owned(), waits.to_owned(), stays.to_owned());
                 self.write_plan(member.id, member.container, &plan);
@@ -339,12 +350,12 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    fn wait(&mut self, group: &Group<'a>, waits: &str) {
+    fn mark_waiting(&mut self, group: &Group<'a>, waits: &str) {
         for member in &group.members {
             if let Some(instance) = self.stranded_instance(member) {
                 let plan = Plan {
                     is_final: true,
-                    ..member.container.planned()
+                    ..member.container.clone_plan()
                 };
                 let mut writes = self.writes();
                 writes
@@ -361,7 +372,7 @@ impl<'a> Round<'a, '_> {
 
     /// An old instance on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
     /// since other members have moved, and no new host is there to evict the instance.
-    fn stranded_instance(&self, member: &Member<'a>) -> Option<&'a Placement> {
+    fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
         let is_stranded = |instance: &&Placement| {
             self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
         };
@@ -378,7 +389,7 @@ impl<'a> Round<'a, '_> {
     ) {
         let state = self.state;
         self.mark_moving(group);
-        let moved: Vec<&Member<'a>> = group
+        let moved: Vec<&GroupMember<'a>> = group
             .members
             .iter()
             .filter(|member| member.placement.host != host)
@@ -390,8 +401,10 @@ impl<'a> Round<'a, '_> {
         if lost.filter(|from| !self.unregister(from)).count() > 0 {
             return;
         }
-        let failed_over = state.is_lost(group.home()).then(|| group.started_by_fail_over());
-        let demand = self.demand_of(group);
+        let failed_over = state
+            .is_lost(group.current_host())
+            .then(|| group.started_by_fail_over());
+        let query = self.query_for(group);
         let ids: Vec<String> = moved
             .iter()
             .filter(|_| handover.is_some())
@@ -400,20 +413,23 @@ impl<'a> Round<'a, '_> {
         for members in moved.chunks(MAX_MOVES) {
             let mut writes = self.writes_to(host);
             for member in members {
-                let chosen = Check::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
+                let chosen =
+                    HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
                 let account = self.ledger().account(host);
                 let plan = Plan {
                     reasons: reasons
                         .iter()
                         .cloned()
-                        .chain(left_data(state, group, member, host))
+                        .chain(data_left_behind(state, group, member, host))
                         .collect(),
                     handover: ids.clone(),
                     failed: handover.cloned().unwrap_or_default(),
-                    starts: failed_over
-                        .as_ref()
-                        .map_or_else(|| member.is_handed_over(), |started| started.contains(member.id)),
-                    keeps_ports: account.is_some_and(|account| demand.holds(&chosen, self.ledger(), account)),
+                    starts: failed_over.as_ref().map_or_else(
+                        || member.starts_after_handover(),
+                        |started| started.contains(member.id),
+                    ),
+                    keeps_ports: account
+                        .is_some_and(|account| query.is_satisfied(&chosen, self.ledger(), account)),
                     ..Plan::default()
                 };
                 self.write_move(&mut writes, member, host, plan);
@@ -423,27 +439,33 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    fn write_move(&self, writes: &mut Writes, member: &Member<'a>, host: &str, mut plan: Plan) {
+    fn write_move(
+        &self,
+        writes: &mut TransactionBuilder,
+        member: &GroupMember<'a>,
+        host: &str,
+        mut plan: Plan,
+    ) {
         let (id, container, from) = (member.id, member.container, &member.placement.host);
-        let before = container.planned();
+        let before = container.clone_plan();
         writes.if_unchanged(id, container);
         let is_lost = self.state.is_lost(from);
         if is_lost {
-            writes.if_gone(from);
+            writes.if_lost_and_unregistered(from);
         }
         // Without a handover, a host that is there removes its instance before the next one takes over.
-        let evicts = !is_lost && container.is_taken() && plan.handover.is_empty();
-        let back = member
+        let evicts = !is_lost && container.is_claimed() && plan.handover.is_empty();
+        let reverted = member
             .container
             .intact_instance()
             .filter(|instance| instance.host == host);
-        let placement = back.cloned().unwrap_or_else(|| Placement {
+        let placement = reverted.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
             generation: container.last_generation() + 1,
         });
-        plan.aborted_generation = back.map(|_| container.last_generation());
+        plan.aborted_generation = reverted.map(|_| container.last_generation());
         plan.from.clone_from(from);
-        plan.is_final = evicts || before.is_final && !container.is_taken();
+        plan.is_final = evicts || before.is_final && !container.is_claimed();
         if let Some(failure) = container.failed() {
             plan.failed = before.failed;
             plan.failed.insert(from.clone(), failure.message.clone());
@@ -461,15 +483,18 @@ impl<'a> Round<'a, '_> {
 }
 
 /// A reason that names the data which does not move with a container.
-fn left_data(state: &State, group: &Group<'_>, member: &Member<'_>, to: &str) -> Option<String> {
+fn data_left_behind(state: &State, group: &Group<'_>, member: &GroupMember<'_>, to: &str) -> Option<String> {
     // If the last move has not succeeded, the data is where that one left it.
-    let has_failed = |other: &Member<'_>| other.container.failed().is_some();
+    let has_failed = |other: &GroupMember<'_>| other.container.failed().is_some();
     let container = member.container;
-    if container.is_taken() && (!container.is_settled() || group.members.iter().any(has_failed)) {
-        let mut reasons = container.planned().reasons.into_iter();
+    if container.is_claimed() && (!container.is_settled() || group.members.iter().any(has_failed)) {
+        let mut reasons = container.clone_plan().reasons.into_iter();
         return reasons.find(|reason| reason.starts_with(LEFT_DATA));
     }
-    let (paths, holder) = (&member.observed.anonymous_volumes, member.container.holder()?);
+    let (paths, holder) = (
+        &member.observed.anonymous_volumes,
+        member.container.instance_host()?,
+    );
     (!paths.is_empty() && holder != to).then(|| {
         format!(
             "{LEFT_DATA} at {} stays on {}",

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::round::Round;
+use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::choice::{Check, Demand};
-use crate::documents::{Pin, Placement, Plan, Rejection, Request, Tie};
+use crate::documents::{LocalResource, Pin, Placement, Plan, Rejection, Request};
+use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
 
 /// Milliseconds for which a request waits for room before it is refused: `docker rm` returns before the scheduler hears of it.
-const GRACE: u64 = 1_000;
+const REJECTION_GRACE_MS: u64 = 1_000;
 /// Milliseconds after which a host that has not taken a new container is passed over: it may be dead with its lease still running.
-const UNTAKEN: u64 = 2_000;
+const CLAIM_TIMEOUT_MS: u64 = 2_000;
 /// Seconds for which `berth why` can show a rejection.
 const REJECTION_TTL: u64 = 3_600;
 
@@ -22,21 +22,21 @@ const UNAVAILABLE: u16 = 503;
 
 /// A container that waits.
 #[derive(Debug, Clone, Copy)]
-struct Waiting<'a> {
+struct PendingContainer<'a> {
     id: &'a str,
     container: &'a Container,
     request: &'a Stored<Request>,
 }
 
 /// The containers that use each network, container or volume, with their hosts.
-type Users<'a> = BTreeMap<&'a Tie, Vec<(&'a str, &'a str)>>;
+type ResourceUsers<'a> = BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>;
 
 /// Notes what a container on a host uses.
-fn note_user<'a>(users: &mut Users<'a>, id: &'a str, container: &'a Container, host: &'a str) {
+fn record_user<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
     let pins = container.request.iter().flat_map(|request| &request.value.pins);
     let volumes = pins
         .map(|pin| &pin.tie)
-        .filter(|tie| matches!(tie, Tie::Volume(_)));
+        .filter(|tie| matches!(tie, LocalResource::Volume(_)));
     for tie in container
         .requirements()
         .into_iter()
@@ -47,16 +47,16 @@ fn note_user<'a>(users: &mut Users<'a>, id: &'a str, container: &'a Container, h
     }
 }
 
-impl<'a> Round<'a, '_> {
+impl<'a> SchedulingRound<'a, '_> {
     pub(super) fn schedule_requests(&mut self) {
         let state = self.state;
         let uncreated = state
             .containers
             .iter()
             .filter(|(_, container)| container.observed().is_none());
-        let mut waiting: Vec<Waiting<'a>> = uncreated
+        let mut waiting: Vec<PendingContainer<'a>> = uncreated
             .filter_map(|(id, container)| {
-                Some(Waiting {
+                Some(PendingContainer {
                     id,
                     container,
                     request: container.request.as_ref()?,
@@ -66,45 +66,48 @@ impl<'a> Round<'a, '_> {
         if waiting.is_empty() {
             return;
         }
-        waiting.sort_by_key(|one| one.request.index);
-        let (mut names, mut users) = (BTreeMap::new(), Users::new());
+        waiting.sort_by_key(|pending| pending.request.index);
+        let (mut names, mut users) = (BTreeMap::new(), ResourceUsers::new());
         for (id, container) in &state.containers {
             if let Some(host) = container.host() {
                 names.insert(container.name(), id.as_str());
-                note_user(&mut users, id, container, host);
+                record_user(&mut users, id, container, host);
             }
         }
-        for one in waiting {
+        for pending in waiting {
             if self.is_full() {
                 return;
             }
-            let holder = *names.entry(&one.request.value.name).or_insert(one.id);
-            let host = match &one.container.placement {
-                Some(_) if state.awaited_host(one.container).is_some() => None,
-                Some(placement) => self.reconcile_placed(one, placement, &users),
-                None if self.is_name_free(one, holder) => self.place_first(one, &users),
+            let holder = *names.entry(&pending.request.value.name).or_insert(pending.id);
+            let host = match &pending.container.placement {
+                Some(_) if state.awaited_host(pending.container).is_some() => None,
+                Some(placement) => self.reconcile_placed(pending, placement, &users),
+                None if self.is_name_free(pending, holder) => self.schedule_initial(pending, &users),
                 None => None,
             };
             if let Some(host) = host {
-                self.ledger_mut().add(host, one.id, one.container);
-                note_user(&mut users, one.id, one.container, host);
+                self.ledger_mut().add(host, pending.id, pending.container);
+                record_user(&mut users, pending.id, pending.container, host);
             }
         }
     }
 
-    fn is_name_free(&mut self, one: Waiting<'a>, holder: &str) -> bool {
-        let name = &one.request.name;
+    fn is_name_free(&mut self, pending: PendingContainer<'a>, holder: &str) -> bool {
+        let name = &pending.request.name;
         let is_claimed = self.state.claimed_names.contains_key(name);
-        if name.is_empty() || holder == one.id && !is_claimed {
+        if name.is_empty() || holder == pending.id && !is_claimed {
             return true;
         }
-        if self.timers.has_lasted(Timer::Unfit(one.request.index), GRACE) {
-            let holder = if holder == one.id {
+        if self
+            .timers
+            .has_elapsed(Timer::Unschedulable(pending.request.index), REJECTION_GRACE_MS)
+        {
+            let holder = if holder == pending.id {
                 "that is being renamed"
             } else {
                 holder
             };
-            self.reject(one, CONFLICT, Rejection::name_in_use(name, holder));
+            self.reject(pending, CONFLICT, Rejection::name_in_use(name, holder));
         }
         false
     }
@@ -112,70 +115,80 @@ impl<'a> Round<'a, '_> {
     /// A host has been chosen, and has not made it yet. Returns another one.
     fn reconcile_placed(
         &mut self,
-        one: Waiting<'a>,
+        pending: PendingContainer<'a>,
         placement: &'a Stored<Placement>,
-        users: &Users<'a>,
+        users: &ResourceUsers<'a>,
     ) -> Option<&'a str> {
         let host = self.state.host_name(&placement.host);
         // What shares something with others may have drawn them to its host.
-        let is_soft = one.container.failed().is_some_and(|failure| failure.is_soft);
+        let is_soft = pending.container.failed().is_some_and(|failure| failure.is_soft);
         let is_unshared = |pin: &'a Pin| {
-            is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == one.id)
+            is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == pending.id)
         };
-        let is_free = one.request.value.pins.iter().all(is_unshared);
-        let (status, why) = match one.container.failed() {
+        let is_movable = pending.request.value.pins.iter().all(is_unshared);
+        let (status, why) = match pending.container.failed() {
             Some(failure) => (failure.status, failure.message.clone()),
             None if self.state.is_lost(&placement.host) => {
                 (UNAVAILABLE, format!("host {host} has fallen silent"))
             }
-            None if is_free && !one.container.is_taken() => {
+            None if is_movable && !pending.container.is_claimed() => {
                 self.timers
-                    .has_lasted(Timer::Untaken(placement.index), UNTAKEN)
+                    .has_elapsed(Timer::Unclaimed(placement.index), CLAIM_TIMEOUT_MS)
                     .then_some(())?;
                 (UNAVAILABLE, format!("host {host} does not answer"))
             }
             None => return None,
         };
-        let mut plan = one.container.planned();
+        let mut plan = pending.container.clone_plan();
         plan.failed.insert(placement.host.clone(), why.clone());
-        if is_free && status >= SERVER_ERROR {
-            let mut demand = self.demand(one, users)?;
+        if is_movable && status >= SERVER_ERROR {
+            let mut query = self.query(pending, users)?;
             let accounts = self
                 .ledger()
                 .accounts
                 .iter()
                 .map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
-            demand.filters.push(Check::Outside(why.clone(), failed));
-            let choice = demand.choose(self.ledger());
+            query.filters.push(HostCheck::NoneOf(why.clone(), failed));
+            let choice = query.choose(self.ledger());
             if let Some(host) = choice.host {
                 plan.reasons = choice.reasons;
-                return Some(self.write_placement(one, host, &plan));
+                return Some(self.write_placement(pending, host, &plan));
             }
         }
         if is_soft && self.state.is_ready(&placement.host) {
             // The host creates it this time, and the client learns of the problem when it starts the container.
-            self.write_placement(one, &placement.value.host, &plan);
+            self.write_placement(pending, &placement.value.host, &plan);
             return None;
         }
         // A slow host is better than none.
-        if one.container.failed().is_some() || self.state.is_lost(&placement.host) {
-            self.reject(one, status, why);
+        if pending.container.failed().is_some() || self.state.is_lost(&placement.host) {
+            self.reject(pending, status, why);
         }
         None
     }
 
     /// Chooses the first host.
-    fn place_first(&mut self, one: Waiting<'a>, users: &Users<'a>) -> Option<&'a str> {
-        let Some(demand) = self.demand(one, users) else {
+    fn schedule_initial(
+        &mut self,
+        pending: PendingContainer<'a>,
+        users: &ResourceUsers<'a>,
+    ) -> Option<&'a str> {
+        let Some(query) = self.query(pending, users) else {
             let waits = "waits for containers that it belongs to, which move";
-            self.replan(one.id, one.container, |plan| waits.clone_into(&mut plan.waits));
+            self.replan(pending.id, pending.container, |plan| {
+                waits.clone_into(&mut plan.waits)
+            });
             return None;
         };
-        let choice = demand.choose(self.ledger());
+        let choice = query.choose(self.ledger());
         let Some(host) = choice.host else {
-            if !choice.may_change || self.timers.has_lasted(Timer::Unfit(one.request.index), GRACE) {
-                self.reject(one, CONFLICT, choice.rejection());
+            if !choice.may_change
+                || self
+                    .timers
+                    .has_elapsed(Timer::Unschedulable(pending.request.index), REJECTION_GRACE_MS)
+            {
+                self.reject(pending, CONFLICT, choice.rejection());
             }
             return None;
         };
@@ -183,42 +196,43 @@ impl<'a> Round<'a, '_> {
             reasons: choice.reasons,
             ..Plan::default()
         };
-        Some(self.write_placement(one, host, &plan))
+        Some(self.write_placement(pending, host, &plan))
     }
 
     /// What a request wants of a host; none while containers move that it has to be with.
-    fn demand(&self, one: Waiting<'a>, users: &Users<'a>) -> Option<Demand<'a>> {
-        let mut demand = Demand::new(self.ledger(), [(one.id, one.container)].into_iter());
-        for pin in &one.request.value.pins {
-            let mut found = self.users_of(pin, users);
-            found.retain(|(id, _)| *id != one.id);
-            if found.iter().any(|(id, _)| self.moving.contains(id)) {
+    fn query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
+        let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
+        for pin in &pending.request.value.pins {
+            let mut resource_users = self.users_of(pin, users);
+            resource_users.retain(|(id, _)| *id != pending.id);
+            if resource_users.iter().any(|(id, _)| self.moving.contains(id)) {
                 return None;
             }
-            let hosts: BTreeSet<&str> = found.iter().map(|(_, host)| *host).collect();
-            let seen = || {
-                Check::Among(
+            let hosts: BTreeSet<&str> = resource_users.iter().map(|(_, host)| *host).collect();
+            let original_hosts = || {
+                HostCheck::OneOf(
                     pin.description.clone(),
                     pin.hosts.iter().map(String::as_str).collect(),
                 )
             };
             if !hosts.is_empty() {
-                demand
-                    .filters
-                    .push(Check::Among(pin.description.clone(), hosts.into_iter().collect()));
+                query.filters.push(HostCheck::OneOf(
+                    pin.description.clone(),
+                    hosts.into_iter().collect(),
+                ));
             } else if pin.is_soft {
-                demand.preferences.push(seen());
+                query.preferences.push(original_hosts());
             } else {
-                demand.filters.push(seen());
+                query.filters.push(original_hosts());
             }
         }
-        Some(demand)
+        Some(query)
     }
 
     /// The cluster's containers that show where something is. Networks and containers move with them; a volume with data is where
     /// the request has found it.
-    fn users_of(&self, pin: &'a Pin, users: &Users<'a>) -> Vec<(&'a str, &'a str)> {
-        if matches!(pin.tie, Tie::Volume(_)) && !pin.is_soft {
+    fn users_of(&self, pin: &'a Pin, users: &ResourceUsers<'a>) -> Vec<(&'a str, &'a str)> {
+        if matches!(pin.tie, LocalResource::Volume(_)) && !pin.is_soft {
             return Vec::new();
         }
         let named = pin
@@ -234,10 +248,10 @@ impl<'a> Round<'a, '_> {
             .collect()
     }
 
-    fn write_placement(&mut self, one: Waiting<'a>, host: &'a str, plan: &Plan) -> &'a str {
+    fn write_placement(&mut self, pending: PendingContainer<'a>, host: &'a str, plan: &Plan) -> &'a str {
         let placement = Placement {
             host: host.to_owned(),
-            generation: one
+            generation: pending
                 .container
                 .placement
                 .as_ref()
@@ -245,21 +259,21 @@ impl<'a> Round<'a, '_> {
                 + 1,
         };
         let mut writes = self.writes_to(host);
-        writes.if_unchanged(one.id, one.container);
-        writes.set(keys::container(one.id, "plan"), plan);
-        self.send(writes.set(keys::container(one.id, "place"), &placement));
+        writes.if_unchanged(pending.id, pending.container);
+        writes.set(keys::container(pending.id, "plan"), plan);
+        self.send(writes.set(keys::container(pending.id, "place"), &placement));
         host
     }
 
-    fn reject(&mut self, one: Waiting<'a>, status: u16, message: String) {
+    fn reject(&mut self, pending: PendingContainer<'a>, status: u16, message: String) {
         let rejection = Rejection {
-            name: one.request.name.clone(),
+            name: pending.request.name.clone(),
             status,
             message,
         };
         let mut writes = self.writes();
-        writes.set_for(keys::of("refusals", one.id), &rejection, REJECTION_TTL);
-        self.send(writes.retire(one.id, one.container));
+        writes.set_with_ttl(keys::of("refusals", pending.id), &rejection, REJECTION_TTL);
+        self.send(writes.retire(pending.id, pending.container));
     }
 }
 

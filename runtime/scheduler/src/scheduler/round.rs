@@ -5,52 +5,53 @@ use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
 
-use super::timers::{Losses, Timer, Timers};
-use crate::documents::{HANDOVER_FACT, Plan};
+use super::timers::{HostLosses, Timer, Timers};
+use crate::documents::{HANDOVER_ATTRIBUTE, Plan};
 use crate::group::groups;
 use crate::keys;
-use crate::ledger::Ledger;
+use crate::ledger::ResourceLedger;
 use crate::state::{Container, ContainerState, State};
-use crate::writes::Writes;
+use crate::writes::TransactionBuilder;
 
 /// Transactions of one round; the rest is decided in the next one.
 const MAX_TRANSACTIONS: usize = 1_000;
 /// Milliseconds that a host of an older version gets for correcting its records after a restore: more than one lease.
-const CORRECTION_TIME: u64 = 15_000;
+const RESTORE_GRACE_MS: u64 = 15_000;
 
 /// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
 #[derive(Debug)]
-pub(super) struct Round<'a, 't> {
+pub(super) struct SchedulingRound<'a, 't> {
     pub(super) state: &'a State,
     /// It is the dearest part of a round, and one without work does not need it.
-    ledger: OnceCell<Ledger<'a>>,
+    ledger: OnceCell<ResourceLedger<'a>>,
     pub(super) timers: &'t mut Timers,
-    pub(super) losses: Losses,
+    pub(super) losses: HostLosses,
     /// Containers that are on their way to another host, or are about to be.
     pub(super) moving: BTreeSet<&'a str>,
     /// Hosts that are handing a group over: one at a time, so that a service loses one copy at a time.
     pub(super) handing_over: BTreeSet<&'a str>,
     /// Containers that have moved, and are unhealthy or have failed since.
-    pub(super) troubled: Vec<&'a Container>,
+    pub(super) unhealthy_after_move: Vec<&'a Container>,
     /// Lost hosts whose registrations this round removes.
     unregistered: BTreeSet<&'a str>,
     transactions: Vec<Transaction>,
 }
 
-impl<'a, 't> Round<'a, 't> {
-    pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: Losses) -> Self {
-        let on_the_way = state.containers.values().filter(|one| {
-            let is_under_way =
-                one.is_handing_over() || one.failed().is_none() && (!one.is_settled() || one.is_arriving());
+impl<'a, 't> SchedulingRound<'a, 't> {
+    pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: HostLosses) -> Self {
+        let in_transit = state.containers.values().filter(|container| {
+            let is_under_way = container.is_handing_over()
+                || container.failed().is_none()
+                    && (!container.is_settled() || container.is_starting_after_move());
             // A host whose process restarts keeps its containers, and reports their health when it is back.
-            let is_awaited = |host| state.is_ready(host) || one.is_arriving() && !state.is_lost(host);
-            is_under_way && one.host().is_some_and(is_awaited)
+            let is_awaited =
+                |host| state.is_ready(host) || container.is_starting_after_move() && !state.is_lost(host);
+            is_under_way && container.host().is_some_and(is_awaited)
         });
-        let sources = on_the_way.filter_map(|one| Some(one.plan.as_ref()?.from.as_str()));
-        let resuming = state
-            .containers
-            .values()
-            .filter(|one| one.state() == ContainerState::Resuming && one.failed().is_none());
+        let sources = in_transit.filter_map(|container| Some(container.plan.as_ref()?.from.as_str()));
+        let resuming = state.containers.values().filter(|container| {
+            container.state() == ContainerState::Resuming && container.failed().is_none()
+        });
         Self {
             state,
             ledger: OnceCell::new(),
@@ -58,10 +59,10 @@ impl<'a, 't> Round<'a, 't> {
             losses,
             moving: BTreeSet::new(),
             handing_over: sources.chain(resuming.filter_map(Container::host)).collect(),
-            troubled: state
+            unhealthy_after_move: state
                 .containers
                 .values()
-                .filter(|one| one.trouble().is_some())
+                .filter(|container| container.problem_after_move().is_some())
                 .collect(),
             unregistered: BTreeSet::new(),
             transactions: Vec::new(),
@@ -72,9 +73,9 @@ impl<'a, 't> Round<'a, 't> {
         self.collect_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
-        self.forget_replaced_records();
+        self.delete_replaced_records();
         for group in groups(self.state.containers.iter()) {
-            if !group.is_awaited(self.state) {
+            if !group.awaits_restore_confirmation(self.state) {
                 self.reconcile_group(&group);
             }
         }
@@ -83,11 +84,11 @@ impl<'a, 't> Round<'a, 't> {
         self.transactions
     }
 
-    pub(super) fn ledger(&self) -> &Ledger<'a> {
-        self.ledger.get_or_init(|| Ledger::of(self.state))
+    pub(super) fn ledger(&self) -> &ResourceLedger<'a> {
+        self.ledger.get_or_init(|| ResourceLedger::of(self.state))
     }
 
-    pub(super) fn ledger_mut(&mut self) -> &mut Ledger<'a> {
+    pub(super) fn ledger_mut(&mut self) -> &mut ResourceLedger<'a> {
         self.ledger();
         self.ledger.get_mut().expect("it was made just now")
     }
@@ -97,27 +98,27 @@ impl<'a, 't> Round<'a, 't> {
     }
 
     /// A transaction that only this term's scheduler can write.
-    pub(super) fn writes(&self) -> Writes {
-        let mut writes = Writes::default();
-        writes.if_still(keys::scheduler(), self.state.scheduler.as_ref());
+    pub(super) fn writes(&self) -> TransactionBuilder {
+        let mut writes = TransactionBuilder::default();
+        writes.if_key_unchanged(keys::scheduler(), self.state.scheduler.as_ref());
         writes
     }
 
     /// The same for a move to a host, which has to be as it was seen.
-    pub(super) fn writes_to(&self, host: &str) -> Writes {
+    pub(super) fn writes_to(&self, host: &str) -> TransactionBuilder {
         let mut writes = self.writes();
         writes.if_lease(host, self.state.leases.get(host).map_or("", String::as_str));
-        writes.if_still(keys::of("settings", host), self.state.settings.get(host));
+        writes.if_key_unchanged(keys::of("settings", host), self.state.settings.get(host));
         writes
     }
 
-    pub(super) fn send(&mut self, writes: &mut Writes) {
-        self.transactions.push(writes.done());
+    pub(super) fn send(&mut self, writes: &mut TransactionBuilder) {
+        self.transactions.push(writes.build());
     }
 
     /// Changes the plan of a container, if that is a change.
     pub(super) fn replan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
-        let mut plan = container.planned();
+        let mut plan = container.clone_plan();
         change(&mut plan);
         if container.plan.as_deref() != Some(&plan) {
             self.write_plan(id, container, &plan);
@@ -128,7 +129,7 @@ impl<'a, 't> Round<'a, 't> {
         let mut writes = self.writes();
         self.send(
             writes
-                .if_placed(id, container)
+                .if_placement_unchanged(id, container)
                 .set(keys::container(id, "plan"), plan),
         );
     }
@@ -139,12 +140,12 @@ impl<'a, 't> Round<'a, 't> {
             return true;
         };
         if self.unregistered.insert(host) {
-            let note = keys::of("registrations", host);
+            let key = keys::of("registrations", host);
             let mut writes = self.writes();
             writes
                 .if_missing(keys::of("leases", host))
-                .if_still(note.clone(), Some(lease));
-            self.send(writes.delete(String::clone(lease)).delete(note));
+                .if_key_unchanged(key.clone(), Some(lease));
+            self.send(writes.delete(String::clone(lease)).delete(key));
         }
         false
     }
@@ -153,7 +154,7 @@ impl<'a, 't> Round<'a, 't> {
     fn unregister_lost_hosts(&mut self) {
         let state = self.state;
         for host in state.registrations.keys().filter(|host| state.is_lost(host)) {
-            if !self.losses.fresh.contains(host) && !self.losses.en_masse.contains(host) {
+            if !self.losses.recent.contains(host) && !self.losses.mass_loss.contains(host) {
                 self.unregister(host);
             }
         }
@@ -163,11 +164,11 @@ impl<'a, 't> Round<'a, 't> {
     fn unmark_restored_hosts(&mut self) {
         let state = self.state;
         for host in state.restored.keys() {
-            let timer = Timer::Returned(host.clone());
+            let timer = Timer::HostReturned(host.clone());
             let is_done = state.hosts.get(host).is_none_or(|document| {
-                !document.facts.contains_key(HANDOVER_FACT)
+                !document.facts.contains_key(HANDOVER_ATTRIBUTE)
                     && state.is_ready(host)
-                    && self.timers.has_lasted(timer, CORRECTION_TIME)
+                    && self.timers.has_elapsed(timer, RESTORE_GRACE_MS)
             });
             if is_done {
                 let mut writes = self.writes();
@@ -177,7 +178,7 @@ impl<'a, 't> Round<'a, 't> {
     }
 
     /// A container of a backup whose name a confirmed one has was removed or renamed since. Its host claims a renamed one back.
-    fn forget_replaced_records(&mut self) {
+    fn delete_replaced_records(&mut self) {
         let state = self.state;
         if state.restored.is_empty() {
             return;
@@ -198,7 +199,7 @@ impl<'a, 't> Round<'a, 't> {
                     writes
                         .if_missing(keys::of("leases", host))
                         .if_unchanged(id, container)
-                        .forget(id),
+                        .delete_container(id),
                 );
             }
         }
@@ -215,7 +216,7 @@ impl<'a, 't> Round<'a, 't> {
             let mut writes = self.writes();
             writes
                 .if_missing(keys::of("hosts", host))
-                .if_still(key.clone(), Some(eviction));
+                .if_key_unchanged(key.clone(), Some(eviction));
             self.send(writes.delete(key));
         }
     }

@@ -1,12 +1,14 @@
 //! What agents do with a store that is late, silent or restored, and who schedules.
 
-use super::cluster::{Cluster, LEASE, named, on};
-use crate::{Agent, Placement, RunState, Scheduler, Step, is_superseded, keys, may_run, retire, submit};
+use super::cluster::{Cluster, LEASE, named_request, prefer_host};
+use crate::{
+    Agent, Placement, ReconcileStep, RunState, Scheduler, is_superseded, keys, may_run, retire, submit,
+};
 
 #[test]
-fn a_container_that_a_client_has_removed_is_forgotten() {
+fn removed_container_is_deleted_from_the_store() {
     let mut cluster = Cluster::of(&["a"]);
-    cluster.run(&named("web"));
+    cluster.run(&named_request("web"));
     let instances = &mut cluster.locals.get_mut("a").unwrap().instances;
     instances.get_mut("web").unwrap().observed = None;
     cluster.wait(0);
@@ -14,11 +16,11 @@ fn a_container_that_a_client_has_removed_is_forgotten() {
 }
 
 #[test]
-fn a_report_that_arrives_twice_does_not_replace_a_later_one() {
+fn duplicate_report_does_not_overwrite_a_later_one() {
     let mut cluster = Cluster::of(&["a"]);
-    cluster.run(&named("web"));
+    cluster.run(&named_request("web"));
     cluster.observed("a", "web").run_state = RunState::Ended;
-    let Some((_, Step::Write(report))) = cluster.next_steps("a").pop() else {
+    let Some((_, ReconcileStep::Write(report))) = cluster.next_steps("a").pop() else {
         panic!("no report");
     };
     assert!(cluster.write(&report));
@@ -30,7 +32,7 @@ fn a_report_that_arrives_twice_does_not_replace_a_later_one() {
 #[test]
 fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.run(&named("web"));
+    cluster.run(&named_request("web"));
     let agent = |lease| Agent { host: "a", lease };
     let instance = Placement {
         host: "a".to_owned(),
@@ -39,35 +41,38 @@ fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
     assert!(may_run(&cluster.state, agent(LEASE), "web", 1));
     assert!(!may_run(&cluster.state, agent("of a new process"), "web", 1));
     assert!(!is_superseded(&cluster.state, "web", &instance));
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     cluster.revive("a");
     assert!(!may_run(&cluster.state, agent(LEASE), "web", 1));
     assert!(is_superseded(&cluster.state, "web", &instance));
 }
 
 #[test]
-fn a_host_removes_an_evicted_copy_before_it_makes_another_of_that_name() {
+fn evicted_instance_is_removed_before_its_name_is_reused() {
     let mut cluster = Cluster::of(&["a"]);
-    cluster.run_as("old", &named("web"));
+    cluster.run_as("old", &named_request("web"));
     cluster.stalled.insert("a");
     assert!(cluster.write(&retire(&cluster.state, "old", false).unwrap()));
-    cluster.write(&submit("new", &named("web")));
+    cluster.write(&submit("new", &named_request("web")));
     cluster.wait(0);
-    let Some((_, Step::Write(take))) = cluster.next_steps("a").into_iter().next() else {
+    let Some((_, ReconcileStep::Write(claim))) = cluster.next_steps("a").into_iter().next() else {
         panic!("no take");
     };
-    cluster.write(&take);
-    assert_eq!(cluster.next_steps("a"), [("old".to_owned(), Step::Remove)]);
+    cluster.write(&claim);
+    assert_eq!(
+        cluster.next_steps("a"),
+        [("old".to_owned(), ReconcileStep::Remove)]
+    );
     cluster.stalled.clear();
     cluster.wait(0);
     assert_eq!(cluster.steps, ["a Remove old", "a Create new"]);
 }
 
 #[test]
-fn a_host_claims_what_a_restored_backup_does_not_know() {
+fn host_reclaims_container_missing_from_restored_backup() {
     let mut cluster = Cluster::of(&["a", "b"]);
     let restore = cluster.backup();
-    cluster.run(&on("web", "b"));
+    cluster.run(&prefer_host("web", "b"));
     restore(&mut cluster);
     cluster.wait(0);
     assert_eq!(
@@ -78,9 +83,9 @@ fn a_host_claims_what_a_restored_backup_does_not_know() {
 }
 
 #[test]
-fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request() {
+fn running_instance_wins_over_one_created_from_a_restored_request() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.write(&submit("web", &named("web")));
+    cluster.write(&submit("web", &named_request("web")));
     let restore = cluster.backup();
     cluster.wait(0);
     cluster.observed("a", "web").run_state = RunState::Running;
@@ -99,15 +104,15 @@ fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request(
 fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.stalled.insert("a");
-    cluster.write(&submit("web", &on("web", "a")));
+    cluster.write(&submit("web", &prefer_host("web", "a")));
     cluster.wait(0);
-    cluster.act("a");
+    cluster.run_agent("a");
     let restore = cluster.backup();
-    cluster.act("a");
+    cluster.run_agent("a");
     cluster.observed("a", "web").run_state = RunState::Running;
     restore(&mut cluster);
     cluster.broken = [("b", 400)].into();
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     assert!(cluster.state.containers.is_empty() && cluster.state.eviction("a", "web").is_some());
     cluster.stalled.clear();
     cluster.revive("a");
@@ -119,20 +124,20 @@ fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
 }
 
 #[test]
-fn a_scheduler_in_doubt_begins_a_term_in_which_its_last_writes_are_void() {
+fn unknown_outcome_starts_a_new_term_that_fences_earlier_writes() {
     let mut cluster = Cluster::of(&["a"]);
-    cluster.write(&submit("web", &named("web")));
+    cluster.write(&submit("web", &named_request("web")));
     let mut scheduler = Scheduler::new("a", LEASE);
-    let doubtful = scheduler.decide(&cluster.state, 0);
-    scheduler.doubt();
+    let uncertain = scheduler.decide(&cluster.state, 0);
+    scheduler.mark_outcome_unknown();
     assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
-    assert!(!cluster.write(&doubtful[0]));
+    assert!(!cluster.write(&uncertain[0]));
     assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
     assert_eq!(cluster.row("web").host, "a");
 }
 
 #[test]
-fn hosts_take_turns_to_follow_a_lost_scheduler() {
+fn elections_are_staggered_after_scheduler_loss() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     let (mut first, mut second) = (Scheduler::new("a", LEASE), Scheduler::new("b", LEASE));
     assert_eq!(first.decide(&cluster.state, 0), []);
@@ -146,10 +151,10 @@ fn hosts_take_turns_to_follow_a_lost_scheduler() {
 }
 
 #[test]
-fn a_claim_after_a_restored_backup_has_the_uploads() {
+fn reclaim_after_restore_includes_uploads() {
     let mut cluster = Cluster::of(&["a", "b"]);
     let restore = cluster.backup();
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     let uploads = std::sync::Arc::new(vec![crate::Upload {
         query: "path=/".to_owned(),
         archive: "eA==".to_owned(),

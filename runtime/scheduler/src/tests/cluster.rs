@@ -7,10 +7,10 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
-use crate::writes::text;
+use crate::writes::to_json;
 use crate::{
-    Agent, ContainerStatus, Failure, HANDOVER_FACT, Health, Instance, Local, Pin, Request, Rule, RunState,
-    Scheduler, State, Step, Tie, explain, keys, submit, writes_after_restore,
+    Agent, ContainerStatus, Failure, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, Pin,
+    ReconcileStep, Request, Rule, RunState, Scheduler, State, explain, keys, submit, writes_after_restore,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
@@ -22,7 +22,7 @@ pub(super) struct Cluster {
     keys: BTreeMap<String, (String, u64)>,
     scheduler: Scheduler,
     now: u64,
-    pub(super) locals: BTreeMap<String, Local>,
+    pub(super) locals: BTreeMap<String, LocalState>,
     /// Hosts whose agents do nothing, though they may have a lease.
     pub(super) stalled: BTreeSet<&'static str>,
     /// Hosts whose engines create nothing, with the status of their error.
@@ -30,13 +30,13 @@ pub(super) struct Cluster {
     /// Containers that do not start on a host.
     pub(super) unstartable: Vec<(&'static str, &'static str)>,
     /// The health of a container that an agent starts.
-    pub(super) first_health: Health,
+    pub(super) initial_health: Health,
     /// What the engines did, as `a Start web`.
     pub(super) steps: Vec<String>,
 }
 
 /// A request whose container has its name as its id.
-pub(super) fn named(name: &str) -> Request {
+pub(super) fn named_request(name: &str) -> Request {
     let mut request = Request {
         name: name.to_owned(),
         service: name.to_owned(),
@@ -46,8 +46,8 @@ pub(super) fn named(name: &str) -> Request {
     request
 }
 
-pub(super) fn with(name: &str, change: impl FnOnce(&mut Request)) -> Request {
-    let mut request = named(name);
+pub(super) fn request_with(name: &str, change: impl FnOnce(&mut Request)) -> Request {
+    let mut request = named_request(name);
     change(&mut request);
     request
 }
@@ -57,16 +57,16 @@ pub(super) fn rule(text: &str) -> Rule {
 }
 
 /// A request that prefers a host, and may leave it.
-pub(super) fn on(name: &str, host: &str) -> Request {
-    with(name, |request| {
+pub(super) fn prefer_host(name: &str, host: &str) -> Request {
+    request_with(name, |request| {
         request.constraints.push(rule(&format!("node==~{host}")))
     })
 }
 
 /// A request for a container in a network that a host has, and that nothing may be using yet.
 pub(super) fn in_network(name: &str, host: &str) -> Request {
-    with(name, |request| {
-        let tie = Tie::Network("net".to_owned());
+    request_with(name, |request| {
+        let tie = LocalResource::Network("net".to_owned());
         request.requirements.ties.insert(tie.clone());
         request.pins.push(Pin {
             tie,
@@ -90,13 +90,13 @@ impl Cluster {
             stalled: BTreeSet::new(),
             broken: BTreeMap::new(),
             unstartable: Vec::new(),
-            first_health: Health::Unchecked,
+            initial_health: Health::Unchecked,
             steps: Vec::new(),
         };
         for host in hosts {
-            cluster.describe(host, |_| {});
+            cluster.set_host_document(host, |_| {});
             cluster.revive(host);
-            cluster.locals.insert((*host).to_owned(), Local::default());
+            cluster.locals.insert((*host).to_owned(), LocalState::default());
         }
         cluster.wait(0);
         cluster.wait(5_000);
@@ -108,48 +108,52 @@ impl Cluster {
         if let Some(value) = value {
             self.keys.insert(key.to_owned(), (value.to_owned(), index));
         } else {
-            let below = format!("{key}/");
+            let prefix = format!("{key}/");
             self.keys
-                .retain(|other, _| other != key && !other.starts_with(&below));
+                .retain(|other, _| other != key && !other.starts_with(&prefix));
         }
         self.state.apply(key, value, index);
     }
 
     pub(super) fn set(&mut self, key: &str, document: &impl Serialize) {
-        self.put(key, Some(&text(document)));
+        self.put(key, Some(&to_json(document)));
     }
 
     /// Whether the store takes it.
     pub(super) fn write(&mut self, transaction: &Transaction) -> bool {
         assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
-        let holds = transaction
-            .conditions
-            .iter()
-            .all(|wanted| match self.keys.get(&wanted.key) {
-                Some((value, index)) => {
-                    wanted.prev_exist != Some(false)
-                        && wanted.prev_index.is_none_or(|wanted| wanted == *index)
-                        && wanted.prev_value.as_ref().is_none_or(|wanted| wanted == value)
-                }
-                None => wanted.prev_exist == Some(false),
-            });
-        for write in transaction.writes.iter().filter(|_| holds) {
+        let conditions_hold =
+            transaction
+                .conditions
+                .iter()
+                .all(|expected| match self.keys.get(&expected.key) {
+                    Some((value, index)) => {
+                        expected.prev_exist != Some(false)
+                            && expected.prev_index.is_none_or(|expected| expected == *index)
+                            && expected
+                                .prev_value
+                                .as_ref()
+                                .is_none_or(|expected| expected == value)
+                    }
+                    None => expected.prev_exist == Some(false),
+                });
+        for write in transaction.writes.iter().filter(|_| conditions_hold) {
             match write {
                 Write::Set(set) => self.put(&set.key, Some(&set.value)),
                 Write::Delete(delete) => self.put(&delete.key, None),
             }
         }
-        holds
+        conditions_hold
     }
 
-    pub(super) fn describe(&mut self, host: &str, change: impl FnOnce(&mut HostDocument)) {
+    pub(super) fn set_host_document(&mut self, host: &str, change: impl FnOnce(&mut HostDocument)) {
         let mut document = HostDocument {
             id: host.to_owned(),
             name: host.to_owned(),
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [(HANDOVER_FACT.to_owned(), "1".to_owned())].into(),
+            facts: [(HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
             ..HostDocument::default()
         };
         change(&mut document);
@@ -157,12 +161,12 @@ impl Cluster {
     }
 
     pub(super) fn label(&mut self, host: &str, name: &str, value: &str) {
-        self.describe(host, |host| {
+        self.set_host_document(host, |host| {
             host.labels = [(name.to_owned(), value.to_owned())].into()
         });
     }
 
-    pub(super) fn publish(&mut self, host: &str, change: impl FnOnce(&mut HostStatus)) {
+    pub(super) fn publish_status(&mut self, host: &str, change: impl FnOnce(&mut HostStatus)) {
         let mut status = self
             .state
             .status
@@ -173,7 +177,7 @@ impl Cluster {
         self.set(&keys::of("status", host), &status);
     }
 
-    pub(super) fn make(&mut self, host: &str, availability: Availability) {
+    pub(super) fn set_availability(&mut self, host: &str, availability: Availability) {
         let settings = HostSettings {
             availability,
             ..HostSettings::default()
@@ -182,7 +186,7 @@ impl Cluster {
     }
 
     /// Ends the leases of hosts, and lets a second pass.
-    pub(super) fn lose(&mut self, hosts: &[&str]) {
+    pub(super) fn lose_hosts(&mut self, hosts: &[&str]) {
         for host in hosts {
             self.put(&keys::of("leases", host), None);
         }
@@ -198,13 +202,13 @@ impl Cluster {
         self.scheduler.decide(&self.state, self.now)
     }
 
-    pub(super) fn next_steps(&self, host: &str) -> Vec<(String, Step)> {
+    pub(super) fn next_steps(&self, host: &str) -> Vec<(String, ReconcileStep)> {
         Agent { host, lease: LEASE }.reconcile(&self.state, &self.locals[host])
     }
 
     /// Lets milliseconds pass, and then runs scheduler and agents until they are idle.
-    pub(super) fn wait(&mut self, span: u64) {
-        self.now += span;
+    pub(super) fn wait(&mut self, duration_ms: u64) {
+        self.now += duration_ms;
         assert!(
             (0..200).any(|_| !self.step()),
             "the cluster does not come to rest"
@@ -220,35 +224,42 @@ impl Cluster {
         }
         for host in self.locals.keys().cloned().collect::<Vec<_>>() {
             if !self.state.is_lost(&host) && !self.stalled.contains(host.as_str()) {
-                has_acted |= self.act(&host);
+                has_acted |= self.run_agent(&host);
             }
         }
         has_acted
     }
 
     /// One step for each container of a host; false if there was none.
-    pub(super) fn act(&mut self, host: &str) -> bool {
+    pub(super) fn run_agent(&mut self, host: &str) -> bool {
         let steps = self.next_steps(host);
         for (id, step) in &steps {
             match step {
-                Step::Write(transaction) | Step::Release(transaction) | Step::Confirm(transaction) => {
-                    _ = self.write(transaction)
+                ReconcileStep::Write(transaction)
+                | ReconcileStep::Release(transaction)
+                | ReconcileStep::Confirm(transaction) => _ = self.write(transaction),
+                ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.fetch(host, id),
+                ReconcileStep::Create => self.create(host, id),
+                ReconcileStep::Start | ReconcileStep::Stop => {
+                    self.start_or_stop(host, id, *step == ReconcileStep::Start)
                 }
-                Step::Fetch | Step::Prefetch(_) => self.fetch(host, id),
-                Step::Create => self.create(host, id),
-                Step::Start | Step::Stop => self.start_or_stop(host, id, *step == Step::Start),
-                Step::Fail(failure) => drop(self.local(host).failures.insert(id.clone(), failure.clone())),
-                Step::Adopt => self.local(host).instances.get_mut(id).unwrap().staged = None,
-                Step::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
+                ReconcileStep::Fail(failure) => {
+                    drop(self.local(host).failures.insert(id.clone(), failure.clone()))
+                }
+                ReconcileStep::Adopt => self.local(host).instances.get_mut(id).unwrap().staged = None,
+                ReconcileStep::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
             }
-            if matches!(step, Step::Create | Step::Start | Step::Stop | Step::Remove) {
+            if matches!(
+                step,
+                ReconcileStep::Create | ReconcileStep::Start | ReconcileStep::Stop | ReconcileStep::Remove
+            ) {
                 self.steps.push(format!("{host} {step:?} {id}"));
             }
         }
         !steps.is_empty()
     }
 
-    fn local(&mut self, host: &str) -> &mut Local {
+    fn local(&mut self, host: &str) -> &mut LocalState {
         self.locals.get_mut(host).unwrap()
     }
 
@@ -267,7 +278,7 @@ impl Cluster {
             self.local(host).instances.get_mut(id).unwrap().stopped_for = Some(placement);
         }
         let health = if starts {
-            self.first_health
+            self.initial_health
         } else {
             Health::Unchecked
         };
@@ -292,7 +303,7 @@ impl Cluster {
             .id
             .clone();
         self.locals.get_mut(host).unwrap().images.insert(image.clone());
-        self.publish(host, |status| {
+        self.publish_status(host, |status| {
             drop(status.inventory.images.insert(image, Vec::new()))
         });
     }
@@ -349,8 +360,8 @@ impl Cluster {
         assert!(self.write(&submit(id, request)));
         self.wait(0);
         self.wait(1_000);
-        if let Some(refusal) = self.state.rejections.get(id) {
-            return refusal.message.clone();
+        if let Some(rejection) = self.state.rejections.get(id) {
+            return rejection.message.clone();
         }
         let host = self.row(id).host;
         self.observed(&host, id).run_state = RunState::Running;
@@ -365,7 +376,7 @@ impl Cluster {
 
     /// The hosts on which a container runs.
     pub(super) fn running(&self, id: &str) -> Vec<&str> {
-        let run_state = |local: &Local| Some(local.instances.get(id)?.observed.as_ref()?.run_state);
+        let run_state = |local: &LocalState| Some(local.instances.get(id)?.observed.as_ref()?.run_state);
         let hosts = self
             .locals
             .iter()

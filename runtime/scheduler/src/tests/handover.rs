@@ -3,25 +3,25 @@
 use berth_wire::cluster::Availability;
 use serde_json::json;
 
-use super::cluster::{Cluster, in_network, on, with};
-use crate::{Health, HostFaults, Request, RunState, Tie, keys, retire};
+use super::cluster::{Cluster, in_network, prefer_host, request_with};
+use crate::{Health, HostFaults, LocalResource, Request, RunState, keys, retire};
 
 fn drain(cluster: &mut Cluster) {
-    cluster.make("a", Availability::Drain);
+    cluster.set_availability("a", Availability::Drain);
     cluster.wait(0);
 }
 
 fn replica(name: &str) -> Request {
     Request {
         service: "web".to_owned(),
-        ..on(name, "a")
+        ..prefer_host(name, "a")
     }
 }
 
 #[test]
-fn the_old_instance_goes_when_the_new_one_runs() {
+fn old_instance_is_removed_once_the_new_one_runs() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     drain(&mut cluster);
     assert_eq!(
         cluster.steps,
@@ -31,9 +31,9 @@ fn the_old_instance_goes_when_the_new_one_runs() {
 }
 
 #[test]
-fn a_host_that_cannot_create_it_costs_no_stop() {
+fn create_failure_on_target_does_not_stop_the_old_instance() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     cluster.broken.insert("b", 500);
     drain(&mut cluster);
     assert_eq!(cluster.steps, ["b Create web"]);
@@ -69,7 +69,7 @@ fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
 #[test]
 fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     cluster.unstartable = vec![("a", "web"), ("b", "web"), ("c", "web")];
     drain(&mut cluster);
     for _ in 0..3 {
@@ -83,7 +83,7 @@ fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
 }
 
 #[test]
-fn a_group_stays_while_a_temporary_member_runs() {
+fn group_stays_while_an_auto_remove_member_runs() {
     let mut cluster = Cluster::of(&["a", "b"]);
     for name in ["web", "job"] {
         cluster.run(&in_network(name, "a"));
@@ -96,7 +96,7 @@ fn a_group_stays_while_a_temporary_member_runs() {
 }
 
 #[test]
-fn a_group_that_starts_only_in_part_tries_each_host_once() {
+fn partially_started_group_tries_each_host_once() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     for name in ["db", "web"] {
         cluster.run(&in_network(name, "a"));
@@ -104,7 +104,7 @@ fn a_group_that_starts_only_in_part_tries_each_host_once() {
     cluster.observed("a", "db").anonymous_volumes = vec!["/data".to_owned()];
     cluster.wait(0);
     cluster.unstartable = vec![("b", "web"), ("c", "web")];
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     for _ in 0..5 {
         cluster.wait(5_000);
     }
@@ -119,21 +119,21 @@ fn a_group_that_starts_only_in_part_tries_each_host_once() {
 #[test]
 fn the_old_instance_runs_again_when_the_new_host_is_lost() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.run(&on("web", "a"));
-    cluster.make("c", Availability::Pause);
+    cluster.run(&prefer_host("web", "a"));
+    cluster.set_availability("c", Availability::Pause);
     cluster.stalled.insert("a");
     drain(&mut cluster);
     cluster.stalled = ["b"].into();
     cluster.wait(0);
     assert_eq!(cluster.running("web"), [""; 0]);
-    cluster.lose(&["b"]);
+    cluster.lose_hosts(&["b"]);
     assert_eq!(cluster.running("web"), ["a"]);
 }
 
 #[test]
 fn a_container_that_is_removed_during_its_move_stays_removed() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
     assert!(cluster.write(&retire(&cluster.state, "web", true).unwrap()));
@@ -160,7 +160,7 @@ fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
     for name in ["1", "2", "3"] {
         cluster.run(&replica(name));
     }
-    cluster.first_health = Health::Starting;
+    cluster.initial_health = Health::Starting;
     drain(&mut cluster);
     let hosts = |cluster: &Cluster| ["1", "2", "3"].map(|name| cluster.running(name).concat());
     assert_eq!(hosts(&cluster), ["b", "a", "a"]);
@@ -175,9 +175,9 @@ fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
 
 #[test]
 fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
-    for (of_db, before_health) in [("", false), ("web", true)] {
+    for (db_depends_on, starts_before_healthy) in [("", false), ("web", true)] {
         let mut cluster = Cluster::of(&["a", "b"]);
-        for (name, depends_on) in [("web", "db:service_healthy:false"), ("db", of_db)] {
+        for (name, depends_on) in [("web", "db:service_healthy:false"), ("db", db_depends_on)] {
             let create = json!({ "Labels": { "com.docker.compose.project": "shop", "com.docker.compose.service": name,
                 "com.docker.compose.depends_on": depends_on } });
             cluster.run(&Request {
@@ -185,10 +185,10 @@ fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
                 ..in_network(name, "a")
             });
         }
-        cluster.first_health = Health::Starting;
-        cluster.lose(&["a"]);
+        cluster.initial_health = Health::Starting;
+        cluster.lose_hosts(&["a"]);
         let on_b = |cluster: &Cluster| cluster.running("web").contains(&"b");
-        assert_eq!(on_b(&cluster), before_health);
+        assert_eq!(on_b(&cluster), starts_before_healthy);
         cluster.observed("b", "db").health = Health::Healthy;
         cluster.wait(0);
         assert!(on_b(&cluster));
@@ -196,7 +196,7 @@ fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
 }
 
 #[test]
-fn hosts_with_faults_are_passed_over() {
+fn hosts_with_faults_are_skipped() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     let faults = HostFaults {
         images: [("sha256:1".to_owned(), "no space".to_owned())].into(),
@@ -204,11 +204,11 @@ fn hosts_with_faults_are_passed_over() {
         ..HostFaults::default()
     };
     cluster.set(&keys::of("faults", "c"), &faults);
-    assert_eq!(cluster.run(&with("web", |_| {})), "b");
+    assert_eq!(cluster.run(&request_with("web", |_| {})), "b");
     assert_eq!(cluster.row("web").fail_over, "it moves; a keeps its image ready");
-    cluster.run(&on("second", "b"));
+    cluster.run(&prefer_host("second", "b"));
     assert!(crate::rebalance(&cluster.state).is_empty());
-    cluster.make("a", Availability::Pause);
+    cluster.set_availability("a", Availability::Pause);
     cluster.wait(0);
     assert_eq!(
         cluster.row("web").fail_over,
@@ -217,18 +217,20 @@ fn hosts_with_faults_are_passed_over() {
 }
 
 #[test]
-fn a_container_is_never_reported_free_beside_its_stopped_target() {
+fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("db", "a"));
-    let mut web = on("web", "a");
-    web.requirements.ties.insert(Tie::Container("db".to_owned()));
+    cluster.run(&prefer_host("db", "a"));
+    let mut web = prefer_host("web", "a");
+    web.requirements
+        .ties
+        .insert(LocalResource::Container("db".to_owned()));
     cluster.run(&web);
-    for (run_state, bound, first) in [
+    for (run_state, pin_reason, first) in [
         (RunState::Ended, Some("stopped container db"), "web"),
         (RunState::Running, None, "db"),
     ] {
         cluster.observed("a", "db").run_state = run_state;
-        cluster.observed("a", "web").requirements.bound = bound.map(str::to_owned);
+        cluster.observed("a", "web").requirements.bound = pin_reason.map(str::to_owned);
         let written: Vec<String> = cluster.next_steps("a").into_iter().map(|(id, _)| id).collect();
         assert_eq!(written, [first]);
         cluster.wait(0);
@@ -240,7 +242,7 @@ fn a_container_is_never_reported_free_beside_its_stopped_target() {
 #[test]
 fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     cluster.observed("a", "web").run_state = RunState::Ended;
     cluster.wait(0);
     drain(&mut cluster);
@@ -256,8 +258,8 @@ fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain(
 fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
     for lease in [None, Some(crate::AWAY)] {
         let mut cluster = Cluster::of(&["a", "b"]);
-        let mut job = on("job", "a");
-        job.reschedule = crate::Reschedule::ByPolicy;
+        let mut job = prefer_host("job", "a");
+        job.reschedule = crate::ReschedulePolicy::ByPolicy;
         cluster.run(&job);
         cluster.observed("a", "job").restarts = false;
         cluster.wait(0);
@@ -274,7 +276,7 @@ fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
 }
 
 #[test]
-fn a_container_that_has_ended_unreported_is_not_run_again_by_a_move() {
+fn move_does_not_rerun_a_container_with_an_unreported_exit() {
     for has_group in [false, true] {
         let mut cluster = Cluster::of(&["a", "b"]);
         cluster.run(&in_network("job", "a"));
@@ -297,10 +299,10 @@ fn a_container_that_has_ended_unreported_is_not_run_again_by_a_move() {
 }
 
 #[test]
-fn an_aborted_move_starts_no_container_that_has_ended_by_itself() {
+fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.make("c", Availability::Pause);
-    cluster.run(&on("job", "a"));
+    cluster.set_availability("c", Availability::Pause);
+    cluster.run(&prefer_host("job", "a"));
     // An earlier move has stopped it, and it ran again.
     cluster.unstartable.push(("b", "job"));
     drain(&mut cluster);
@@ -309,7 +311,7 @@ fn an_aborted_move_starts_no_container_that_has_ended_by_itself() {
     cluster.observed("a", "job").run_state = RunState::Ended;
     drain(&mut cluster);
     assert!(cluster.locals["b"].instances.contains_key("job"));
-    cluster.lose(&["b"]);
+    cluster.lose_hosts(&["b"]);
     cluster.stalled.clear();
     cluster.wait(1_000);
     assert!(cluster.running("job").is_empty(), "{:?}", cluster.steps);
@@ -319,19 +321,21 @@ fn an_aborted_move_starts_no_container_that_has_ended_by_itself() {
 #[test]
 fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_stopped() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.make("c", Availability::Pause);
-    cluster.run(&on("db", "a"));
-    let mut side = on("side", "a");
-    side.requirements.ties.insert(Tie::Container("db".to_owned()));
+    cluster.set_availability("c", Availability::Pause);
+    cluster.run(&prefer_host("db", "a"));
+    let mut side = prefer_host("side", "a");
+    side.requirements
+        .ties
+        .insert(LocalResource::Container("db".to_owned()));
     cluster.run(&side);
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    cluster.act("a");
+    cluster.run_agent("a");
     cluster.observed("a", "db").run_state = RunState::Running;
-    cluster.lose(&["b"]);
+    cluster.lose_hosts(&["b"]);
     let steps = cluster.next_steps("a");
     assert!(
-        steps.iter().all(|(_, step)| *step != crate::Step::Start),
+        steps.iter().all(|(_, step)| *step != crate::ReconcileStep::Start),
         "{steps:?}"
     );
     cluster.observed("a", "db").run_state = RunState::Ended;
@@ -347,10 +351,10 @@ fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_sto
 #[test]
 fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("web", "a"));
+    cluster.run(&prefer_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    cluster.act("a");
+    cluster.run_agent("a");
     assert_eq!(cluster.steps, ["b Create web", "a Stop web"]);
     cluster.locals.get_mut("a").unwrap().completed.clear();
     cluster.stalled.clear();
@@ -359,35 +363,41 @@ fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
 }
 
 #[test]
-fn a_start_is_cancelled_only_while_a_failure_holds_it_up() {
+fn start_is_cancelled_only_while_blocked_by_a_failure() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("db", "a"));
-    for (name, below) in [("api", "db"), ("web", "api")] {
-        let mut request = on(name, "a");
-        request.requirements.ties.insert(Tie::Container(below.to_owned()));
+    cluster.run(&prefer_host("db", "a"));
+    for (name, dependency) in [("api", "db"), ("web", "api")] {
+        let mut request = prefer_host(name, "a");
+        request
+            .requirements
+            .ties
+            .insert(LocalResource::Container(dependency.to_owned()));
         cluster.run(&request);
     }
     cluster.unstartable.push(("b", "db"));
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     let cancel = |cluster: &Cluster, id| crate::cancel_start(&cluster.state, id);
-    let (of_api, of_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
-    assert!(cluster.write(&of_api));
+    let (cancel_api, cancel_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
+    assert!(cluster.write(&cancel_api));
     // Its agent may be starting it now.
-    assert!(!cluster.write(&of_web));
+    assert!(!cluster.write(&cancel_web));
     assert_eq!(cancel(&cluster, "web"), None);
 }
 
 #[test]
-fn a_start_is_cancelled_behind_a_stopped_container_that_cannot_be_created() {
+fn start_is_cancelled_when_a_stopped_dependency_cannot_be_created() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.run(&on("db", "a"));
-    for (name, below) in [("api", "db"), ("web", "api")] {
-        let mut request = on(name, "a");
-        request.requirements.ties.insert(Tie::Container(below.to_owned()));
+    cluster.run(&prefer_host("db", "a"));
+    for (name, dependency) in [("api", "db"), ("web", "api")] {
+        let mut request = prefer_host(name, "a");
+        request
+            .requirements
+            .ties
+            .insert(LocalResource::Container(dependency.to_owned()));
         cluster.run(&request);
     }
     cluster.broken.insert("b", 500);
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     for id in ["api", "web"] {
         assert!(cluster.write(&crate::cancel_start(&cluster.state, id).unwrap()));
     }

@@ -3,33 +3,34 @@
 use berth_wire::cluster::{Availability, Strategy};
 use serde_json::json;
 
-use super::cluster::{Cluster, GIB, in_network, named, on, rule, with};
+use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
 use crate::{
-    AWAY, Pin, Rejection, Request, RunState, Tie, explain_rejection, keys, reserved_by_host, submit, withdraw,
+    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host,
+    submit, withdraw,
 };
 
-fn instance(name: &str) -> Request {
-    with(name, |request| {
+fn replica(name: &str) -> Request {
+    request_with(name, |request| {
         request.service = "web".to_owned();
         request.requirements.reserved.memory = GIB;
     })
 }
 
 fn with_port(name: &str) -> Request {
-    with(name, |request| {
+    request_with(name, |request| {
         request.requirements.reserved.ports = ["80/tcp".to_owned()].into()
     })
 }
 
 #[test]
-fn spread_takes_the_host_with_the_fewest_copies_and_then_the_emptiest() {
+fn spread_prefers_fewest_replicas_then_lowest_utilization() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     assert_eq!(
-        cluster.run(&with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
+        cluster.run(&request_with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
         "a"
     );
     assert_eq!(
-        ["1", "2", "3"].map(|name| cluster.run(&instance(name))),
+        ["1", "2", "3"].map(|name| cluster.run(&replica(name))),
         ["b", "c", "a"]
     );
     assert_eq!(cluster.row("1").reasons, ["spread: b of a, b, c"]);
@@ -40,33 +41,36 @@ fn spread_takes_the_host_with_the_fewest_copies_and_then_the_emptiest() {
 fn binpack_fills_one_host_before_the_next() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.set(&keys::strategy(), &Strategy::Binpack);
-    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&instance(name)));
+    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&replica(name)));
     assert_eq!(hosts, ["a", "a", "a", "a", "b"]);
     assert_eq!(cluster.row("5").reasons, ["1 GiB free: not a"]);
 }
 
 #[test]
-fn of_equal_hosts_the_one_that_was_asked_gets_it() {
+fn tie_goes_to_the_host_that_received_the_request() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    assert_eq!(cluster.run(&with("web", |web| web.asked = "b".to_owned())), "b");
+    assert_eq!(
+        cluster.run(&request_with("web", |web| web.asked = "b".to_owned())),
+        "b"
+    );
 }
 
 #[test]
-fn each_filter_takes_a_host_out_and_says_why() {
+fn each_filter_excludes_a_host_with_a_reason() {
     type Change = fn(&mut Cluster, &mut Request);
     let cases: [(&str, Change); 11] = [
-        ("answers", |cluster, _| cluster.lose(&["a"])),
+        ("answers", |cluster, _| cluster.lose_hosts(&["a"])),
         ("answers", |cluster, _| {
             cluster.put(&keys::of("leases", "a"), Some(AWAY))
         }),
         ("neither drained nor paused", |cluster, _| {
-            cluster.make("a", Availability::Pause)
+            cluster.set_availability("a", Availability::Pause)
         }),
         ("a version of berth that takes containers", |cluster, _| {
-            cluster.describe("a", |host| host.takes_containers = false);
+            cluster.set_host_document("a", |host| host.takes_containers = false);
         }),
         ("architecture amd64", |cluster, request| {
-            cluster.describe("a", |host| {
+            cluster.set_host_document("a", |host| {
                 host.facts = [("architecture".to_owned(), "arm64".to_owned())].into()
             });
             request.image.architecture = "amd64".to_owned();
@@ -79,16 +83,16 @@ fn each_filter_takes_a_host_out_and_says_why() {
             request.constraints.push(rule("node.hostname!=a"))
         }),
         ("512 MiB free", |cluster, request| {
-            cluster.publish("a", |status| status.inventory.reserved.memory = 4 * GIB);
+            cluster.publish_status("a", |status| status.inventory.reserved.memory = 4 * GIB);
             request.requirements.reserved.memory = GIB / 2;
         }),
         ("1.5 CPUs free", |cluster, request| {
-            cluster.describe("a", |host| host.cpus = 1);
+            cluster.set_host_document("a", |host| host.cpus = 1);
             request.requirements.reserved.nano_cpus = 1_500_000_000;
         }),
         ("port 80/tcp free", |cluster, request| {
             *request = with_port("web");
-            cluster.publish("a", |status| {
+            cluster.publish_status("a", |status| {
                 status.inventory.reserved = request.requirements.reserved.clone()
             });
         }),
@@ -97,7 +101,7 @@ fn each_filter_takes_a_host_out_and_says_why() {
         }),
     ];
     for (description, change) in cases {
-        let (mut cluster, mut request) = (Cluster::of(&["a", "b"]), named("web"));
+        let (mut cluster, mut request) = (Cluster::of(&["a", "b"]), named_request("web"));
         change(&mut cluster, &mut request);
         assert_eq!(cluster.run(&request), "b", "{description}");
         assert_eq!(cluster.row("web").reasons, [format!("{description}: not a")]);
@@ -105,11 +109,11 @@ fn each_filter_takes_a_host_out_and_says_why() {
 }
 
 #[test]
-fn what_fits_nowhere_is_refused_with_every_reason() {
+fn unschedulable_request_is_rejected_with_all_reasons() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.label("c", "storage", "ssd");
     let description = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
-    let db = with("db", |db| {
+    let db = request_with("db", |db| {
         db.constraints.push(rule("storage==ssd"));
         db.requirements.reserved.memory = 5 * GIB;
     });
@@ -126,21 +130,21 @@ fn what_fits_nowhere_is_refused_with_every_reason() {
 }
 
 #[test]
-fn a_soft_rule_counts_as_long_as_a_host_fits_it() {
+fn soft_rule_applies_only_if_a_host_satisfies_it() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    assert_eq!(cluster.run(&on("1", "b")), "b");
-    assert_eq!(cluster.run(&on("2", "b")), "b");
-    assert_eq!(cluster.run(&on("3", "nowhere")), "a");
+    assert_eq!(cluster.run(&prefer_host("1", "b")), "b");
+    assert_eq!(cluster.run(&prefer_host("2", "b")), "b");
+    assert_eq!(cluster.run(&prefer_host("3", "nowhere")), "a");
 }
 
 #[test]
-fn affinities_look_at_names_labels_and_images() {
+fn affinities_match_names_labels_and_images() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    let mut db = on("db", "b");
+    let mut db = prefer_host("db", "b");
     db.create = json!({"Labels": {"role": "db"}});
     cluster.run(&db);
     let redis = ("sha256:2".to_owned(), vec!["redis:7".to_owned()]);
-    cluster.publish("c", |status| status.inventory.images.extend([redis]));
+    cluster.publish_status("c", |status| status.inventory.images.extend([redis]));
     for (name, text, outcome) in [
         ("1", "container==db", "b"),
         ("2", "role==d*", "b"),
@@ -153,7 +157,7 @@ fn affinities_look_at_names_labels_and_images() {
         ),
     ] {
         assert_eq!(
-            cluster.run(&with(name, |one| one.affinities.push(rule(text)))),
+            cluster.run(&request_with(name, |request| request.affinities.push(rule(text)))),
             outcome
         );
     }
@@ -163,9 +167,9 @@ fn affinities_look_at_names_labels_and_images() {
 fn a_volume_with_data_pins_a_container_to_its_host() {
     let mut cluster = Cluster::of(&["a", "b"]);
     let pinned = |name| {
-        with(name, |request| {
+        request_with(name, |request| {
             request.pins.push(Pin {
-                tie: Tie::Volume("data".to_owned()),
+                tie: LocalResource::Volume("data".to_owned()),
                 description: "volume data".to_owned(),
                 hosts: vec!["b".to_owned()],
                 is_soft: false,
@@ -173,7 +177,7 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
         })
     };
     assert_eq!(cluster.run(&pinned("1")), "b");
-    cluster.make("b", Availability::Pause);
+    cluster.set_availability("b", Availability::Pause);
     assert_eq!(
         cluster.run(&pinned("2")),
         "no host fits: volume data: not a; neither drained nor paused: not b"
@@ -181,17 +185,17 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
 }
 
 #[test]
-fn requests_of_one_round_follow_the_first_user_of_their_network() {
+fn requests_in_one_round_are_colocated_with_the_first_user_of_their_network() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    for (name, seen) in [("1", "b"), ("2", "a"), ("3", "c")] {
-        cluster.write(&submit(name, &in_network(name, seen)));
+    for (name, host) in [("1", "b"), ("2", "a"), ("3", "c")] {
+        cluster.write(&submit(name, &in_network(name, host)));
     }
     cluster.wait(0);
     assert_eq!(["1", "2", "3"].map(|id| cluster.row(id).host), ["b"; 3]);
 }
 
 #[test]
-fn a_port_is_free_for_the_successor_in_a_compose_slot_and_when_its_holder_has_ended() {
+fn port_is_reusable_in_the_same_compose_slot_or_after_its_holder_exits() {
     let mut cluster = Cluster::of(&["a"]);
     let in_slot = |name| Request {
         slot: "shop/web/1".to_owned(),
@@ -210,33 +214,33 @@ fn a_port_is_free_for_the_successor_in_a_compose_slot_and_when_its_holder_has_en
 }
 
 #[test]
-fn a_name_is_given_once() {
+fn container_names_are_unique() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.write(&submit("first", &named("web")));
+    cluster.write(&submit("first", &named_request("web")));
     assert_eq!(
-        cluster.run_as("second", &named("web")),
+        cluster.run_as("second", &named_request("web")),
         Rejection::name_in_use("web", "first")
     );
     cluster.put(&keys::of("names", "db"), Some("first"));
-    assert!(cluster.run(&named("db")).contains("is being renamed"));
+    assert!(cluster.run(&named_request("db")).contains("is being renamed"));
 }
 
 #[test]
-fn a_host_that_fails_is_passed_over_unless_every_host_would_say_the_same() {
+fn failing_host_is_skipped_unless_the_error_is_a_client_error() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.broken.insert("a", 500);
-    assert_eq!(cluster.run(&named("1")), "b");
+    assert_eq!(cluster.run(&named_request("1")), "b");
     assert_eq!(cluster.row("1").reasons, ["a is broken: not a"]);
     cluster.broken.insert("a", 400);
-    assert_eq!(cluster.run(&named("2")), "a is broken");
+    assert_eq!(cluster.run(&named_request("2")), "a is broken");
     assert_eq!(cluster.state.rejections["2"].status, 400);
 }
 
 #[test]
-fn a_host_that_does_not_take_a_request_is_passed_over() {
+fn host_that_does_not_claim_a_request_is_skipped() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.stalled.insert("a");
-    cluster.write(&submit("web", &named("web")));
+    cluster.write(&submit("web", &named_request("web")));
     cluster.wait(0);
     assert_eq!(cluster.row("web").host, "a");
     cluster.wait(2_000);
@@ -249,7 +253,7 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
     let names: Vec<String> = (0..100).map(|number| format!("h{number}")).collect();
     let mut cluster = Cluster::of(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for number in 0..1_000 {
-        let request = with(&format!("c{number}"), |request| {
+        let request = request_with(&format!("c{number}"), |request| {
             request.requirements.reserved.memory = 1
         });
         cluster.write(&submit(&request.name, &request));
@@ -267,12 +271,16 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
 }
 
 #[test]
-fn a_removed_container_does_not_count_though_the_status_of_its_host_lists_it() {
+fn removed_container_is_ignored_in_a_stale_host_status() {
     let mut cluster = Cluster::of(&["a"]);
-    cluster.run(&named("kept"));
+    cluster.run(&named_request("kept"));
     let listed = ["kept", "removed", "own"].map(|id| serde_json::json!({ "Id": id }));
     let status = serde_json::json!({ "containers": listed, "placed": ["kept", "removed"] });
     cluster.set(&crate::keys::of("status", "a"), &status);
-    let ids: Vec<&str> = cluster.state.listed_on("a").map(|one| one.id.as_str()).collect();
+    let ids: Vec<&str> = cluster
+        .state
+        .listed_on("a")
+        .map(|container| container.id.as_str())
+        .collect();
     assert_eq!(ids, ["kept", "own"]);
 }

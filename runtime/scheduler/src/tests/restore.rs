@@ -2,14 +2,14 @@
 
 use berth_wire::cluster::Availability;
 
-use super::cluster::{Cluster, on};
-use crate::{keys, order, retire, submit};
+use super::cluster::{Cluster, prefer_host};
+use crate::{keys, move_order, retire, submit};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
 fn web_on_a() -> Cluster {
     let mut cluster = Cluster::of(&HOSTS);
-    assert_eq!(cluster.run(&on("web", "a")), "a");
+    assert_eq!(cluster.run(&prefer_host("web", "a")), "a");
     cluster
 }
 
@@ -20,7 +20,7 @@ fn start(cluster: &mut Cluster, hosts: &[&str]) {
 }
 
 fn move_web(cluster: &mut Cluster, to: &str) {
-    assert!(cluster.write(&order("web", &cluster.state.containers["web"], to)));
+    assert!(cluster.write(&move_order("web", &cluster.state.containers["web"], to)));
 }
 
 fn remove(cluster: &mut Cluster, id: &str) {
@@ -31,10 +31,10 @@ fn remove(cluster: &mut Cluster, id: &str) {
 #[test]
 fn a_drain_in_the_backup_moves_nothing() {
     let mut cluster = Cluster::of(&HOSTS);
-    cluster.make("a", Availability::Drain);
+    cluster.set_availability("a", Availability::Drain);
     let backup = cluster.backup();
-    cluster.make("a", Availability::Active);
-    cluster.run(&on("web", "a"));
+    cluster.set_availability("a", Availability::Active);
+    cluster.run(&prefer_host("web", "a"));
     cluster.restore(backup);
     start(&mut cluster, &HOSTS);
     assert_eq!(cluster.running("web"), ["a"]);
@@ -76,7 +76,7 @@ fn a_restore_at_any_step_of_a_move_leaves_one_instance() {
 #[test]
 fn a_request_in_the_backup_creates_nothing() {
     let mut cluster = Cluster::of(&HOSTS);
-    cluster.write(&submit("web", &on("web", "a")));
+    cluster.write(&submit("web", &prefer_host("web", "a")));
     cluster.restore(cluster.backup());
     start(&mut cluster, &HOSTS);
     assert!(cluster.steps.is_empty() && cluster.state.containers.is_empty());
@@ -101,11 +101,11 @@ fn a_removal_reaches_an_instance_that_is_newer_than_the_backup() {
 }
 
 #[test]
-fn a_name_belongs_to_the_container_that_a_host_has_confirmed() {
+fn confirmed_container_wins_a_name_conflict_after_restore() {
     let mut cluster = web_on_a();
     let backup = cluster.backup();
     remove(&mut cluster, "web");
-    cluster.run_as("successor", &on("web", "b"));
+    cluster.run_as("successor", &prefer_host("web", "b"));
     cluster.restore(backup);
     start(&mut cluster, &["b", "c"]);
     assert_eq!(Vec::from_iter(cluster.state.containers.keys()), ["successor"]);
@@ -118,8 +118,8 @@ fn a_name_belongs_to_the_container_that_a_host_has_confirmed() {
 fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
     let mut cluster = Cluster::of(&HOSTS);
     let backup = cluster.backup();
-    cluster.run(&on("web", "a"));
-    cluster.lose(&["a"]);
+    cluster.run(&prefer_host("web", "a"));
+    cluster.lose_hosts(&["a"]);
     cluster.restore(backup);
     start(&mut cluster, &["b", "c"]);
     remove(&mut cluster, "web");
@@ -131,7 +131,7 @@ fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
 fn abort_a_move(cluster: &mut Cluster) {
     move_web(cluster, "b");
     assert!((0..10).any(|_| cluster.step() && cluster.running("web") == ["b"]));
-    cluster.lose(&["b"]);
+    cluster.lose_hosts(&["b"]);
     assert_eq!(cluster.row("web").host, "a");
 }
 
@@ -163,7 +163,7 @@ fn the_instance_of_an_aborted_move_does_not_replace_the_original() {
 fn removing_a_replaced_instance_removes_its_successor_too() {
     let mut cluster = web_on_a();
     let backup = cluster.backup();
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.row("web").host, "b");
     cluster.restore(backup);
     start(&mut cluster, &["a", "c"]);
@@ -184,7 +184,7 @@ fn removing_a_replaced_instance_removes_its_successor_too() {
 fn a_replaced_instance_that_was_removed_before_the_restore_spares_its_successor() {
     let mut cluster = web_on_a();
     let backup = cluster.backup();
-    cluster.lose(&["a"]);
+    cluster.lose_hosts(&["a"]);
     cluster
         .locals
         .get_mut("a")

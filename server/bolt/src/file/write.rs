@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::{BRANCH, FREE_LIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, checksum};
+use super::{BRANCH, FREE_LIST, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, checksum};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -46,7 +46,7 @@ impl Node {
 
 impl Element {
     fn bytes(&self) -> usize {
-        HEAD_BYTES + self.key.len() + self.value.len()
+        HEADER_BYTES + self.key.len() + self.value.len()
     }
 }
 
@@ -55,7 +55,7 @@ impl Element {
 pub(crate) struct Writer<W> {
     out: W,
     /// The number of the next page.
-    next: u64,
+    next_page: u64,
     /// The open nodes of the tree that is being written, its leaf first.
     levels: Vec<Node>,
     buckets: Vec<Element>,
@@ -67,23 +67,23 @@ impl<W: Write> Writer<W> {
         for page in 0..FREE_LIST_PAGE {
             out.write_all(&padded(meta(page, layout)))?;
         }
-        out.write_all(&padded(head(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
+        out.write_all(&padded(page_header(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
         Ok(Self {
             out,
-            next: FREE_LIST_PAGE + 1,
+            next_page: FREE_LIST_PAGE + 1,
             levels: Vec::new(),
             buckets: Vec::new(),
         })
     }
 
     /// Writes a bucket. Its keys are not empty, and each is greater than the one before.
-    pub(crate) fn bucket(
+    pub(crate) fn write_bucket(
         &mut self,
         name: &str,
         entries: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
     ) -> io::Result<()> {
         let elements = entries.into_iter().map(|(key, value)| Element { key, value });
-        let root = self.tree(elements, 0)?;
+        let root = self.write_tree(elements, 0)?;
         self.buckets.push(Element {
             key: name.into(),
             value: [root.to_le_bytes(), [0; 8]].concat(),
@@ -95,15 +95,15 @@ impl<W: Write> Writer<W> {
     pub(crate) fn finish(mut self) -> io::Result<Layout> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort_by(|a, b| a.key.cmp(&b.key));
-        let root = self.tree(buckets.into_iter(), IS_BUCKET)?;
+        let root = self.write_tree(buckets.into_iter(), IS_BUCKET)?;
         Ok(Layout {
             root,
-            pages: self.next,
+            pages: self.next_page,
         })
     }
 
     /// Writes a tree, and gives the page of its root.
-    fn tree(&mut self, elements: impl Iterator<Item = Element>, flags: u32) -> io::Result<u64> {
+    fn write_tree(&mut self, elements: impl Iterator<Item = Element>, flags: u32) -> io::Result<u64> {
         self.levels = vec![Node::default()];
         for element in elements {
             self.add(0, element, flags)?;
@@ -111,33 +111,33 @@ impl<W: Write> Writer<W> {
         let mut level = 0;
         loop {
             let node = std::mem::take(&mut self.levels[level]);
-            let link = self.node(level, node.elements, flags)?;
+            let link = self.write_node(level, node.elements, flags)?;
             level += 1;
             if level == self.levels.len() {
                 return Ok(link.1);
             }
-            self.link(level, link, flags)?;
+            self.add_to_parent(level, link, flags)?;
         }
     }
 
     fn add(&mut self, level: usize, element: Element, flags: u32) -> io::Result<()> {
         // bbolt panics when it rebalances below a branch with one child: the next branch begins with two.
-        let (least, held_back) = if level == 0 { (1, 0) } else { (3, 1) };
+        let (min_elements, held_back) = if level == 0 { (1, 0) } else { (3, 1) };
         let node = &mut self.levels[level];
-        if node.elements.len() >= least && HEAD_BYTES + node.bytes + element.bytes() > PAGE_BYTES {
+        if node.elements.len() >= min_elements && HEADER_BYTES + node.bytes + element.bytes() > PAGE_BYTES {
             let mut full = std::mem::take(node).elements;
             for held in full.split_off(full.len() - held_back) {
                 node.push(held);
             }
-            let link = self.node(level, full, flags)?;
-            self.link(level + 1, link, flags)?;
+            let link = self.write_node(level, full, flags)?;
+            self.add_to_parent(level + 1, link, flags)?;
         }
         self.levels[level].push(element);
         Ok(())
     }
 
     /// Enters a node that was written into the level above it.
-    fn link(&mut self, level: usize, (key, page): (Vec<u8>, u64), flags: u32) -> io::Result<()> {
+    fn add_to_parent(&mut self, level: usize, (key, page): (Vec<u8>, u64), flags: u32) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Node::default());
         }
@@ -146,51 +146,51 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes a node, and gives its first key and its page.
-    fn node(&mut self, level: usize, elements: Vec<Element>, flags: u32) -> io::Result<(Vec<u8>, u64)> {
-        let mut table = Vec::with_capacity(elements.len() * HEAD_BYTES);
+    fn write_node(&mut self, level: usize, elements: Vec<Element>, flags: u32) -> io::Result<(Vec<u8>, u64)> {
+        let mut table = Vec::with_capacity(elements.len() * HEADER_BYTES);
         let mut data = Vec::with_capacity(PAGE_BYTES);
-        for (at, Element { key, value }) in elements.iter().enumerate() {
-            let offset = length((elements.len() - at) * HEAD_BYTES + data.len())?;
+        for (index, Element { key, value }) in elements.iter().enumerate() {
+            let offset = to_u32((elements.len() - index) * HEADER_BYTES + data.len())?;
             data.extend_from_slice(key);
             if level == 0 {
-                let numbers = [flags, offset, length(key.len())?, length(value.len())?];
+                let numbers = [flags, offset, to_u32(key.len())?, to_u32(value.len())?];
                 table.extend(numbers.into_iter().flat_map(u32::to_le_bytes));
                 data.extend_from_slice(value);
             } else {
                 table.extend(
-                    [offset, length(key.len())?]
+                    [offset, to_u32(key.len())?]
                         .into_iter()
                         .flat_map(u32::to_le_bytes),
                 );
                 table.extend_from_slice(value);
             }
         }
-        let pages = length((HEAD_BYTES + table.len() + data.len()).div_ceil(PAGE_BYTES))?;
+        let pages = to_u32((HEADER_BYTES + table.len() + data.len()).div_ceil(PAGE_BYTES))?;
         let count = u16::try_from(elements.len()).map_err(io::Error::other)?;
-        let page = self.next;
-        let head = head(page, if level == 0 { LEAF } else { BRANCH }, count, pages - 1);
-        self.out.write_all(&padded([head, table, data].concat()))?;
-        self.next += u64::from(pages);
+        let page = self.next_page;
+        let header = page_header(page, if level == 0 { LEAF } else { BRANCH }, count, pages - 1);
+        self.out.write_all(&padded([header, table, data].concat()))?;
+        self.next_page += u64::from(pages);
         let first = elements.into_iter().next();
         Ok((first.map(|first| first.key).unwrap_or_default(), page))
     }
 }
 
-fn length(bytes: usize) -> io::Result<u32> {
+fn to_u32(bytes: usize) -> io::Result<u32> {
     u32::try_from(bytes).map_err(io::Error::other)
 }
 
-fn head(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
-    let mut head = page.to_le_bytes().to_vec();
-    head.extend([kind, count].into_iter().flat_map(u16::to_le_bytes));
-    head.extend(overflow.to_le_bytes());
-    head
+fn page_header(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
+    let mut header = page.to_le_bytes().to_vec();
+    header.extend([kind, count].into_iter().flat_map(u16::to_le_bytes));
+    header.extend(overflow.to_le_bytes());
+    header
 }
 
 /// The number of its page is also that of its transaction, as bbolt has it in a new file.
 fn meta(page: u64, layout: Layout) -> Vec<u8> {
-    let mut meta = head(page, META, 0, 0);
-    let page_bytes = length(PAGE_BYTES).unwrap_or_default();
+    let mut meta = page_header(page, META, 0, 0);
+    let page_bytes = to_u32(PAGE_BYTES).unwrap_or_default();
     meta.extend(
         [MAGIC, VERSION, page_bytes, 0]
             .into_iter()
@@ -198,7 +198,7 @@ fn meta(page: u64, layout: Layout) -> Vec<u8> {
     );
     let numbers = [layout.root, 0, FREE_LIST_PAGE, layout.pages, page];
     meta.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
-    meta.extend(checksum(&meta[HEAD_BYTES..]).to_le_bytes());
+    meta.extend(checksum(&meta[HEADER_BYTES..]).to_le_bytes());
     meta
 }
 

@@ -2,7 +2,7 @@
 
 /// The bits of each byte's code (RFC 7541, appendix B).
 #[rustfmt::skip]
-const LENGTHS: [u8; 256] = [
+const CODE_LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
     28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
     6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
@@ -20,91 +20,100 @@ const LENGTHS: [u8; 256] = [
     20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23,
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
 ];
-const SHORTEST: u8 = 5;
-const LONGEST: u8 = 30;
+const MIN_CODE_BITS: u8 = 5;
+const MAX_CODE_BITS: u8 = 30;
 
 /// The codes of one length.
 #[derive(Clone, Copy)]
-struct Row {
+struct CodeRange {
     /// The code behind the last of them.
     end: u64,
     /// How many codes are this long or shorter.
-    through: usize,
+    cumulative_count: usize,
 }
 
 /// The rows by their length, and the bytes in the order of their codes.
-static CODE: ([Row; LONGEST as usize + 1], [u8; 256]) = {
-    let (mut rows, mut bytes) = ([Row { end: 0, through: 0 }; LONGEST as usize + 1], [0; 256]);
-    let (mut length, mut end, mut through) = (SHORTEST, 0, 0);
-    while length <= LONGEST {
+static DECODE_TABLE: ([CodeRange; MAX_CODE_BITS as usize + 1], [u8; 256]) = {
+    let (mut rows, mut bytes) = (
+        [CodeRange {
+            end: 0,
+            cumulative_count: 0,
+        }; MAX_CODE_BITS as usize + 1],
+        [0; 256],
+    );
+    let (mut length, mut end, mut cumulative_count) = (MIN_CODE_BITS, 0, 0);
+    while length <= MAX_CODE_BITS {
         end *= 2;
         let mut byte = 0_u8;
         loop {
-            if LENGTHS[byte as usize] == length {
-                bytes[through] = byte;
-                (end, through) = (end + 1, through + 1);
+            if CODE_LENGTHS[byte as usize] == length {
+                bytes[cumulative_count] = byte;
+                (end, cumulative_count) = (end + 1, cumulative_count + 1);
             }
             if byte == u8::MAX {
                 break;
             }
             byte += 1;
         }
-        rows[length as usize] = Row { end, through };
+        rows[length as usize] = CodeRange {
+            end,
+            cumulative_count,
+        };
         length += 1;
     }
     (rows, bytes)
 };
 
 /// Adds the text. None if the code holds the symbol EOS, or if its padding is not at most seven ones.
-pub(super) fn decode(coded: &[u8], text: &mut Vec<u8>) -> Option<()> {
-    let (rows, bytes) = &CODE;
+pub(super) fn decode(encoded: &[u8], text: &mut Vec<u8>) -> Option<()> {
+    let (rows, bytes) = &DECODE_TABLE;
     // The bits that are not read yet stand at the top.
-    let (mut bits, mut count, mut coded) = (0_u64, 0_u8, coded.iter());
+    let (mut bits, mut count, mut encoded) = (0_u64, 0_u8, encoded.iter());
     loop {
         while count <= 56
-            && let Some(byte) = coded.next()
+            && let Some(byte) = encoded.next()
         {
             bits |= u64::from(*byte) << (56 - count);
             count += 8;
         }
         let first = |length: u8| bits >> (64 - length);
         let is_code = |length: &u8| first(*length) < rows[usize::from(*length)].end;
-        let Some(length) = (SHORTEST..=LONGEST.min(count)).find(is_code) else {
+        let Some(length) = (MIN_CODE_BITS..=MAX_CODE_BITS.min(count)).find(is_code) else {
             return (count < 8 && bits.leading_ones() == u32::from(count)).then_some(());
         };
         let row = rows[usize::from(length)];
-        text.push(bytes[row.through - usize::try_from(row.end - first(length)).ok()?]);
+        text.push(bytes[row.cumulative_count - usize::try_from(row.end - first(length)).ok()?]);
         (bits, count) = (bits << length, count - length);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{CODE, LONGEST};
+    use super::{DECODE_TABLE, MAX_CODE_BITS};
 
-    fn decode(coded: &[u8]) -> Option<Vec<u8>> {
+    fn decode(encoded: &[u8]) -> Option<Vec<u8>> {
         let mut text = Vec::new();
-        super::decode(coded, &mut text).map(|()| text)
+        super::decode(encoded, &mut text).map(|()| text)
     }
 
     #[test]
     fn only_eos_is_missing_from_a_complete_code() {
-        let last = CODE.0[usize::from(LONGEST)];
-        assert_eq!((last.end, last.through), ((1 << LONGEST) - 1, 256));
+        let last = DECODE_TABLE.0[usize::from(MAX_CODE_BITS)];
+        assert_eq!((last.end, last.cumulative_count), ((1 << MAX_CODE_BITS) - 1, 256));
     }
 
     #[test]
     fn padding_is_at_most_seven_ones() {
         assert_eq!(decode(b""), Some(Vec::new()));
         assert_eq!(decode(b"\x1f"), Some(b"a".to_vec()));
-        for wrong in [
+        for invalid in [
             &b"\x18"[..],
             b"\x1e",
             b"\x1f\xff",
             b"\xff",
             b"\xff\xff\xff\xfc\x7f",
         ] {
-            assert_eq!(decode(wrong), None, "{wrong:x?}");
+            assert_eq!(decode(invalid), None, "{invalid:x?}");
         }
     }
 }

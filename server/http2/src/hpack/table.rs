@@ -71,7 +71,7 @@ const STATIC: [(&str, &str); 61] = [
 ];
 
 /// What a field counts, in a table and in a head (RFC 7541, 4.1).
-pub(crate) fn size(name: &[u8], value: &[u8]) -> usize {
+pub(crate) fn field_size(name: &[u8], value: &[u8]) -> usize {
     name.len() + value.len() + 32
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Table {
     /// The newest first.
     dynamic: VecDeque<(Vec<u8>, Vec<u8>)>,
     used: usize,
-    room: usize,
+    capacity: usize,
 }
 
 impl Default for Table {
@@ -88,19 +88,19 @@ impl Default for Table {
         Table {
             dynamic: VecDeque::new(),
             used: 0,
-            room: TABLE_BYTES,
+            capacity: TABLE_BYTES,
         }
     }
 }
 
 impl Table {
     /// A name and a value. Numbers begin at 1.
-    pub(super) fn get(&self, number: usize) -> Option<(&[u8], &[u8])> {
-        let place = number.checked_sub(1)?;
-        match STATIC.get(place) {
+    pub(super) fn get(&self, index: usize) -> Option<(&[u8], &[u8])> {
+        let offset = index.checked_sub(1)?;
+        match STATIC.get(offset) {
             Some((name, value)) => Some((name.as_bytes(), value.as_bytes())),
             None => {
-                let (name, value) = self.dynamic.get(place - STATIC.len())?;
+                let (name, value) = self.dynamic.get(offset - STATIC.len())?;
                 Some((name, value))
             }
         }
@@ -108,23 +108,23 @@ impl Table {
 
     /// A field that is larger than the table empties it.
     pub(super) fn add(&mut self, name: Vec<u8>, value: Vec<u8>) {
-        self.used += size(&name, &value);
+        self.used += field_size(&name, &value);
         self.dynamic.push_front((name, value));
         self.evict();
     }
 
     /// None if that is more than was offered.
-    pub(super) fn resize(&mut self, room: usize) -> Option<()> {
-        self.room = (room <= TABLE_BYTES).then_some(room)?;
+    pub(super) fn resize(&mut self, capacity: usize) -> Option<()> {
+        self.capacity = (capacity <= TABLE_BYTES).then_some(capacity)?;
         self.evict();
         Some(())
     }
 
     fn evict(&mut self) {
-        while self.used > self.room
+        while self.used > self.capacity
             && let Some((name, value)) = self.dynamic.pop_back()
         {
-            self.used -= size(&name, &value);
+            self.used -= field_size(&name, &value);
         }
     }
 }

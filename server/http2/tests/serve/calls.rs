@@ -1,6 +1,6 @@
 //! Calls by h2's client, which checks the server's frames and windows.
 
-use crate::service::{FAILURE_BYTES, PIECE_BYTES, Server, settle, soon};
+use crate::service::{CHUNK_BYTES, FAILURE_BYTES, Server, settle, within_timeout};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use h2::client::{Builder, ResponseFuture, SendRequest};
@@ -16,26 +16,28 @@ async fn connect(builder: &Builder, socket_bytes: usize) -> (Server, SendRequest
     (server, client)
 }
 
-async fn usual() -> (Server, SendRequest<Bytes>) {
+async fn connect_default() -> (Server, SendRequest<Bytes>) {
     connect(&Builder::new(), 1 << 16).await
 }
 
-fn head(path: &str) -> Head {
+fn grpc_request(path: &str) -> Head {
     Request::post(format!("http://server{path}")).header("content-type", "application/grpc+proto")
 }
 
-async fn begin(client: &SendRequest<Bytes>, head: Head) -> (ResponseFuture, SendStream<Bytes>) {
-    let mut client = soon(client.clone().ready()).await.expect("room for a call");
+async fn start_call(client: &SendRequest<Bytes>, builder: Head) -> (ResponseFuture, SendStream<Bytes>) {
+    let mut client = within_timeout(client.clone().ready())
+        .await
+        .expect("room for a call");
     client
-        .send_request(head.body(()).expect("a head"), false)
+        .send_request(builder.body(()).expect("a head"), false)
         .expect("a call")
 }
 
 /// The bytes of an answer, and the fields that have its status.
-async fn read(answer: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
-    let ((head, mut body), mut bytes) = (soon(answer).await?.into_parts(), Vec::new());
+async fn read(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
+    let ((head, mut body), mut bytes) = (within_timeout(response).await?.into_parts(), Vec::new());
     assert_eq!(head.headers["content-type"], "application/grpc");
-    while let Some(data) = soon(body.data()).await.transpose()? {
+    while let Some(data) = within_timeout(body.data()).await.transpose()? {
         body.flow_control().release_capacity(data.len())?;
         bytes.extend_from_slice(&data);
     }
@@ -44,17 +46,19 @@ async fn read(answer: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error>
 
 async fn call(
     client: &SendRequest<Bytes>,
-    head: Head,
+    builder: Head,
     bytes: &[u8],
 ) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
-    let (answer, mut request) = begin(client, head).await;
+    let (response, mut request) = start_call(client, builder).await;
     request.send_data(Bytes::copy_from_slice(bytes), true)?;
-    read(answer).await
+    read(response).await
 }
 
-async fn echoes(client: &SendRequest<Bytes>, length: usize) {
+async fn assert_echoes(client: &SendRequest<Bytes>, length: usize) {
     let sent: Vec<u8> = (0..length).map(|at| (at % 251).to_le_bytes()[0]).collect();
-    let (bytes, status) = call(client, head("/echo"), &sent).await.expect("an answer");
+    let (bytes, status) = call(client, grpc_request("/echo"), &sent)
+        .await
+        .expect("an answer");
     assert!(
         bytes == sent && status["grpc-status"] == "0",
         "{length} bytes: {status:?}"
@@ -62,8 +66,8 @@ async fn echoes(client: &SendRequest<Bytes>, length: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_at_once_pass_through_windows_sockets_and_tables_of_any_size() {
-    for (window, socket_bytes, table, longest) in [
+async fn concurrent_calls_work_with_any_window_socket_and_table_size() {
+    for (window, socket_bytes, table, max_length) in [
         (65_535, 1 << 16, 4_096, 3 << 20),
         (1 << 30, 1 << 20, 100, 3 << 20),
         (100, 7, 0, 20_000),
@@ -72,27 +76,27 @@ async fn calls_at_once_pass_through_windows_sockets_and_tables_of_any_size() {
         builder.initial_window_size(window).header_table_size(table);
         builder.initial_connection_window_size(window.max(65_535));
         let (server, client) = connect(&builder, socket_bytes).await;
-        let lengths = [0, 1, 16_384, 16_385, longest, longest / 2, longest / 3];
+        let lengths = [0, 1, 16_384, 16_385, max_length, max_length / 2, max_length / 3];
         for _ in 0..2 {
-            join_all(lengths.map(|length| echoes(&client, length))).await;
+            join_all(lengths.map(|length| assert_echoes(&client, length))).await;
         }
         assert_eq!(server.calls(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_calls_than_a_task_may_serve_at_a_time_are_all_answered() {
-    let (_server, client) = usual().await;
+async fn calls_beyond_the_task_budget_all_complete() {
+    let (_server, client) = connect_default().await;
     // h2 takes thousands of shorter frames that it has not read yet for an attack.
     let sent = [7; 256];
-    for answer in join_all((0..3_000).map(|_| call(&client, head("/busy"), &sent))).await {
-        assert_eq!(answer.expect("an answer").0, sent);
+    for response in join_all((0..3_000).map(|_| call(&client, grpc_request("/busy"), &sent))).await {
+        assert_eq!(response.expect("an answer").0, sent);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_every_byte_arrives_while_the_table_turns_over() {
-    let (_server, client) = usual().await;
+async fn arbitrary_metadata_survives_dynamic_table_evictions() {
+    let (_server, client) = connect_default().await;
     let allowed: Vec<u8> = (0..=u8::MAX)
         .filter(|byte| HeaderValue::from_bytes(&[*byte]).is_ok())
         .collect();
@@ -103,76 +107,78 @@ async fn metadata_of_every_byte_arrives_while_the_table_turns_over() {
         let value: Vec<u8> = (0..length)
             .map(|_| allowed[random.usize(..allowed.len())])
             .collect();
-        let head = head("/metadata").header(format!("name-{}", round % 3), &value[..]);
-        assert_eq!(call(&client, head, b"").await.expect("an answer").0, value);
+        let request = grpc_request("/metadata").header(format!("name-{}", round % 3), &value[..]);
+        assert_eq!(call(&client, request, b"").await.expect("an answer").0, value);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_stands_in_the_head_or_behind_the_messages() {
+async fn error_status_is_sent_in_headers_or_trailers() {
     let mut builder = Builder::new();
     let (_server, client) = connect(builder.max_header_list_size(1 << 20), 1 << 16).await;
     for (path, expected) in [("/fail", ""), ("/late", "a"), ("/fail", "")] {
-        let (bytes, status) = call(&client, head(path), b"").await.expect("an answer");
+        let (bytes, status) = call(&client, grpc_request(path), b"").await.expect("an answer");
         assert_eq!(
             (&bytes[..], status["grpc-message"].len()),
             (expected.as_bytes(), FAILURE_BYTES)
         );
         assert_eq!(status["grpc-status"], "5");
-        echoes(&client, 1).await;
+        assert_echoes(&client, 1).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_call_is_refused_and_the_connection_goes_on() {
-    let (_server, client) = usual().await;
-    let (answer, _request) = begin(&client, Request::get("http://server/v2/keys")).await;
+async fn invalid_request_is_rejected_without_closing_the_connection() {
+    let (_server, client) = connect_default().await;
+    let (response, _request) = start_call(&client, Request::get("http://server/v2/keys")).await;
     assert_eq!(
-        read(answer).await.expect_err("a reset").reason(),
+        read(response).await.expect_err("a reset").reason(),
         Some(Reason::HTTP_1_1_REQUIRED)
     );
-    let (answer, _request) = begin(&client, head("/echo").header("token", "t".repeat(20_000))).await;
-    let status = read(answer).await.expect("an answer").1;
+    let (response, _request) =
+        start_call(&client, grpc_request("/echo").header("token", "t".repeat(20_000))).await;
+    let status = read(response).await.expect("an answer").1;
     assert_eq!(status["grpc-message"], "the metadata has more than 16 KiB");
-    echoes(&client, 1).await;
+    assert_echoes(&client, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_do_not_read_or_are_not_read_hold_up_no_other() {
+async fn stalled_calls_do_not_block_other_calls() {
     let mut builder = Builder::new();
     let (server, client) = connect(builder.initial_connection_window_size(1 << 20), 1 << 16).await;
     for round in 1..=5 {
-        let unread = begin(&client, head("/endless")).await;
-        let mut deaf = begin(&client, head("/deaf")).await;
-        deaf.1
+        let unread = start_call(&client, grpc_request("/endless")).await;
+        let mut not_reading = start_call(&client, grpc_request("/deaf")).await;
+        not_reading
+            .1
             .send_data(vec![0; 2 << 20].into(), false)
             .expect("a request");
         settle().await;
         assert_eq!(server.calls(), 2);
         if round == 1 {
             assert_eq!(
-                server.pieces(),
-                65_535_usize.div_ceil(PIECE_BYTES),
+                server.chunks(),
+                65_535_usize.div_ceil(CHUNK_BYTES),
                 "only what fills the window"
             );
         }
-        echoes(&client, 2 << 20).await;
+        assert_echoes(&client, 2 << 20).await;
         // Their bytes come back to the connection's window, or the next rounds would hang.
-        deaf.1.send_reset(Reason::CANCEL);
-        drop((unread, deaf));
+        not_reading.1.send_reset(Reason::CANCEL);
+        drop((unread, not_reading));
         settle().await;
         assert_eq!(server.calls(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_call_gets_its_turn_beside_endless_ones() {
+async fn endless_responses_do_not_starve_a_short_call() {
     let mut builder = Builder::new();
     let (_server, client) = connect(builder.initial_window_size(1 << 30), 1 << 16).await;
     for _ in 0..3 {
-        let (answer, _) = begin(&client, head("/endless")).await;
+        let (response, _) = start_call(&client, grpc_request("/endless")).await;
         tokio::spawn(async move {
-            let mut body = answer.await.expect("an answer").into_body();
+            let mut body = response.await.expect("an answer").into_body();
             for _ in 0..5_000 {
                 let data = body.data().await.expect("no end").expect("data");
                 body.flow_control().release_capacity(data.len()).expect("room");
@@ -180,13 +186,13 @@ async fn a_short_call_gets_its_turn_beside_endless_ones() {
             unreachable!("the short call has had no turn");
         });
     }
-    echoes(&client, 100_000).await;
+    assert_echoes(&client, 100_000).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_ends_finishes_its_calls_and_takes_no_more() {
-    let (server, client) = usual().await;
-    let (answer, mut request) = begin(&client, head("/echo")).await;
+async fn graceful_shutdown_finishes_open_calls_and_rejects_new_ones() {
+    let (server, client) = connect_default().await;
+    let (response, mut request) = start_call(&client, grpc_request("/echo")).await;
     server.shut_down.notify_one();
     settle().await;
     assert!(
@@ -197,8 +203,11 @@ async fn a_server_that_ends_finishes_its_calls_and_takes_no_more() {
             .expect_err("no more calls")
             .is_go_away()
     );
-    assert!(!server.ended.is_finished());
+    assert!(!server.task.is_finished());
     request.send_data("last".into(), true).expect("a request");
-    assert_eq!(read(answer).await.expect("an answer").0, b"last");
-    soon(server.ended).await.expect("no panic").expect("a good end");
+    assert_eq!(read(response).await.expect("an answer").0, b"last");
+    within_timeout(server.task)
+        .await
+        .expect("no panic")
+        .expect("a good end");
 }

@@ -3,7 +3,7 @@
 #[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
-use crate::service::{Server, settle, soon};
+use crate::service::{Server, settle, within_timeout};
 use mutate::{Mutator, Naming};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
@@ -30,7 +30,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// With the authority that etcd's Go client 3.4 sends, which is none.
-fn fields(path: &str) -> Vec<u8> {
+fn header_block(path: &str) -> Vec<u8> {
     let start = [0x83, 0x86, 0x04, path.len().to_le_bytes()[0]];
     [
         &start,
@@ -41,7 +41,7 @@ fn fields(path: &str) -> Vec<u8> {
 }
 
 fn call(stream: u32, path: &str) -> Vec<u8> {
-    frame(HEADERS, 4, stream, &fields(path))
+    frame(HEADERS, 4, stream, &header_block(path))
 }
 
 async fn connect(socket_bytes: usize) -> (Server, DuplexStream) {
@@ -54,21 +54,22 @@ async fn connect(socket_bytes: usize) -> (Server, DuplexStream) {
 }
 
 /// The type, stream and payload of each frame until the server is silent.
-async fn answers(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
+async fn read_frames(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
     let mut bytes = Vec::new();
     drop(tokio::time::timeout(Duration::from_secs(1), socket.read_to_end(&mut bytes)).await);
     let (mut rest, mut frames) = (&bytes[..], Vec::new());
-    while let Some((&[high, middle, low, kind, _, stream @ ..], behind)) = rest.split_first_chunk::<9>() {
+    while let Some((&[high, middle, low, kind, _, stream @ ..], after_header)) = rest.split_first_chunk::<9>()
+    {
         let payload;
-        (payload, rest) = behind.split_at(usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]));
+        (payload, rest) = after_header.split_at(usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]));
         frames.push((kind, u32::from_be_bytes(stream), payload.to_vec()));
     }
     frames
 }
 
 /// The payloads of one type.
-async fn answered(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
-    let frames = answers(socket).await.into_iter();
+async fn read_payloads(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
+    let frames = read_frames(socket).await.into_iter();
     frames
         .filter(|frame| frame.0 == kind)
         .map(|frame| frame.2)
@@ -76,8 +77,8 @@ async fn answered(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
 }
 
 /// A call with all the trimmings that the protocol allows.
-fn roundabout() -> Vec<u8> {
-    let fields = fields("/echo");
+fn call_with_optional_features() -> Vec<u8> {
+    let fields = header_block("/echo");
     let (first, second) = fields.split_at(5);
     [
         frame(2, 0, 9, &[0; 5]),
@@ -95,16 +96,16 @@ fn roundabout() -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn padding_priority_and_trailers_are_read_wherever_the_bytes_are_cut() {
-    let bytes = [PREFACE, &roundabout()].concat();
+async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
+    let bytes = [PREFACE, &call_with_optional_features()].concat();
     for size in 1..=bytes.len() {
         let (server, mut socket) = Server::start(1 << 16);
-        for piece in bytes.chunks(size) {
-            socket.write_all(piece).await.expect("a piece");
+        for chunk in bytes.chunks(size) {
+            socket.write_all(chunk).await.expect("a piece");
             settle().await;
         }
         assert_eq!(
-            answered(&mut socket, DATA).await.concat(),
+            read_payloads(&mut socket, DATA).await.concat(),
             b"one two",
             "in pieces of {size}"
         );
@@ -113,18 +114,18 @@ async fn padding_priority_and_trailers_are_read_wherever_the_bytes_are_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_rule_ends_the_connection_with_its_reason() {
+async fn connection_error_sends_goaway_with_its_code() {
     let (protocol, flow_control, frame_size, compression, calm) = (1, 3, 6, 9, 11);
     // Calls that end by themselves hold the connection's window back.
     let pending = |stream| [call(stream, "/slow"), frame(DATA, 1, stream, &[0; 16_384])].concat();
-    let open_head = frame(HEADERS, 0, 1, b"");
+    let unfinished_headers = frame(HEADERS, 0, 1, b"");
     let cases = [
         (frame(DATA, 0, 0, b""), protocol),
         (frame(DATA, 0, 1, b""), protocol),
         (call(2, "/echo"), protocol),
         (frame(5, 4, 1, &[0; 4]), protocol),
         (frame(CONTINUATION, 4, 1, b""), protocol),
-        ([open_head.clone(), call(3, "/echo")].concat(), protocol),
+        ([unfinished_headers.clone(), call(3, "/echo")].concat(), protocol),
         (frame(HEADERS, 12, 1, b"\x05abc"), protocol),
         (frame(WINDOW_UPDATE, 0, 0, &[0; 4]), protocol),
         (frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1]), protocol),
@@ -139,43 +140,50 @@ async fn a_broken_rule_ends_the_connection_with_its_reason() {
         (frame(0xee, 0, 0, &[0; 16_385]), frame_size),
         (frame(HEADERS, 4, 1, b"\xff"), compression),
         (
-            [open_head, frame(CONTINUATION, 0, 1, b"").repeat(20_000)].concat(),
+            [unfinished_headers, frame(CONTINUATION, 0, 1, b"").repeat(20_000)].concat(),
             calm,
         ),
     ];
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
         let (server, mut socket) = connect(8 << 20).await;
         socket.write_all(&bytes).await.expect("room");
-        assert_eq!(answered(&mut socket, GOAWAY).await[0][7], reason, "case {number}");
-        assert!(soon(server.ended).await.expect("no panic").is_err());
+        assert_eq!(
+            read_payloads(&mut socket, GOAWAY).await[0][7],
+            reason,
+            "case {number}"
+        );
+        assert!(within_timeout(server.task).await.expect("no panic").is_err());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_rule_of_one_stream_ends_only_that() {
-    let deaf = |rest: Vec<u8>| [call(1, "/deaf"), rest].concat();
-    let with = |more: &[u8]| frame(HEADERS, 4, 1, &[&fields("/echo"), more].concat());
+async fn stream_error_resets_only_that_stream() {
+    let after_unread_call = |rest: Vec<u8>| [call(1, "/deaf"), rest].concat();
+    let with = |more: &[u8]| frame(HEADERS, 4, 1, &[&header_block("/echo"), more].concat());
     let cases = [
         (frame(HEADERS, 4, 1, b"\x83\x86"), 1),
         (with(b"\x84"), 1),
         (with(b"\x00\x01A\x01b"), 1),
         (with(b"\x00\x01a\x01\n"), 1),
-        (deaf(call(1, "/echo")), 1),
-        (deaf(frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff])), 3),
-        (deaf(frame(DATA, 0, 1, &[0; 16_384]).repeat(40)), 3),
-        (deaf(frame(DATA, 1, 1, b"").repeat(2)), 5),
+        (after_unread_call(call(1, "/echo")), 1),
+        (
+            after_unread_call(frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff])),
+            3,
+        ),
+        (after_unread_call(frame(DATA, 0, 1, &[0; 16_384]).repeat(40)), 3),
+        (after_unread_call(frame(DATA, 1, 1, b"").repeat(2)), 5),
     ];
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
         let (server, mut socket) = connect(4 << 20).await;
         socket.write_all(&bytes).await.expect("room");
         assert_eq!(
-            answered(&mut socket, RST_STREAM).await,
+            read_payloads(&mut socket, RST_STREAM).await,
             [[0, 0, 0, reason]],
             "case {number}"
         );
         let next = [call(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
         socket.write_all(&next).await.expect("room");
-        assert_eq!(answered(&mut socket, DATA).await, [b"next"], "case {number}");
+        assert_eq!(read_payloads(&mut socket, DATA).await, [b"next"], "case {number}");
         assert_eq!(server.calls(), 0);
     }
 }
@@ -191,23 +199,23 @@ async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
         .write_all(&cancelled.chain(kept).collect::<Vec<_>>().concat())
         .await
         .expect("room");
-    assert_eq!(answered(&mut socket, RST_STREAM).await, [[0, 0, 0, 7]; 2]);
+    assert_eq!(read_payloads(&mut socket, RST_STREAM).await, [[0, 0, 0, 7]; 2]);
     assert_eq!(server.calls(), 10_000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_does_not_read_is_not_read_either() {
+async fn server_stops_reading_from_a_client_that_does_not_read() {
     let (_server, mut socket) = connect(1 << 16).await;
     let pings = frame(PING, 0, 0, b"12345678").repeat(100_000);
     let mut rest = &pings[..];
     let sent = tokio::time::timeout(Duration::from_secs(1), socket.write_all_buf(&mut rest)).await;
     let taken = pings.len() - rest.len();
     assert!(sent.is_err() && taken < 512 << 10, "{taken} bytes were taken");
-    assert_eq!(answered(&mut socket, PING).await.len(), taken / 17);
+    assert_eq!(read_payloads(&mut socket, PING).await.len(), taken / 17);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_initial_window_counts_for_open_streams() {
+async fn new_initial_window_applies_to_open_streams() {
     let (_server, mut socket) = connect(1 << 20).await;
     let initial = |bytes: u8| frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, bytes]);
     let granted = |bytes: u8| frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, bytes]);
@@ -219,14 +227,14 @@ async fn a_new_initial_window_counts_for_open_streams() {
     ];
     for (bytes, expected) in steps {
         socket.write_all(&bytes).await.expect("room");
-        assert_eq!(answered(&mut socket, DATA).await.concat().len(), expected);
+        assert_eq!(read_payloads(&mut socket, DATA).await.concat().len(), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_connections_end_without_a_panic() {
-    let sound = [
-        roundabout(),
+async fn corrupt_input_does_not_panic() {
+    let valid = [
+        call_with_optional_features(),
         call(3, "/endless"),
         call(5, "/late"),
         frame(RST_STREAM, 0, 3, &[0; 4]),
@@ -239,14 +247,14 @@ async fn damaged_connections_end_without_a_panic() {
     };
     let mut broken = 0;
     for seed in 0..rounds {
-        let (mut random, mut bytes) = (fastrand::Rng::with_seed(seed), sound.clone());
+        let (mut random, mut bytes) = (fastrand::Rng::with_seed(seed), valid.clone());
         for _ in 0..random.usize(1..4) {
-            bytes[random.usize(..sound.len())] = [0, 1, 0x7f, 0xff, random.u8(..)][random.usize(..5)];
+            bytes[random.usize(..valid.len())] = [0, 1, 0x7f, 0xff, random.u8(..)][random.usize(..5)];
         }
         let (server, mut socket) = connect(1 << 20).await;
         socket.write_all(&bytes).await.expect("room");
         socket.shutdown().await.expect("an end");
-        broken += u64::from(soon(server.ended).await.expect("no panic").is_err());
+        broken += u64::from(within_timeout(server.task).await.expect("no panic").is_err());
     }
     assert!(broken > rounds / 4 && broken < rounds, "{broken} of {rounds}");
 }
@@ -256,7 +264,7 @@ fn with_timeout(stream: u32, path: &str) -> Vec<u8> {
         HEADERS,
         4,
         stream,
-        &[&fields(path), &b"\x00\x0cgrpc-timeout\x051500m"[..]].concat(),
+        &[&header_block(path), &b"\x00\x0cgrpc-timeout\x051500m"[..]].concat(),
     )
 }
 
@@ -267,9 +275,9 @@ async fn a_call_is_dropped_at_its_deadline() {
         .write_all(&[with_timeout(1, "/deaf"), with_timeout(3, "/echo")].concat())
         .await
         .expect("room");
-    answers(&mut socket).await;
+    read_frames(&mut socket).await;
     assert_eq!(server.calls(), 2);
-    let ends = answered(&mut socket, HEADERS).await;
+    let ends = read_payloads(&mut socket, HEADERS).await;
     assert_eq!(
         String::from_utf8_lossy(&ends.concat())
             .matches("grpc-status\u{1}4")
@@ -281,8 +289,8 @@ async fn a_call_is_dropped_at_its_deadline() {
 
 /// Payloads are mutated inside of whole frames, so that most inputs get past the framing.
 #[tokio::test(start_paused = true)]
-async fn fuzz_a_connection_ends_with_a_reason_or_goes_on_serving() {
-    let words: &[&[u8]] = &[
+async fn fuzz_connection_sends_goaway_or_keeps_serving() {
+    let dictionary: &[&[u8]] = &[
         b"\xbe",
         b"\x3f\xe1\x1f",
         b"\x7f\xff\xff\xff",
@@ -290,7 +298,7 @@ async fn fuzz_a_connection_ends_with_a_reason_or_goes_on_serving() {
         b"99999999H",
     ];
     let payloads = ["/echo", "/slow", "/endless", "/metadata"].map(|path| with_timeout(1, path).split_off(9));
-    let mut mutator = Mutator::new("http2", payloads.to_vec(), words, 1 << 10);
+    let mut mutator = Mutator::new("http2", payloads.to_vec(), dictionary, 1 << 10);
     let mut survivors = 0;
     for round in 0..mutate::rounds(2_000) {
         let mut input = [call(1, "/echo"), with_timeout(3, "/slow"), call(5, "/late")].concat();
@@ -315,14 +323,14 @@ async fn fuzz_a_connection_ends_with_a_reason_or_goes_on_serving() {
             .await
             .expect("room");
         socket.shutdown().await.expect("an end");
-        let is_sound = soon(server.ended).await.expect("no panic").is_ok();
-        let frames = answers(&mut socket).await;
-        assert!(frames.iter().any(|(kind, _, payload)| if is_sound {
+        let is_valid = within_timeout(server.task).await.expect("no panic").is_ok();
+        let frames = read_frames(&mut socket).await;
+        assert!(frames.iter().any(|(kind, _, payload)| if is_valid {
             payload == b"the last"
         } else {
             *kind == GOAWAY
         }));
-        survivors += u64::from(is_sound);
+        survivors += u64::from(is_valid);
     }
     assert!(survivors > 0);
 }

@@ -14,21 +14,21 @@ use tokio::io::DuplexStream;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-pub(crate) const PIECE_BYTES: usize = 10_000;
+pub(crate) const CHUNK_BYTES: usize = 10_000;
 /// Of the message with which `/fail` fails: more than two frames hold.
 pub(crate) const FAILURE_BYTES: usize = 40_000;
 
 /// Each call holds a clone until it is dropped.
 #[derive(Clone, Default)]
-struct Methods {
-    pieces: Arc<AtomicUsize>,
+struct TestService {
+    chunks: Arc<AtomicUsize>,
 }
 
-impl Service for Methods {
-    type Answer = BoxStream<'static, Result<Bytes, Status>>;
-    type Call = BoxFuture<'static, Result<Self::Answer, Status>>;
+impl Service for TestService {
+    type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
+    type Call = BoxFuture<'static, Result<Self::ResponseStream, Status>>;
 
-    fn ends_by_itself(&self, path: &str) -> bool {
+    fn completes_independently(&self, path: &str) -> bool {
         path == "/slow"
     }
 
@@ -39,12 +39,12 @@ impl Service for Methods {
                 .into_data_stream()
                 .map(|data| data.map_err(|never| match never {}));
             let failure = || Status::new(Code::NotFound, "x".repeat(FAILURE_BYTES));
-            let answer = match path.as_str() {
+            let response = match path.as_str() {
                 "/echo" => echo.boxed(),
                 "/metadata" => stream::iter(metadata)
                     .map(|(_, value)| Ok(value.as_bytes().to_vec().into()))
                     .boxed(),
-                "/endless" => stream::repeat(Ok(vec![7; PIECE_BYTES].into())).boxed(),
+                "/endless" => stream::repeat(Ok(vec![7; CHUNK_BYTES].into())).boxed(),
                 "/late" => stream::iter([Ok("a".into()), Err(failure())]).boxed(),
                 "/busy" => {
                     tokio::task::coop::consume_budget().await;
@@ -54,49 +54,50 @@ impl Service for Methods {
                 _ => return Err(failure()),
             };
             let count = move |_: &_| {
-                held.pieces.fetch_add(1, Ordering::Relaxed);
+                held.chunks.fetch_add(1, Ordering::Relaxed);
             };
-            Ok(answer.inspect(count).boxed())
+            Ok(response.inspect(count).boxed())
         })
     }
 }
 
 pub(crate) struct Server {
-    methods: Methods,
+    service: TestService,
     pub(crate) shut_down: Arc<Notify>,
-    pub(crate) ended: JoinHandle<Result<(), Error>>,
+    pub(crate) task: JoinHandle<Result<(), Error>>,
 }
 
 impl Server {
     /// Also gives the client's end of a socket that holds so many bytes.
     pub(crate) fn start(socket_bytes: usize) -> (Server, DuplexStream) {
         let (client, socket) = tokio::io::duplex(socket_bytes);
-        let (methods, shut_down) = (Methods::default(), Arc::new(Notify::new()));
-        let (mut connection, told) = (Connection::new(socket, methods.clone()), Arc::clone(&shut_down));
-        let ended = tokio::spawn(async move {
+        let (service, shut_down) = (TestService::default(), Arc::new(Notify::new()));
+        let (mut connection, shutdown_signal) =
+            (Connection::new(socket, service.clone()), Arc::clone(&shut_down));
+        let task = tokio::spawn(async move {
             loop {
                 tokio::select! {
                     end = &mut connection => return end,
-                    () = told.notified() => connection.shut_down(),
+                    () = shutdown_signal.notified() => connection.shut_down(),
                 }
             }
         });
         let server = Server {
-            methods,
+            service,
             shut_down,
-            ended,
+            task,
         };
         (server, client)
     }
 
     /// The calls that have begun and are not dropped, while the connection is open.
     pub(crate) fn calls(&self) -> usize {
-        Arc::strong_count(&self.methods.pieces) - 2
+        Arc::strong_count(&self.service.chunks) - 2
     }
 
     /// The pieces that all answers were asked for.
-    pub(crate) fn pieces(&self) -> usize {
-        self.methods.pieces.load(Ordering::Relaxed)
+    pub(crate) fn chunks(&self) -> usize {
+        self.service.chunks.load(Ordering::Relaxed)
     }
 }
 
@@ -106,8 +107,8 @@ pub(crate) async fn settle() {
 }
 
 /// Fails instead of hanging.
-pub(crate) async fn soon<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), work)
+pub(crate) async fn within_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), future)
         .await
         .expect("progress")
 }

@@ -1,7 +1,7 @@
 //! What the watches of one span share: a change is queued once, however many they are.
 
-use super::Place;
-use super::idle::Idle;
+use super::WatchCursor;
+use super::idle::IdleWatches;
 use crate::history::Change;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,41 +11,41 @@ const MAX_QUEUED: usize = 1_000;
 
 /// What a watch asks for when it takes changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Order {
+pub(super) struct BatchRequest {
     pub(super) from: i64,
     pub(super) no_puts: bool,
     pub(super) no_deletes: bool,
-    pub(super) most_bytes: u64,
+    pub(super) max_bytes: u64,
 }
 
 /// Whole revisions, their bytes, and the first revision that was left.
-pub(super) type Run = (Arc<[Change]>, u64, Option<i64>);
+pub(super) type ChangeBatch = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     /// How many are open.
     pub(super) watches: usize,
     /// The slots of those that have nothing to take.
-    pub(super) idle: Idle,
+    pub(super) idle: IdleWatches,
     /// How many watches got the last change, those of other spans included.
-    pub(super) audience: usize,
+    pub(super) fanout: usize,
     /// How many watches read the queue, by the first revision that they have not had.
     readers: BTreeMap<i64, usize>,
     queue: VecDeque<Change>,
     /// The revision of the last readers that fell behind.
     dropped: i64,
     /// The last answer, which the next watch mostly wants too.
-    last: Option<(Order, Run)>,
+    cached_batch: Option<(BatchRequest, ChangeBatch)>,
 }
 
 impl Feed {
     /// A watch goes on at this revision: in the queue, unless that has dropped a part of it.
-    pub(super) fn join(&mut self, from: i64) -> Place {
+    pub(super) fn join(&mut self, from: i64) -> WatchCursor {
         if from <= self.dropped {
-            return Place::Behind(from);
+            return WatchCursor::Behind(from);
         }
         *self.readers.entry(from).or_default() += 1;
-        Place::Queued(from)
+        WatchCursor::Queued(from)
     }
 
     /// A watch that joined at this revision needs the queue no more.
@@ -69,7 +69,7 @@ impl Feed {
         if self.readers.is_empty() {
             return;
         }
-        self.last = None;
+        self.cached_batch = None;
         self.queue.push_back(change.clone());
         while self.queue.len() > MAX_QUEUED {
             self.dropped = self.readers.pop_first().map_or(self.dropped, |(from, _)| from);
@@ -80,7 +80,7 @@ impl Feed {
     /// The bytes of the queued changes up to a revision.
     pub(super) fn bytes_through(&self, revision: i64) -> u64 {
         self.queue
-            .range(..self.place(revision + 1))
+            .range(..self.position(revision + 1))
             .map(Change::bytes)
             .sum()
     }
@@ -89,41 +89,45 @@ impl Feed {
     pub(super) fn drop_through(&mut self, revision: i64) {
         self.dropped = self.dropped.max(revision);
         self.readers = self.readers.split_off(&(revision + 1));
-        self.last = None;
+        self.cached_batch = None;
         self.trim();
     }
 
     /// Changes are missing, so all readers fall behind.
-    pub(super) fn interrupt(&mut self) {
+    pub(super) fn drop_all_readers(&mut self) {
         self.readers.clear();
         self.trim();
     }
 
     /// The queue from a revision on.
     pub(super) fn since(&self, from: i64) -> impl ExactSizeIterator<Item = &Change> {
-        self.queue.range(self.place(from)..)
+        self.queue.range(self.position(from)..)
     }
 
     /// What an order gets of the queue. `fill` is not called if the last order was the same.
-    pub(super) fn run(&mut self, order: Order, fill: impl FnOnce(&Feed) -> Run) -> Run {
-        if let Some((_, run)) = self.last.as_ref().filter(|(last, _)| *last == order) {
+    pub(super) fn batch(
+        &mut self,
+        request: BatchRequest,
+        fill: impl FnOnce(&Feed) -> ChangeBatch,
+    ) -> ChangeBatch {
+        if let Some((_, run)) = self.cached_batch.as_ref().filter(|(last, _)| *last == request) {
             return run.clone();
         }
         let run = fill(self);
-        self.last = Some((order, run.clone()));
+        self.cached_batch = Some((request, run.clone()));
         run
     }
 
-    fn place(&self, revision: i64) -> usize {
+    fn position(&self, revision: i64) -> usize {
         self.queue
-            .partition_point(|change| change.version.modified() < revision)
+            .partition_point(|change| change.version.mod_revision() < revision)
     }
 
     /// Drops what no reader needs.
     fn trim(&mut self) {
         match self.readers.first_key_value() {
-            Some((first, _)) => drop(self.queue.drain(..self.place(*first))),
-            None => (self.queue, self.last) = (VecDeque::new(), None),
+            Some((first, _)) => drop(self.queue.drain(..self.position(*first))),
+            None => (self.queue, self.cached_batch) = (VecDeque::new(), None),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The watches of a span that have nothing to take. A change visits only those that want it.
 
-use super::Interest;
+use super::WatchSpec;
 use crate::version::Version;
 use std::collections::BTreeSet;
 
@@ -10,19 +10,19 @@ type Entry = ([bool; 2], i64, usize);
 const UNFILTERED: [bool; 2] = [false; 2];
 
 #[derive(Debug, Default)]
-pub(super) struct Idle(BTreeSet<Entry>);
+pub(super) struct IdleWatches(BTreeSet<Entry>);
 
-fn entry(interest: &Interest, slot: usize) -> Entry {
-    ([interest.no_puts, interest.no_deletes], interest.start, slot)
+fn entry(spec: &WatchSpec, slot: usize) -> Entry {
+    ([spec.no_puts, spec.no_deletes], spec.start, slot)
 }
 
-impl Idle {
-    pub(super) fn insert(&mut self, interest: &Interest, slot: usize) {
-        self.0.insert(entry(interest, slot));
+impl IdleWatches {
+    pub(super) fn insert(&mut self, spec: &WatchSpec, slot: usize) {
+        self.0.insert(entry(spec, slot));
     }
 
-    pub(super) fn remove(&mut self, interest: &Interest, slot: usize) {
-        self.0.remove(&entry(interest, slot));
+    pub(super) fn remove(&mut self, spec: &WatchSpec, slot: usize) {
+        self.0.remove(&entry(spec, slot));
     }
 
     pub(super) fn take_all(&mut self) -> Vec<usize> {
@@ -33,22 +33,22 @@ impl Idle {
     }
 
     /// Takes those that want this version.
-    pub(super) fn take(&mut self, version: &Version) -> Vec<usize> {
-        let wanting = |filters| (filters, i64::MIN, 0)..=(filters, version.modified(), usize::MAX);
+    pub(super) fn take_matching(&mut self, version: &Version) -> Vec<usize> {
+        let matching_range = |filters| (filters, i64::MIN, 0)..=(filters, version.mod_revision(), usize::MAX);
         if self
             .0
             .last()
-            .is_none_or(|last| wanting(UNFILTERED).contains(last))
+            .is_none_or(|last| matching_range(UNFILTERED).contains(last))
         {
             return self.take_all();
         }
         let filters = [UNFILTERED, [version.is_tombstone(), !version.is_tombstone()]];
-        let found: Vec<Entry> = filters
+        let entries: Vec<Entry> = filters
             .into_iter()
-            .flat_map(|filters| self.0.range(wanting(filters)))
+            .flat_map(|filters| self.0.range(matching_range(filters)))
             .copied()
             .collect();
-        found
+        entries
             .iter()
             .filter_map(|entry| self.0.take(entry))
             .map(|(.., slot)| slot)

@@ -1,6 +1,6 @@
 //! Which feeds a key concerns: single keys and prefixes by look-up, other ranges by a scan.
 
-use super::Interest;
+use super::WatchSpec;
 use crate::span::Span;
 use berth_etcd3::Bytes;
 use berth_etcd3::kv::prefix_end;
@@ -8,16 +8,20 @@ use std::collections::BTreeMap;
 
 /// The number of the feed of each span.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct FeedIndex {
     keys: BTreeMap<Bytes, usize>,
     /// By their length: a key is looked up once for each length that there is.
     prefixes: BTreeMap<usize, BTreeMap<Bytes, usize>>,
     ranges: BTreeMap<(Bytes, Bytes), usize>,
 }
 
-impl Index {
+impl FeedIndex {
     /// The feed of a span; `new` makes one if it has none.
-    pub(super) fn add(&mut self, Interest { key, end, .. }: &Interest, new: impl FnOnce() -> usize) -> usize {
+    pub(super) fn add(
+        &mut self,
+        WatchSpec { key, end, .. }: &WatchSpec,
+        new: impl FnOnce() -> usize,
+    ) -> usize {
         if end.is_empty() {
             *self.keys.entry(key.clone()).or_insert_with(new)
         } else if prefix_end(key) == *end {
@@ -28,7 +32,7 @@ impl Index {
         }
     }
 
-    /// The work of [`Index::find`].
+    /// The work of [`FeedIndex::find`].
     pub(super) fn steps(&self) -> usize {
         self.ranges.len() + self.prefixes.len()
     }
@@ -38,7 +42,7 @@ impl Index {
         self.ranges.len()
     }
 
-    pub(super) fn remove(&mut self, Interest { key, end, .. }: &Interest) {
+    pub(super) fn remove(&mut self, WatchSpec { key, end, .. }: &WatchSpec) {
         if end.is_empty() {
             self.keys.remove(key);
         } else if prefix_end(key) != *end {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Blocks that one call skips. The event loop may be waiting meanwhile.
-const MAX_SKIPPED: usize = 64;
+const MAX_SKIPPED_BLOCKS: usize = 64;
 
 /// Whole revisions.
 #[derive(Debug)]
@@ -21,9 +21,9 @@ struct Block {
 
 /// The blocks that a watch has read so far, by the revision behind each.
 #[derive(Debug, Default)]
-pub(super) struct Summary(BTreeMap<i64, Block>);
+pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 
-impl Summary {
+impl HistorySummary {
     /// A revision before which nothing in the span has changed since `from`. `Break`: that was enough work for one call.
     pub(super) fn skip(
         &mut self,
@@ -32,7 +32,7 @@ impl Summary {
         mut from: i64,
     ) -> ControlFlow<i64, i64> {
         let mut has_built = false;
-        for _ in 0..MAX_SKIPPED {
+        for _ in 0..MAX_SKIPPED_BLOCKS {
             let (end, block) = match self.0.range(from.saturating_add(1)..).next() {
                 Some((end, block)) if block.first <= from => (*end, block),
                 _ if has_built => break,
@@ -68,10 +68,10 @@ impl Summary {
 fn build(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
     let last = keyspace
         .history
-        .revision_at(keyspace.history.place(first) + MAX_SCANNED)?;
+        .revision_at(keyspace.history.position(first) + MAX_SCANNED)?;
     let end = until.min(last + 1);
     let versions = keyspace.changes_since(first).map(|change| &change.version);
-    let versions = versions.take_while(|version| version.modified() < end);
+    let versions = versions.take_while(|version| version.mod_revision() < end);
     let mut keys: Vec<SharedKey> = versions.map(crate::Version::shared_key).collect();
     keys.sort_unstable();
     keys.dedup();
@@ -86,7 +86,7 @@ fn build(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Interest, Keyspace, Watches};
+    use crate::{Keyspace, WatchSpec, Watches};
     use berth_etcd3::kv::{PutRequest, TxnRequest};
 
     #[test]
@@ -108,25 +108,25 @@ mod tests {
         let mut watches = Watches::new(keyspace.into());
         let mut resume = |start| {
             let slot = watches.open(
-                Interest {
+                WatchSpec {
                     key: "quiet/".into(),
                     end: "quiet0".into(),
                     start,
-                    ..Interest::default()
+                    ..WatchSpec::default()
                 },
                 (),
             );
-            let (mut found, mut calls, mut more) = (Vec::new(), 0, true);
+            let (mut received, mut calls, mut more) = (Vec::new(), 0, true);
             while more {
-                let batch = watches.take(slot, u64::MAX).unwrap();
-                found.extend(batch.changes.iter().map(|change| change.version.modified()));
+                let batch = watches.next_batch(slot, u64::MAX).unwrap();
+                received.extend(batch.changes.iter().map(|change| change.version.mod_revision()));
                 (calls, more) = (calls + 1, batch.more);
             }
             assert!(
-                found
+                received
                     .iter()
                     .eq(quiet.iter().filter(|revision| **revision >= start)),
-                "{start}: {found:?}"
+                "{start}: {received:?}"
             );
             calls
         };

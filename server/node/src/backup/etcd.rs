@@ -15,40 +15,42 @@ pub enum EtcdSnapshotError {
     Read(#[from] ReadError),
     /// Its revisions or leases cannot be.
     #[error(transparent)]
-    Keys(#[from] berth_mvcc::Invalid),
+    Keys(#[from] berth_mvcc::InvalidKeyspace),
     /// A user or a role is beyond a limit of Berth, or contradicts the others.
-    #[error("cannot take over {what}: {}", refusal.text())]
+    #[error("cannot take over {subject}: {}", error.text())]
     Users {
         /// Which one.
-        what: String,
+        subject: String,
         /// What a client would be told.
-        refusal: berth_etcd3::Error,
+        error: berth_etcd3::Error,
     },
 }
 
 /// The keys of a state as etcd would store them.
-pub(crate) struct Stored<'a>(pub(crate) &'a Keyspace);
+pub(crate) struct EtcdHistory<'a>(pub(crate) &'a Keyspace);
 
-impl Stored<'_> {
+impl EtcdHistory<'_> {
     /// The revision of the last compaction, if there was one.
     pub(crate) fn compacted(&self) -> Option<i64> {
         Some(self.0.compacted()).filter(|compacted| *compacted > 0)
     }
 }
 
-impl History for Stored<'_> {
+impl History for EtcdHistory<'_> {
     fn versions(&self) -> impl Iterator<Item = berth_bolt::Version> {
         let compacted = self.0.compacted();
         // Nested transactions can change a key twice in the compacted revision, and etcd keeps the second.
         let changes = self.0.changes_since(compacted).map(|change| &change.version);
-        let changes = changes.take_while(|version| version.modified() == compacted);
-        let last: BTreeMap<&[u8], u32> = changes.map(|version| (version.key(), version.order())).collect();
+        let changes = changes.take_while(|version| version.mod_revision() == compacted);
+        let last: BTreeMap<&[u8], u32> = changes
+            .map(|version| (version.key(), version.sub_revision()))
+            .collect();
         let kept = self.0.versions().filter(move |version| {
-            version.modified() != compacted || last.get(version.key()) == Some(&version.order())
+            version.mod_revision() != compacted || last.get(version.key()) == Some(&version.sub_revision())
         });
         kept.map(|version| berth_bolt::Version {
-            main: version.modified(),
-            sub: version.order().into(),
+            main: version.mod_revision(),
+            sub: version.sub_revision().into(),
             is_tombstone: version.is_tombstone(),
             kv: version.message(),
         })
@@ -64,9 +66,9 @@ pub(crate) fn tables(view: &View) -> Tables {
         permissions: auth.permissions_of(name).unwrap_or_default().to_vec(),
     };
     Tables {
-        compacted: Stored(view.v3()).compacted(),
+        compacted: EtcdHistory(view.v3()).compacted(),
         leases: leases.map(|(id, lease)| Lease { id, ttl: lease.ttl }).collect(),
-        is_guarded: auth.is_enabled(),
+        is_auth_enabled: auth.is_enabled(),
         users: users(auth),
         roles: auth.role_names().into_iter().map(role).collect(),
     }
@@ -84,7 +86,7 @@ fn users(auth: &Auth) -> Vec<berth_bolt::User> {
             options: Some(UserOptions { no_password }),
         }
     };
-    auth.shown_users().map(user).collect()
+    auth.effective_users().map(user).collect()
 }
 
 /// The state in a snapshot of etcd, and the SHA-256 of that. Blocks.
@@ -94,7 +96,7 @@ pub(super) fn read(
 ) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
     let import = Import::open(file, skip_hash_check)?;
     let mut store = Store::default();
-    take_users(&mut store, &import.tables)?;
+    import_users(&mut store, &import.tables)?;
     let mut builder = Builder::new(import.revision, import.tables.compacted.unwrap_or(0), 0)?;
     for lease in &import.tables.leases {
         builder.lease(lease.id, lease.ttl.clamp(1, MAX_LEASE_SECONDS), None)?;
@@ -116,20 +118,20 @@ pub(super) fn read(
     Ok((store, digest))
 }
 
-fn take_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotError> {
-    let mut make = |kind: &str, name: &str, change| {
+fn import_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotError> {
+    let mut apply = |kind: &str, name: &str, change| {
         store
             .change_users(&change)
-            .map_err(|refusal| EtcdSnapshotError::Users {
-                what: format!("the {kind} {name:?}"),
-                refusal,
+            .map_err(|error| EtcdSnapshotError::Users {
+                subject: format!("the {kind} {name:?}"),
+                error,
             })
     };
     let is_role = |name: &str| tables.roles.iter().any(|role| role.name == name);
     for berth_bolt::Role { name, permissions } in &tables.roles {
-        make("role", name, UserChange::AddRole(name.clone()))?;
+        apply("role", name, UserChange::AddRole(name.clone()))?;
         for permission in permissions {
-            make(
+            apply(
                 "role",
                 name,
                 UserChange::GrantPermission(name.clone(), permission.clone()),
@@ -137,22 +139,22 @@ fn take_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotErro
         }
     }
     for user in &tables.users {
-        let has_none = user.password.is_empty() || user.options.is_some_and(|options| options.no_password);
-        let hash = if has_none { NO_PASSWORD } else { &user.password };
+        let no_password = user.password.is_empty() || user.options.is_some_and(|options| options.no_password);
+        let hash = if no_password { NO_PASSWORD } else { &user.password };
         let (name, hash) = (user.name.clone(), hash.to_owned());
-        make("user", &user.name, UserChange::AddUser { name, hash })?;
+        apply("user", &user.name, UserChange::AddUser { name, hash })?;
         // A role that is not there permits nothing in etcd.
         for role in user.roles.iter().filter(|role| *role == ROOT || is_role(role)) {
             let (name, role) = (user.name.clone(), role.clone());
-            make("user", &user.name, UserChange::GrantRole { user: name, role })?;
+            apply("user", &user.name, UserChange::GrantRole { user: name, role })?;
         }
     }
-    if tables.is_guarded {
+    if tables.is_auth_enabled {
         // Without a role of that name, the switch would make one that opens v2 to everybody.
         if !is_role(GUEST) {
-            make("role", GUEST, UserChange::AddRole(GUEST.to_owned()))?;
+            apply("role", GUEST, UserChange::AddRole(GUEST.to_owned()))?;
         }
-        make("user", ROOT, UserChange::Enable)?;
+        apply("user", ROOT, UserChange::Enable)?;
     }
     Ok(())
 }

@@ -6,15 +6,15 @@ use berth_store::{Command, Key, Kind, NodeView, Put, Store};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::Write;
 
-use super::restore::Restore;
+use super::restore::RestoreOptions;
 
 /// The keys on which the registrations of containers hang.
 const ENGINE_LEASES: &str = "/_berth/leases";
 
-/// Ends the leases of engines, and applies [`Restore::cluster_writes`].
+/// Ends the leases of engines, and applies [`RestoreOptions::cluster_writes`].
 ///
 /// An engine then registers its containers again; it would otherwise renew the keys of those that were removed after the backup.
-pub(super) fn invalidate(store: &mut Store, options: &Restore) {
+pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
     let mut keys = BTreeMap::new();
     if let Ok(directory) = Key::parse(DIRECTORY)
         && let Ok(directory) = store.view().get(&directory, true)

@@ -1,13 +1,13 @@
 //! From a backup, or a snapshot of etcd, to the data directory of a member of a new cluster.
 
 use crate::backup::etcd::{self, EtcdSnapshotError};
-use crate::backup::{BackupCheck, BackupError, BackupHead, outdated, secrets};
+use crate::backup::{BackupError, BackupHeader, BackupVerifier, outdated, secrets};
 use crate::bootstrap;
 use crate::config::InitialCluster;
 use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
 use crate::host_access::cluster_directory;
-use berth_replica::{HardState, Member, Persist, Roster, SnapshotMark};
+use berth_replica::{HardState, Member, Membership, Persist, SnapshotMeta};
 use berth_store::{Restorer, Store};
 use berth_wire::transaction::Write;
 use rustix::fs::FlockOperation;
@@ -22,7 +22,7 @@ const READ_BYTES: usize = 256 << 10;
 
 /// What a member is restored to.
 #[derive(Clone, Debug)]
-pub struct Restore {
+pub struct RestoreOptions {
     /// Where its data goes; the directory must not be there yet, or be empty.
     pub data_dir: PathBuf,
     /// Its name.
@@ -32,16 +32,16 @@ pub struct Restore {
     /// A database of etcd may lack the checksum at its end.
     pub skip_hash_check: bool,
     /// The file with the authority's private keys. Without it, the encrypted records of a cluster are left out.
-    pub authority_keys: Option<PathBuf>,
+    pub ca_keys: Option<PathBuf>,
     /// Given the backup's keys about hosts and their containers, the values to set and the keys or directories to delete.
     pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
 }
 
 /// A member that was restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredMember {
     /// What the backup says about itself. A snapshot of etcd has only the keys and the revision of v3.
-    pub head: BackupHead,
+    pub header: BackupHeader,
     /// The new member's id.
     pub member: u64,
     /// The new cluster's id.
@@ -105,7 +105,7 @@ pub enum RestoreError {
     Disk(#[from] DiskError),
     /// The data cannot get its name.
     #[error("--data-dir {}: cannot be made", path.display())]
-    Place {
+    DataDir {
         /// The directory.
         path: PathBuf,
         /// What the system said.
@@ -120,49 +120,49 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// A damaged backup, a directory that holds something, or what the disk refuses.
-pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError> {
-    check_place(&options.data_dir)?;
-    let (head, digest, mut store) = read(file, options.skip_hash_check)?;
-    match &options.authority_keys {
-        _ if !head.encrypted => {}
+pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, RestoreError> {
+    check_data_dir_empty(&options.data_dir)?;
+    let (header, digest, mut store) = read(file, options.skip_hash_check)?;
+    match &options.ca_keys {
+        _ if !header.encrypted => {}
         Some(path) => {
-            store = secrets::decrypt(&store, path, &head.id)
+            store = secrets::decrypt(&store, path, &header.id)
                 .ok_or_else(|| RestoreError::Key { path: path.clone() })?
         }
         None => store.erase(&cluster_directory()),
     }
-    if options.authority_keys.as_deref().is_some_and(Path::exists)
-        && !store.view().contains(&cluster_directory())
-    {
+    if options.ca_keys.as_deref().is_some_and(Path::exists) && !store.view().contains(&cluster_directory()) {
         return Err(RestoreError::NoHosts);
     }
     let index = store.index();
     outdated::invalidate(&mut store, options);
     let new_member = new_member(options, &digest, store.index() - index)?;
-    let draft = draft(&options.data_dir);
-    let place = |source| RestoreError::Place {
+    let temp_dir = temp_dir_path(&options.data_dir);
+    let data_dir_error = |source| RestoreError::DataDir {
         path: options.data_dir.clone(),
         source,
     };
-    let _alone = take(&draft).map_err(place)?;
-    let made = fill(&draft, options, &new_member, head, store);
-    if made.is_err() {
+    let _lock = lock_temp_dir(&temp_dir).map_err(data_dir_error)?;
+    let result = write_data_dir(&temp_dir, options, &new_member, header, store);
+    if result.is_err() {
         // Nobody takes it for a member; the next try removes it.
-        drop(remove(&draft));
+        drop(remove(&temp_dir));
     }
-    let restored = made?;
-    fs::rename(&draft, &options.data_dir).map_err(place)?;
+    let restored = result?;
+    fs::rename(&temp_dir, &options.data_dir).map_err(data_dir_error)?;
     let parent = options
         .data_dir
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());
     let parent = File::open(parent.unwrap_or(Path::new(".")));
-    parent.and_then(|parent| parent.sync_all()).map_err(place)?;
+    parent
+        .and_then(|parent| parent.sync_all())
+        .map_err(data_dir_error)?;
     Ok(restored)
 }
 
-fn remove(draft: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(draft) {
+fn remove(temp_dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(temp_dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -170,47 +170,47 @@ fn remove(draft: &Path) -> io::Result<()> {
 
 /// An empty draft that is nobody else's until what is given goes: another restore to the same place that is under way would
 /// otherwise be emptied in the midst of it, or take this one's half for its whole.
-fn take(draft: &Path) -> io::Result<File> {
+fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
     loop {
-        fs::create_dir_all(draft)?;
-        let held = File::open(draft)?;
-        rustix::fs::flock(&held, FlockOperation::NonBlockingLockExclusive)?;
+        fs::create_dir_all(temp_dir)?;
+        let lock = File::open(temp_dir)?;
+        rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         // Whoever held it before may have renamed or removed it.
-        let is_it = fs::metadata(draft).is_ok_and(|there| {
-            held.metadata()
-                .is_ok_and(|own| (own.dev(), own.ino()) == (there.dev(), there.ino()))
+        let is_same_inode = fs::metadata(temp_dir).is_ok_and(|current| {
+            lock.metadata()
+                .is_ok_and(|locked| (locked.dev(), locked.ino()) == (current.dev(), current.ino()))
         });
-        if !is_it {
+        if !is_same_inode {
             continue;
         }
         // What an earlier try left.
-        for inside in fs::read_dir(draft)? {
-            let path = inside?.path();
+        for entry in fs::read_dir(temp_dir)? {
+            let path = entry?.path();
             if path.is_dir() {
                 fs::remove_dir_all(path)?;
             } else {
                 fs::remove_file(path)?;
             }
         }
-        return Ok(held);
+        return Ok(lock);
     }
 }
 
 /// Beside its place, so that it can be renamed.
-fn draft(data_dir: &Path) -> PathBuf {
+fn temp_dir_path(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.file_name().unwrap_or_default().to_owned();
     name.push(".restoring");
     data_dir.with_file_name(name)
 }
 
-fn check_place(path: &Path) -> Result<(), RestoreError> {
-    match fs::read_dir(path).map(|mut inside| inside.next().is_some()) {
+fn check_data_dir_empty(path: &Path) -> Result<(), RestoreError> {
+    match fs::read_dir(path).map(|mut entries| entries.next().is_some()) {
         Ok(false) => Ok(()),
         Ok(true) => Err(RestoreError::NotEmpty {
             path: path.to_path_buf(),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(RestoreError::Place {
+        Err(source) => Err(RestoreError::DataDir {
             path: path.to_path_buf(),
             source,
         }),
@@ -218,71 +218,71 @@ fn check_place(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// The state, with the backup's head and hash.
-fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
+fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let unreadable = |source| RestoreError::File {
         path: path.to_path_buf(),
         source,
     };
-    let unsound = |source| RestoreError::Backup {
+    let invalid = |source| RestoreError::Backup {
         path: path.to_path_buf(),
         source,
     };
     let mut file = File::open(path).map_err(unreadable)?;
-    let mut beginning = Vec::new();
-    let mark = (&mut file)
-        .take(berth_bolt::MARK_BYTES as u64)
-        .read_to_end(&mut beginning);
-    mark.map_err(unreadable)?;
-    if berth_bolt::is_database(&beginning) {
+    let mut prefix = Vec::new();
+    let prefix_read = (&mut file)
+        .take(berth_bolt::MAGIC_PREFIX_BYTES as u64)
+        .read_to_end(&mut prefix);
+    prefix_read.map_err(unreadable)?;
+    if berth_bolt::is_database(&prefix) {
         return read_etcd(path, file, skip_hash_check);
     }
     // A backup may come through a pipe, in which nobody can go back.
-    let mut file = beginning.chain(file);
-    let mut check = BackupCheck::default();
+    let mut file = prefix.chain(file);
+    let mut verifier = BackupVerifier::default();
     let mut restorer = Restorer::new();
-    let mut piece = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BYTES];
     loop {
-        let bytes = match file.read(&mut piece) {
+        let bytes = match file.read(&mut buffer) {
             Ok(0) => break,
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(unreadable(error)),
         };
-        let take = |number: &[u8], chunk: &[u8]| restorer.push(number, chunk).map_err(BackupError::from);
-        check.read(&piece[..bytes], take).map_err(unsound)?;
+        let on_chunk = |number: &[u8], chunk: &[u8]| restorer.push(number, chunk).map_err(BackupError::from);
+        verifier.read(&buffer[..bytes], on_chunk).map_err(invalid)?;
     }
-    let digest = check.digest;
-    let head = check.finish().map_err(unsound)?;
-    let store = restorer.finish().map_err(|error| unsound(error.into()))?;
-    Ok((head, digest, store))
+    let digest = verifier.digest;
+    let header = verifier.finish().map_err(invalid)?;
+    let store = restorer.finish().map_err(|error| invalid(error.into()))?;
+    Ok((header, digest, store))
 }
 
 fn read_etcd(
     path: &Path,
     file: File,
     skip_hash_check: bool,
-) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
+) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let (store, digest) = etcd::read(file, skip_hash_check).map_err(|source| RestoreError::Etcd {
         path: path.to_path_buf(),
         source,
     })?;
-    let head = BackupHead {
+    let header = BackupHeader {
         v3_keys: store.v3().key_count() as u64,
         revision: store.v3().revision(),
-        ..BackupHead::default()
+        ..BackupHeader::default()
     };
-    Ok((head, digest, store))
+    Ok((header, digest, store))
 }
 
 /// The members of the new cluster. Their ids come from the backup too: the same URLs and token as before make others.
 /// So does the number of `changes` to the backup's keys: versions that restore different states must not form one cluster.
-fn new_member(options: &Restore, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
+fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
     let Some(initial) = &options.initial_cluster else {
         return Ok(NewMember::default());
     };
     bootstrap::check_urls(initial)?;
     let named = initial.members.iter().find(|member| member.name == options.name);
-    let own = named.ok_or_else(|| BootstrapError::Unnamed {
+    let own = named.ok_or_else(|| BootstrapError::SelfNotListed {
         name: options.name.clone(),
     })?;
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -307,39 +307,39 @@ fn new_member(options: &Restore, digest: &[u8; 32], changes: u64) -> Result<NewM
             member: id(&own.peer_urls),
             cluster: bootstrap::cluster_id(&ids),
         }),
-        founders: initial.members.iter().map(founder).collect(),
+        initial_members: initial.members.iter().map(founder).collect(),
         ..NewMember::default()
     })
 }
 
 /// Everything that the first start finds.
-fn fill(
+fn write_data_dir(
     dir: &Path,
-    options: &Restore,
+    options: &RestoreOptions,
     new_member: &NewMember,
-    head: BackupHead,
+    header: BackupHeader,
     store: Store,
-) -> Result<Restored, RestoreError> {
+) -> Result<RestoredMember, RestoreError> {
     let mut opened = Disk::open(dir, new_member)?;
     let identity = opened.origin.identity;
 
-    let alone = Member {
+    let sole_member = Member {
         name: options.name.clone(),
-        ..Member::bare(identity.member)
+        ..Member::with_id(identity.member)
     };
-    let founders = match new_member.founders.as_slice() {
-        [] => vec![alone],
+    let founders = match new_member.initial_members.as_slice() {
+        [] => vec![sole_member],
         founders => founders.to_vec(),
     };
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
-    let mut roster = Roster::founding(&ids);
-    roster.members = founders.into_iter().map(|member| (member.id, member)).collect();
+    let mut membership = Membership::bootstrap(&ids);
+    membership.members = founders.into_iter().map(|member| (member.id, member)).collect();
     // The log goes on behind the backup's last entry: numbers that clients have seen are not given again.
-    let mark = SnapshotMark {
-        index: head.raft_index.max(1),
-        term: head.term.max(1),
-        voters: roster.voters.iter().copied().collect(),
-        roster,
+    let mark = SnapshotMeta {
+        index: header.raft_index.max(1),
+        term: header.term.max(1),
+        voters: membership.voters.iter().copied().collect(),
+        membership,
         level: 0,
     };
     let hard_state = HardState {
@@ -353,10 +353,10 @@ fn fill(
         entries: Vec::new(),
         hard_state: Some(hard_state),
         must_sync: true,
-        after: Vec::new(),
+        send_after: Vec::new(),
     })?;
-    Ok(Restored {
-        head,
+    Ok(RestoredMember {
+        header,
         member: identity.member,
         cluster: identity.cluster,
     })

@@ -11,10 +11,10 @@ use rustls_pki_types::pem::PemObject as _;
 use std::path::Path;
 
 /// Takes the secrets out of a copy of the state, and returns whether it has encrypted records. None if the key is missing. Blocks.
-pub(crate) fn protect(store: &mut Store, authority_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
+pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
     let directory = cluster_directory();
     store.redact(&directory);
-    let Some(file) = authority_keys else {
+    let Some(file) = ca_keys else {
         if store.view().contains(&directory) {
             tracing::warn!(
                 "the backup leaves out {DIRECTORY}, because this store does not run as a host of that cluster"
@@ -30,14 +30,14 @@ pub(crate) fn protect(store: &mut Store, authority_keys: Option<&Path>, backup_i
         );
         return Some(false);
     }
-    let key = keys(file, backup_id).into_iter().next()?;
+    let key = derive_keys(file, backup_id).into_iter().next()?;
     store.replace_values(&directory, |name, value| seal(&key, name, value))?;
     Some(true)
 }
 
 /// Decrypts the records with the key of the file that fits. None if there is none.
-pub(super) fn decrypt(store: &Store, authority_keys: &Path, backup_id: &str) -> Option<Store> {
-    keys(authority_keys, backup_id).iter().find_map(|key| {
+pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<Store> {
+    derive_keys(ca_keys, backup_id).iter().find_map(|key| {
         let mut store = store.clone();
         store.replace_values(&cluster_directory(), |name, value| open(key, name, value))?;
         Some(store)
@@ -60,7 +60,7 @@ fn outdated_host(store: &Store) -> Option<String> {
 }
 
 /// One for each private key in the file. Each backup has its own.
-fn keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
+fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
     let derive = |private: PrivateKeyDer<'_>| {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, backup_id.as_bytes()).extract(private.secret_der());
         Some(LessSafeKey::new(

@@ -13,8 +13,8 @@ use berth_store::{Key, Kind, Put, Restorer};
 use std::fs;
 use std::path::Path;
 
-fn head() -> BackupHead {
-    BackupHead {
+fn header() -> BackupHeader {
+    BackupHeader {
         encrypted: false,
         id: "1".to_owned(),
         cluster: "c".to_owned(),
@@ -42,17 +42,17 @@ fn store(keys: u64, bytes: usize) -> Store {
     store
 }
 
-fn whole(store: &Store) -> Vec<u8> {
-    let mut body = BackupBody::new(head(), store);
-    std::iter::from_fn(|| body.piece()).flatten().collect()
+fn backup_bytes(store: &Store) -> Vec<u8> {
+    let mut body = BackupBody::new(header(), store);
+    std::iter::from_fn(|| body.next_block()).flatten().collect()
 }
 
 /// Reads a backup in pieces of this size.
-fn read(bytes: &[u8], piece: usize) -> Result<(BackupHead, Store), BackupError> {
-    let mut check = BackupCheck::default();
+fn read(bytes: &[u8], block: usize) -> Result<(BackupHeader, Store), BackupError> {
+    let mut check = BackupVerifier::default();
     let mut restorer = Restorer::new();
-    for piece in bytes.chunks(piece) {
-        check.read(piece, |number, chunk| {
+    for block in bytes.chunks(block) {
+        check.read(block, |number, chunk| {
             restorer.push(number, chunk).map_err(BackupError::from)
         })?;
     }
@@ -60,35 +60,38 @@ fn read(bytes: &[u8], piece: usize) -> Result<(BackupHead, Store), BackupError> 
 }
 
 #[test]
-fn a_backup_comes_back_in_pieces_of_any_size() {
+fn backup_round_trips_with_any_block_size() {
     for (keys, bytes) in [(0, 1), (3, 10), (40, 30_000)] {
         let store = store(keys, bytes);
-        let backup = whole(&store);
-        for piece in [1, 7, 4096, 1 << 20] {
-            if piece == 1 && backup.len() > 100_000 {
+        let backup = backup_bytes(&store);
+        for block_size in [1, 7, 4096, 1 << 20] {
+            if block_size == 1 && backup.len() > 100_000 {
                 continue;
             }
-            let (found, read) = read(&backup, piece).unwrap();
-            assert_eq!((found, read.digest()), (head(), store.digest()));
+            let (actual, read) = read(&backup, block_size).unwrap();
+            assert_eq!((actual, read.digest()), (header(), store.digest()));
         }
     }
 }
 
 #[test]
-fn pieces_are_small_however_large_the_state() {
+fn blocks_stay_small_for_a_large_store() {
     let store = store(200, 30_000);
-    let mut body = BackupBody::new(head(), &store);
-    let pieces: Vec<usize> = std::iter::from_fn(|| body.piece().map(|piece| piece.len())).collect();
-    assert!(pieces.len() > 90, "{}", pieces.len());
-    assert!(pieces.iter().all(|bytes| *bytes < 2 * PIECE_BYTES), "{pieces:?}");
+    let mut body = BackupBody::new(header(), &store);
+    let block_sizes: Vec<usize> = std::iter::from_fn(|| body.next_block().map(|block| block.len())).collect();
+    assert!(block_sizes.len() > 90, "{}", block_sizes.len());
+    assert!(
+        block_sizes.iter().all(|bytes| *bytes < 2 * BLOCK_BYTES),
+        "{block_sizes:?}"
+    );
 }
 
 #[test]
-fn every_cut_and_every_flipped_bit_is_found() {
-    let backup = whole(&store(3, 10));
+fn every_truncation_and_bit_flip_is_detected() {
+    let backup = backup_bytes(&store(3, 10));
     for end in 0..backup.len() {
         let error = read(&backup[..end], 64).unwrap_err();
-        let BackupError::Cut { at } = error else {
+        let BackupError::Truncated { at } = error else {
             panic!("cut at {end}: {error}");
         };
         assert_eq!(at, end as u64);
@@ -109,7 +112,7 @@ fn every_cut_and_every_flipped_bit_is_found() {
 }
 
 #[test]
-fn other_files_and_later_versions_are_told_apart() {
+fn foreign_files_and_newer_formats_have_distinct_errors() {
     for (bytes, text) in [
         (&b"{\"key\":\"/a\"}\n"[..], "it is no backup of berth"),
         (b"berth-backup 1x", "it is no backup of berth"),
@@ -124,21 +127,21 @@ fn other_files_and_later_versions_are_told_apart() {
 }
 
 #[test]
-fn bytes_of_any_kind_are_read_without_a_panic() {
-    let words: [&[u8]; 5] = [
+fn arbitrary_input_does_not_panic() {
+    let dictionary: [&[u8]; 5] = [
         MAGIC,
         b"H\0\0\0\x02{}",
         b"C\0\0\0\x08",
         b"E\0\0\0\x30",
         b"\xff\xff\xff\xff",
     ];
-    let sound = whole(&store(2, 5));
-    let mut mutator = Mutator::new("backup", vec![sound.clone()], &words, 4096);
+    let valid = backup_bytes(&store(2, 5));
+    let mut mutator = Mutator::new("backup", vec![valid.clone()], &dictionary, 4096);
     for round in 0..rounds(ROUNDS / 10) {
         let input = mutator.next();
         let _naming = Naming { round, input: &input };
         assert!(
-            read(&input, 97).is_err() || input == sound,
+            read(&input, 97).is_err() || input == valid,
             "a backup that was never made"
         );
     }
@@ -148,8 +151,8 @@ fn scratch() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
-fn options(dir: &Path, name: &str, cluster: Option<&str>) -> Restore {
-    Restore {
+fn options(dir: &Path, name: &str, cluster: Option<&str>) -> RestoreOptions {
+    RestoreOptions {
         data_dir: dir.join(name),
         name: name.to_owned(),
         initial_cluster: cluster.map(|list| InitialCluster {
@@ -158,28 +161,28 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> Restore {
             existing: false,
         }),
         skip_hash_check: false,
-        authority_keys: None,
+        ca_keys: None,
         cluster_writes: |_| Vec::new(),
     }
 }
 
 #[test]
-fn members_that_are_restored_form_one_new_cluster_with_the_state() {
+fn restored_members_form_one_new_cluster_with_the_data() {
     let scratch = scratch();
     let (file, other) = (scratch.path().join("backup"), scratch.path().join("other"));
     let store = store(40, 3_000);
-    fs::write(&file, whole(&store)).unwrap();
-    let second = BackupHead {
+    fs::write(&file, backup_bytes(&store)).unwrap();
+    let second = BackupHeader {
         id: "2".to_owned(),
-        ..head()
+        ..header()
     };
     let mut body = BackupBody::new(second, &store);
-    let bytes: Vec<u8> = std::iter::from_fn(|| body.piece()).flatten().collect();
+    let bytes: Vec<u8> = std::iter::from_fn(|| body.next_block()).flatten().collect();
     fs::write(&other, bytes).unwrap();
     let list = "a=http://h:1,b=http://h:2,c=http://h:3";
     let restored = |name| restore(&file, &options(scratch.path(), name, Some(list))).unwrap();
     let all = [restored("a"), restored("b"), restored("c")];
-    assert!(all.iter().all(|one| one.cluster == all[0].cluster));
+    assert!(all.iter().all(|member| member.cluster == all[0].cluster));
     assert!(all[0].member != all[1].member && all[1].member != all[2].member);
     // The same list and token from another backup, and without one, are other clusters.
     let mut again = options(scratch.path(), "a2", Some(list));
@@ -190,7 +193,7 @@ fn members_that_are_restored_form_one_new_cluster_with_the_state() {
         let (mark, snapshot) = opened.recovered.snapshot.unwrap();
         assert_eq!((mark.index, mark.term, mark.voters.len()), (50, 3, 3));
         assert_eq!(snapshot.digest(), store.digest());
-        assert_eq!(opened.origin.founders.len(), 3);
+        assert_eq!(opened.origin.initial_members.len(), 3);
         assert_eq!(opened.recovered.hard_state.commit, 50);
     }
     let alone = restore(&file, &options(scratch.path(), "alone", None)).unwrap();
@@ -199,10 +202,10 @@ fn members_that_are_restored_form_one_new_cluster_with_the_state() {
 }
 
 #[test]
-fn nothing_is_restored_over_something_or_from_damage() {
+fn restore_rejects_non_empty_directory_and_corrupt_backup() {
     let scratch = scratch();
     let file = scratch.path().join("backup");
-    let mut bytes = whole(&store(40, 3_000));
+    let mut bytes = backup_bytes(&store(40, 3_000));
     fs::write(&file, &bytes).unwrap();
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     let error = restore(&file, &options(scratch.path(), "a", None)).unwrap_err();
@@ -223,20 +226,20 @@ fn nothing_is_restored_over_something_or_from_damage() {
 }
 
 #[test]
-fn one_restore_at_a_time_goes_to_a_place() {
+fn concurrent_restore_to_the_same_directory_fails() {
     let scratch = scratch();
     let file = scratch.path().join("file");
-    fs::write(&file, whole(&store(10, 100))).unwrap();
+    fs::write(&file, backup_bytes(&store(10, 100))).unwrap();
     // Another one, in the midst of it.
-    let draft = scratch.path().join("a.restoring");
-    fs::create_dir(&draft).unwrap();
-    fs::write(draft.join("half"), "x").unwrap();
-    let held = fs::File::open(&draft).unwrap();
-    rustix::fs::flock(&held, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
+    let temp_dir = scratch.path().join("a.restoring");
+    fs::create_dir(&temp_dir).unwrap();
+    fs::write(temp_dir.join("half"), "x").unwrap();
+    let lock = fs::File::open(&temp_dir).unwrap();
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
     assert!(restore(&file, &options(scratch.path(), "a", None)).is_err());
-    assert!(draft.join("half").exists() && !scratch.path().join("a").exists());
+    assert!(temp_dir.join("half").exists() && !scratch.path().join("a").exists());
     // It was cut off: what it left is no part of the next.
-    drop(held);
+    drop(lock);
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
-    assert!(!draft.exists() && !scratch.path().join("a").join("half").exists());
+    assert!(!temp_dir.exists() && !scratch.path().join("a").join("half").exists());
 }

@@ -2,11 +2,11 @@
 //! are there as its `_config/size` says.
 
 use crate::bootstrap::tunnel::{self, HttpProxy};
-use crate::bootstrap::{MAX_FOUNDERS, member_id};
+use crate::bootstrap::{MAX_INITIAL_MEMBERS, member_id};
 use crate::config::{InitialCluster, InitialMember};
 use crate::error::BootstrapError;
 use crate::peers::wire::{self, PeerStream};
-use crate::tls::{CallTls, ClientTls, Refused};
+use crate::tls::{ClientTls, ClientTlsSettings, HandshakeError};
 use berth_wire::etcd::Node;
 use berth_wire::failure::chain;
 use bytes::Bytes;
@@ -19,30 +19,30 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 /// How long the others are waited for. Then the start fails; the registration stays, and the next start goes on with it.
-const LONGEST_WAIT: Duration = Duration::from_secs(600);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Pause between two looks at the directory, and after a failure of the service.
-const LOOK: Duration = Duration::from_millis(500);
-const BACK_OFF: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// One request takes no longer.
-const REQUEST_TIME: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// An answer is not longer: a directory with as many registrations as a cluster may have members.
-const MAX_ANSWER_BYTES: usize = 256 << 10;
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 /// A request that may be tried again.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum DiscoveryError {
     #[error("{0}")]
-    Final(#[from] BootstrapError),
+    Fatal(#[from] BootstrapError),
     #[error("cannot connect")]
     Io(#[from] std::io::Error),
     #[error("no TLS: {}", chain(.0))]
-    Tls(#[from] Refused),
+    Tls(#[from] HandshakeError),
     #[error("no answer in time")]
-    Slow,
+    Timeout,
     #[error("the exchange broke")]
     Http(#[from] hyper::Error),
     #[error("the answer cannot be read")]
-    Answer,
+    InvalidResponse,
     #[error("status {0}")]
     Status(StatusCode),
     #[error("the proxy does not connect: {0}")]
@@ -50,11 +50,11 @@ enum Failure {
 }
 
 /// The directory.
-struct Directory {
+struct DiscoveryClient {
     url: String,
     /// For https, by the system's authorities.
     tls: Option<Arc<ClientTls>>,
-    place: String,
+    address: String,
     path: String,
     /// By which it is asked.
     proxy: Option<HttpProxy>,
@@ -67,12 +67,12 @@ pub(crate) async fn join(
     name: &str,
     peer_urls: &[String],
 ) -> Result<InitialCluster, BootstrapError> {
-    let directory = Directory::new(url, proxy)?;
+    let client = DiscoveryClient::new(url, proxy)?;
     let id = format!("{:x}", member_id(peer_urls, url));
     let pairs = peer_urls.iter().map(|peer| format!("{name}={peer}"));
     let value = pairs.collect::<Vec<_>>().join(",");
     tracing::info!(url, member = id, "registering for the forming of a cluster");
-    let members = wait_for(&directory, async || directory.look(&id, &value).await).await?;
+    let members = wait_for_members(&client, async || client.register_and_poll(&id, &value).await).await?;
     Ok(InitialCluster {
         members,
         token: url.to_owned(),
@@ -82,92 +82,94 @@ pub(crate) async fn join(
 
 /// Waits for the members without being one, and gives them.
 pub(crate) async fn watch(url: &str, proxy: Option<&str>) -> Result<Vec<InitialMember>, BootstrapError> {
-    let directory = Directory::new(url, proxy)?;
+    let client = DiscoveryClient::new(url, proxy)?;
     tracing::info!(url, "looking for the members of a cluster");
-    wait_for(&directory, async || directory.look_on().await).await
+    wait_for_members(&client, async || client.poll_members().await).await
 }
 
 /// Looks again and again, until there is something or the time is up.
-async fn wait_for(
-    directory: &Directory,
-    mut look: impl AsyncFnMut() -> Result<Option<Vec<InitialMember>>, Failure>,
+async fn wait_for_members(
+    client: &DiscoveryClient,
+    mut poll: impl AsyncFnMut() -> Result<Option<Vec<InitialMember>>, DiscoveryError>,
 ) -> Result<Vec<InitialMember>, BootstrapError> {
-    let url = directory.url.as_str();
-    let end = Instant::now() + LONGEST_WAIT;
-    let mut said = String::new();
+    let url = client.url.as_str();
+    let deadline = Instant::now() + DISCOVERY_TIMEOUT;
+    let mut last_error = String::new();
     loop {
-        let pause = match look().await {
+        let pause = match poll().await {
             Ok(Some(members)) => return Ok(members),
-            Ok(None) => LOOK,
-            Err(Failure::Final(error)) => return Err(error),
+            Ok(None) => POLL_INTERVAL,
+            Err(DiscoveryError::Fatal(error)) => return Err(error),
             Err(error) => {
                 let text = error.to_string();
-                if text != said {
+                if text != last_error {
                     tracing::warn!(
                         url,
                         error = text,
                         "the discovery service does not answer; trying on"
                     );
-                    said = text;
+                    last_error = text;
                 }
-                BACK_OFF
+                RETRY_BACKOFF
             }
         };
-        if Instant::now() >= end {
-            return Err(BootstrapError::DiscoveryTime { url: url.to_owned() });
+        if Instant::now() >= deadline {
+            return Err(BootstrapError::DiscoveryTimeout { url: url.to_owned() });
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-impl Directory {
-    fn new(url: &str, proxy: Option<&str>) -> Result<Directory, BootstrapError> {
-        let wrong = || BootstrapError::DiscoveryUrl { url: url.to_owned() };
-        let (secure, rest) = wire::place(url).ok_or_else(wrong)?;
-        let (place, path) = rest.split_once('/').ok_or_else(wrong)?;
+impl DiscoveryClient {
+    fn new(url: &str, proxy: Option<&str>) -> Result<DiscoveryClient, BootstrapError> {
+        let invalid = || BootstrapError::DiscoveryUrl { url: url.to_owned() };
+        let (secure, rest) = wire::split_url(url).ok_or_else(invalid)?;
+        let (address, path) = rest.split_once('/').ok_or_else(invalid)?;
         let path = path.trim_end_matches('/');
-        if place.is_empty() || path.is_empty() || path.contains(['?', '#', ' ']) {
-            return Err(wrong());
+        if address.is_empty() || path.is_empty() || path.contains(['?', '#', ' ']) {
+            return Err(invalid());
         }
-        let place = if place
+        let address = if address
             .rsplit_once(':')
             .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
         {
-            place.to_owned()
+            address.to_owned()
         } else {
-            format!("{place}:{}", if secure { 443 } else { 80 })
+            format!("{address}:{}", if secure { 443 } else { 80 })
         };
         let tls = match secure {
-            true => Some(ClientTls::open(CallTls::default()).map_err(BootstrapError::DiscoveryTls)?),
+            true => {
+                Some(ClientTls::open(ClientTlsSettings::default()).map_err(BootstrapError::DiscoveryTls)?)
+            }
             false => None,
         };
-        Ok(Directory {
+        Ok(DiscoveryClient {
             url: url.to_owned(),
             tls: tls.map(Arc::new),
-            place,
+            address,
             path: format!("/{path}"),
-            proxy: proxy.map(HttpProxy::read).transpose()?,
+            proxy: proxy.map(HttpProxy::parse).transpose()?,
         })
     }
 
     /// How many members there will be.
-    async fn size(&self) -> Result<usize, Failure> {
-        let (status, size) = self.ask(Method::GET, "/_config/size", None).await?;
+    async fn size(&self) -> Result<usize, DiscoveryError> {
+        let (status, size) = self.request(Method::GET, "/_config/size", None).await?;
         let size = match status {
             StatusCode::OK => size.and_then(|node| node.value?.trim().parse().ok()),
             StatusCode::NOT_FOUND => None,
-            other => return Err(Failure::Status(other)),
+            other => return Err(DiscoveryError::Status(other)),
         };
-        let size = size.filter(|size| (1..=MAX_FOUNDERS).contains(size));
+        let size = size.filter(|size| (1..=MAX_INITIAL_MEMBERS).contains(size));
         Ok(size.ok_or_else(|| BootstrapError::DiscoverySize {
             url: self.url.clone(),
         })?)
     }
 
     /// One round of one who takes no part: all members, if they are there.
-    async fn look_on(&self) -> Result<Option<Vec<InitialMember>>, Failure> {
+    async fn poll_members(&self) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
         let size = self.size().await?;
-        let mut registered = self.registered().await?;
+        let mut registered = self.registrations().await?;
         registered.truncate(size);
         if registered.len() < size {
             return Ok(None);
@@ -176,18 +178,22 @@ impl Directory {
     }
 
     /// One round: the size, the own registration, the others. All members, if they are there.
-    async fn look(&self, id: &str, value: &str) -> Result<Option<Vec<InitialMember>>, Failure> {
+    async fn register_and_poll(
+        &self,
+        id: &str,
+        value: &str,
+    ) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
         let size = self.size().await?;
-        let mut registered = self.registered().await?;
-        if !registered.iter().any(|(known, _)| known == id) && registered.len() < size {
+        let mut registered = self.registrations().await?;
+        if !registered.iter().any(|(registered_id, _)| registered_id == id) && registered.len() < size {
             let (status, _) = self
-                .ask(Method::PUT, &format!("/{id}?prevExist=false"), Some(value))
+                .request(Method::PUT, &format!("/{id}?prevExist=false"), Some(value))
                 .await?;
             // Who is there already may be this member, before a restart.
             if status != StatusCode::CREATED && status != StatusCode::PRECONDITION_FAILED {
-                return Err(Failure::Status(status));
+                return Err(DiscoveryError::Status(status));
             }
-            registered = self.registered().await?;
+            registered = self.registrations().await?;
         }
         let full = || BootstrapError::DiscoveryFull {
             url: self.url.clone(),
@@ -197,12 +203,12 @@ impl Directory {
         match own {
             Some((_, known)) if known == value => {}
             Some(_) => {
-                return Err(Failure::Final(BootstrapError::DiscoveryTwice {
+                return Err(DiscoveryError::Fatal(BootstrapError::DiscoveryDuplicate {
                     url: self.url.clone(),
                 }));
             }
-            None if registered.len() < size => return Err(Failure::Answer),
-            None => return Err(Failure::Final(full())),
+            None if registered.len() < size => return Err(DiscoveryError::InvalidResponse),
+            None => return Err(DiscoveryError::Fatal(full())),
         }
         if registered.len() < size {
             return Ok(None);
@@ -211,13 +217,13 @@ impl Directory {
     }
 
     /// Ids and values, in the order in which they came.
-    async fn registered(&self) -> Result<Vec<(String, String)>, Failure> {
-        let (status, node) = self.ask(Method::GET, "", None).await?;
+    async fn registrations(&self) -> Result<Vec<(String, String)>, DiscoveryError> {
+        let (status, node) = self.request(Method::GET, "", None).await?;
         if status == StatusCode::NOT_FOUND {
             return Ok(Vec::new());
         }
         let node = node.filter(|_| status == StatusCode::OK);
-        let mut nodes = node.ok_or(Failure::Status(status))?.nodes;
+        let mut nodes = node.ok_or(DiscoveryError::Status(status))?.nodes;
         nodes.sort_by_key(|node| node.created_index);
         let entries = nodes.into_iter().filter_map(|node| {
             let id = node.key.rsplit('/').next()?.to_owned();
@@ -228,15 +234,15 @@ impl Directory {
     }
 
     /// One request; the node of its answer, if it has one.
-    async fn ask(
+    async fn request(
         &self,
         method: Method,
         rest: &str,
         value: Option<&str>,
-    ) -> Result<(StatusCode, Option<Node>), Failure> {
-        let asked = timeout(REQUEST_TIME, self.exchange(method, rest, value)).await;
-        let (status, body) = asked.map_err(|_| Failure::Slow)??;
-        let document: Option<Document> = serde_json::from_slice(&body).ok();
+    ) -> Result<(StatusCode, Option<Node>), DiscoveryError> {
+        let result = timeout(REQUEST_TIMEOUT, self.exchange(method, rest, value)).await;
+        let (status, body) = result.map_err(|_| DiscoveryError::Timeout)??;
+        let document: Option<DiscoveryResponse> = serde_json::from_slice(&body).ok();
         Ok((status, document.and_then(|document| document.node)))
     }
 
@@ -245,25 +251,25 @@ impl Directory {
         method: Method,
         rest: &str,
         value: Option<&str>,
-    ) -> Result<(StatusCode, Bytes), Failure> {
-        let way = self
+    ) -> Result<(StatusCode, Bytes), DiscoveryError> {
+        let dial_address = self
             .proxy
             .as_ref()
-            .map_or(self.place.as_str(), |proxy| &proxy.place);
-        let mut socket = TcpStream::connect(way).await?;
+            .map_or(self.address.as_str(), |proxy| &proxy.address);
+        let mut socket = TcpStream::connect(dial_address).await?;
         let mut target = format!("{}{rest}", self.path);
         let socket = match &self.tls {
             None => {
                 if self.proxy.is_some() {
-                    target = format!("http://{}{target}", self.place);
+                    target = format!("http://{}{target}", self.address);
                 }
                 PeerStream::Plain(socket)
             }
             Some(tls) => {
                 if self.proxy.is_some() {
-                    tunnel::open(&mut socket, &self.place).await?;
+                    tunnel::open(&mut socket, &self.address).await?;
                 }
-                let host = self.place.rsplit_once(':').map_or("", |(host, _)| host);
+                let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
                 PeerStream::Secure(Box::new(tls.connect(socket, host).await?))
             }
         };
@@ -277,56 +283,61 @@ impl Directory {
         let request = Request::builder()
             .method(method)
             .uri(target)
-            .header(header::HOST, &self.place)
+            .header(header::HOST, &self.address)
             .header(header::CONNECTION, "close")
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(Full::new(Bytes::from(form)))
-            .map_err(|_| Failure::Answer)?;
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await;
+            .map_err(|_| DiscoveryError::InvalidResponse)?;
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+            .collect()
+            .await;
         driver.abort();
-        Ok((status, body.map_err(|_| Failure::Answer)?.to_bytes()))
+        Ok((
+            status,
+            body.map_err(|_| DiscoveryError::InvalidResponse)?.to_bytes(),
+        ))
     }
 }
 
-impl From<tunnel::TunnelError> for Failure {
-    fn from(closed: tunnel::TunnelError) -> Failure {
-        match closed {
-            tunnel::TunnelError::Io(error) => Failure::Io(error),
-            tunnel::TunnelError::Refused(why) => Failure::Proxy(why),
+impl From<tunnel::TunnelError> for DiscoveryError {
+    fn from(tunnel_error: tunnel::TunnelError) -> DiscoveryError {
+        match tunnel_error {
+            tunnel::TunnelError::Io(error) => DiscoveryError::Io(error),
+            tunnel::TunnelError::Refused(reason) => DiscoveryError::Proxy(reason),
         }
     }
 }
 
-fn members(registered: Vec<(String, String)>) -> Result<Vec<InitialMember>, Failure> {
+fn members(registered: Vec<(String, String)>) -> Result<Vec<InitialMember>, DiscoveryError> {
     let all: Vec<String> = registered.into_iter().map(|(_, value)| value).collect();
     Ok(InitialCluster::parse(&all.join(","))?)
 }
 
 /// What of an answer counts.
 #[derive(serde::Deserialize)]
-struct Document {
+struct DiscoveryResponse {
     node: Option<Node>,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Directory;
+    use super::DiscoveryClient;
 
     #[test]
-    fn urls_of_directories() {
+    fn parses_discovery_urls() {
         let read = |url: &str| {
-            Directory::new(url, None)
+            DiscoveryClient::new(url, None)
                 .ok()
-                .map(|directory| (directory.place, directory.path))
+                .map(|client| (client.address, client.path))
         };
-        let is = |place: &str, path: &str| Some((place.to_owned(), path.to_owned()));
+        let is = |address: &str, path: &str| Some((address.to_owned(), path.to_owned()));
         assert_eq!(read("http://h:4001/v2/keys/t/"), is("h:4001", "/v2/keys/t"));
         assert_eq!(read("http://h/v2/keys/t"), is("h:80", "/v2/keys/t"));
         assert_eq!(read("http://[::1]:4001/t"), is("[::1]:4001", "/t"));
         assert_eq!(read("https://h/t"), is("h:443", "/t"));
-        for wrong in [
+        for invalid in [
             "ftp://h/t",
             "h/t",
             "http://h:1",
@@ -334,7 +345,7 @@ mod tests {
             "http:///t",
             "http://h/t?x=1",
         ] {
-            assert!(read(wrong).is_none(), "{wrong}");
+            assert!(read(invalid).is_none(), "{invalid}");
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::bootstrap::sorted;
 use crate::config::{InitialCluster, InitialMember};
 use crate::disk::{Identity, NewMember};
 use crate::error::BootstrapError;
-use crate::peers::{ClusterInfo, ask};
+use crate::peers::{ClusterInfo, fetch_cluster_info};
 use crate::tls::Tls;
 use berth_replica::Member;
 use berth_wire::failure::chain;
@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a member is waited for that answers; then the start fails.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the answers may contradict the flags: a member that lags does not know of the newest one yet.
-const LAG_TIME: Duration = Duration::from_secs(3);
+const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two rounds.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tokens that flags have when nothing was said. etcd compares none with those of a cluster that is there, so that its users
 /// say none.
-const USUAL_TOKENS: [&str; 2] = ["berth-cluster", "etcd-cluster"];
+const DEFAULT_TOKENS: [&str; 2] = ["berth-cluster", "etcd-cluster"];
 
 /// Asks the members named, until their answer fits or the time is up.
 pub(crate) async fn join(
@@ -33,89 +33,95 @@ pub(crate) async fn join(
     let others = initial.members.iter().filter(|member| member.name != own.name);
     let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
     loop {
-        let mut silent = Vec::new();
-        let mut misfit = None;
+        let mut failures = Vec::new();
+        let mut mismatch = None;
         for url in &urls {
-            match ask(url, tls).await {
-                Ok(info) if info.members.is_empty() => silent.push(format!("{url}: it is joining itself")),
-                Ok(info) => match fit(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
-                    Ok(new_member) => return Ok(new_member),
-                    Err(error) => misfit = Some(error),
-                },
-                Err(error) => silent.push(format!("{url}: {}", chain(&error))),
+            match fetch_cluster_info(url, tls).await {
+                Ok(info) if info.members.is_empty() => failures.push(format!("{url}: it is joining itself")),
+                Ok(info) => {
+                    match validate_join(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
+                        Ok(new_member) => return Ok(new_member),
+                        Err(error) => mismatch = Some(error),
+                    }
+                }
+                Err(error) => failures.push(format!("{url}: {}", chain(&error))),
             }
         }
-        let time = if misfit.is_some() { LAG_TIME } else { ANSWER_TIME };
-        if start.elapsed() >= time {
-            return Err(misfit.unwrap_or_else(|| BootstrapError::Unanswered {
-                said: silent.join("; "),
+        let limit = if mismatch.is_some() {
+            MISMATCH_TIMEOUT
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        if start.elapsed() >= limit {
+            return Err(mismatch.unwrap_or_else(|| BootstrapError::Unreachable {
+                errors: failures.join("; "),
             }));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// What a first start makes of an answer, if that is the cluster that the flags describe. Among hosts the certificate
 /// identifies the cluster, and the list of members may be outdated by a host that joins at the same time.
-fn fit(
+fn validate_join(
     initial: &InitialCluster,
     own: &InitialMember,
     info: ClusterInfo,
     is_host: bool,
 ) -> Result<NewMember, BootstrapError> {
     let members: Vec<Member> = info.members.into_iter().map(Member::from).collect();
-    let at = |urls: &[String]| {
+    let find_by_urls = |urls: &[String]| {
         members
             .iter()
             .find(|member| sorted(&member.peer_urls) == sorted(urls))
     };
-    let this = at(&own.peer_urls).ok_or_else(|| BootstrapError::NotAdded {
+    let local = find_by_urls(&own.peer_urls).ok_or_else(|| BootstrapError::NotAdded {
         name: own.name.clone(),
         urls: own.peer_urls.join(","),
     })?;
     if !is_host && initial.members.len() != members.len() {
-        return Err(BootstrapError::Count {
-            named: initial.members.len(),
+        return Err(BootstrapError::MemberCountMismatch {
+            listed: initial.members.len(),
             found: members.len(),
-            list: list(&members),
+            list: format_members(&members),
         });
     }
     if let Some(missing) = initial
         .members
         .iter()
-        .find(|member| !is_host && at(&member.peer_urls).is_none())
+        .find(|member| !is_host && find_by_urls(&member.peer_urls).is_none())
     {
-        return Err(BootstrapError::Misnamed {
+        return Err(BootstrapError::UnknownMember {
             name: missing.name.clone(),
             urls: missing.peer_urls.join(","),
-            list: list(&members),
+            list: format_members(&members),
         });
     }
-    let said = !USUAL_TOKENS.contains(&initial.token.as_str());
-    if said && info.token.as_ref().is_some_and(|token| *token != initial.token) {
-        return Err(BootstrapError::OtherToken {
+    let has_custom_token = !DEFAULT_TOKENS.contains(&initial.token.as_str());
+    if has_custom_token && info.token.as_ref().is_some_and(|token| *token != initial.token) {
+        return Err(BootstrapError::TokenMismatch {
             token: initial.token.clone(),
         });
     }
-    if !this.name.is_empty() {
-        return Err(BootstrapError::Started {
-            id: this.id,
-            name: this.name.clone(),
+    if !local.name.is_empty() {
+        return Err(BootstrapError::AlreadyStarted {
+            id: local.id,
+            name: local.name.clone(),
         });
     }
     Ok(NewMember {
         identity: Some(Identity {
-            member: this.id,
+            member: local.id,
             cluster: info.cluster,
         }),
-        founders: named(initial, members),
+        initial_members: fill_names(initial, members),
         joins: true,
         token: info.token,
     })
 }
 
 /// As the flag has it.
-fn list(members: &[Member]) -> String {
+fn format_members(members: &[Member]) -> String {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.name.is_empty() {
             format!("{:x}", member.id)
@@ -128,14 +134,14 @@ fn list(members: &[Member]) -> String {
 }
 
 /// Members that have not started have the names of the flags.
-fn named(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member> {
+fn fill_names(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member> {
     for member in &mut members {
-        let said = initial
+        let configured = initial
             .members
             .iter()
-            .find(|said| sorted(&said.peer_urls) == sorted(&member.peer_urls));
-        if let (true, Some(said)) = (member.name.is_empty(), said) {
-            member.name.clone_from(&said.name);
+            .find(|configured| sorted(&configured.peer_urls) == sorted(&member.peer_urls));
+        if let (true, Some(configured)) = (member.name.is_empty(), configured) {
+            member.name.clone_from(&configured.name);
         }
     }
     members
@@ -143,7 +149,7 @@ fn named(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member> {
 
 #[cfg(test)]
 mod tests {
-    use super::fit;
+    use super::validate_join;
     use crate::config::InitialCluster;
     use crate::peers::{ClusterInfo, MemberInfo};
 
@@ -165,40 +171,40 @@ mod tests {
         }
     }
 
-    fn check(text: &str, token: &str, answer: ClusterInfo) -> Result<(u64, Vec<String>), String> {
+    fn check(text: &str, token: &str, response: ClusterInfo) -> Result<(u64, Vec<String>), String> {
         let initial = InitialCluster {
             members: InitialCluster::parse(text).expect("a list of members"),
             token: token.to_owned(),
             existing: true,
         };
         let own = initial.members.iter().find(|member| member.name == "b");
-        let new_member =
-            fit(&initial, own.expect("this member"), answer, false).map_err(|error| error.to_string())?;
+        let new_member = validate_join(&initial, own.expect("this member"), response, false)
+            .map_err(|error| error.to_string())?;
         assert!(new_member.joins);
-        let names = new_member.founders.into_iter().map(|member| member.name);
+        let names = new_member.initial_members.into_iter().map(|member| member.name);
         Ok((new_member.identity.expect("an identity").member, names.collect()))
     }
 
     const TWO: &str = "a=http://h:1,b=http://h:2";
 
     #[test]
-    fn what_fits_takes_the_ids_of_the_cluster() {
-        let answer = info(Some("t"), &[(4, "a", "http://h:1"), (5, "", "http://h:2/")]);
+    fn matching_flags_adopt_cluster_ids() {
+        let response = info(Some("t"), &[(4, "a", "http://h:1"), (5, "", "http://h:2/")]);
         let names = || vec!["a".to_owned(), "b".to_owned()];
-        assert_eq!(check(TWO, "t", answer.clone()), Ok((5, names())));
-        assert_eq!(check(TWO, "etcd-cluster", answer), Ok((5, names())));
+        assert_eq!(check(TWO, "t", response.clone()), Ok((5, names())));
+        assert_eq!(check(TWO, "etcd-cluster", response), Ok((5, names())));
         let unknown = info(None, &[(4, "", "http://h:1"), (5, "", "http://h:2")]);
         assert_eq!(check(TWO, "t", unknown), Ok((5, names())));
     }
 
     #[test]
-    fn a_host_joins_although_another_was_added_meanwhile() {
+    fn host_joins_despite_concurrent_member_add() {
         let initial = InitialCluster {
             members: InitialCluster::parse(TWO).unwrap(),
             token: "t".to_owned(),
             existing: true,
         };
-        let answer = info(
+        let response = info(
             None,
             &[
                 (4, "a", "http://h:1"),
@@ -206,15 +212,15 @@ mod tests {
                 (6, "", "http://h:3"),
             ],
         );
-        let member = fit(&initial, &initial.members[1], answer, true).unwrap();
-        assert_eq!(member.founders.len(), 3);
+        let member = validate_join(&initial, &initial.members[1], response, true).unwrap();
+        assert_eq!(member.initial_members.len(), 3);
     }
 
     #[test]
-    fn what_does_not_is_refused_by_name() {
+    fn mismatched_flags_give_specific_errors() {
         let a = (4, "a", "http://h:1");
         let b = (5, "", "http://h:2");
-        for (token, members, said) in [
+        for (token, members, expected) in [
             (None, vec![a], "no member at http://h:2"),
             (
                 None,
@@ -225,8 +231,8 @@ mod tests {
             (Some("u"), vec![a, b], "--initial-cluster-token"),
             (None, vec![a, (5, "b", "http://h:2")], "has started before"),
         ] {
-            let error = check(TWO, "t", info(token, &members)).expect_err(said);
-            assert!(error.contains(said), "{said}: {error}");
+            let error = check(TWO, "t", info(token, &members)).expect_err(expected);
+            assert!(error.contains(expected), "{expected}: {error}");
         }
     }
 }

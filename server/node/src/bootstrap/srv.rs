@@ -39,22 +39,22 @@ impl SrvDiscovery {
         existing: bool,
     ) -> Result<InitialCluster, BootstrapError> {
         let lookup = SrvLookup::new(self)?;
-        let places = lookup.places("etcd-server").await?;
-        let mut own = BTreeSet::new();
+        let targets = lookup.targets("etcd-server").await?;
+        let mut own_addresses = BTreeSet::new();
         for url in own_urls {
-            own.extend(lookup.addresses(&place_of(url)).await);
+            own_addresses.extend(lookup.addresses(&parse_target(url)).await);
         }
-        let mut members = Vec::with_capacity(places.len());
+        let mut members = Vec::with_capacity(targets.len());
         let mut found = false;
-        for (number, place) in places.iter().enumerate() {
+        for (number, target) in targets.iter().enumerate() {
             let is_own = own_urls
                 .iter()
-                .any(|url| url.trim_end_matches('/') == place.url())
+                .any(|url| url.trim_end_matches('/') == target.url())
                 || lookup
-                    .addresses(place)
+                    .addresses(target)
                     .await
                     .iter()
-                    .any(|address| own.contains(address));
+                    .any(|address| own_addresses.contains(address));
             let is_own = is_own && !found;
             found |= is_own;
             members.push(InitialMember {
@@ -63,22 +63,22 @@ impl SrvDiscovery {
                 } else {
                     number.to_string()
                 },
-                peer_urls: vec![place.url()],
+                peer_urls: vec![target.url()],
             });
         }
         if !found {
-            return Err(BootstrapError::SrvOwn {
+            return Err(BootstrapError::SrvSelfNotListed {
                 domain: self.domain.clone(),
                 urls: own_urls.join(","),
             });
         }
-        let named: Vec<String> = members
+        let urls: Vec<String> = members
             .iter()
             .flat_map(|member| member.peer_urls.clone())
             .collect();
         tracing::info!(
             domain = self.domain,
-            members = named.join(","),
+            members = urls.join(","),
             "members found by SRV records"
         );
         Ok(InitialCluster {
@@ -89,12 +89,12 @@ impl SrvDiscovery {
     }
 
     /// Where clients are served, and where the members reach each other; either may be unknown.
-    pub(crate) async fn gateway(&self) -> Result<(Vec<String>, Vec<String>), BootstrapError> {
+    pub(crate) async fn gateway_urls(&self) -> Result<(Vec<String>, Vec<String>), BootstrapError> {
         let lookup = SrvLookup::new(self)?;
-        let urls = |places: Vec<Target>| places.iter().map(Target::url).collect();
+        let urls = |targets: Vec<Target>| targets.iter().map(Target::url).collect();
         match (
-            lookup.places("etcd-client").await,
-            lookup.places("etcd-server").await,
+            lookup.targets("etcd-client").await,
+            lookup.targets("etcd-server").await,
         ) {
             (Err(error), Err(_)) => Err(error),
             (Ok(clients), Err(_)) => Ok((urls(clients), Vec::new())),
@@ -108,8 +108,8 @@ impl SrvDiscovery {
     /// # Errors
     /// No such records, or nobody to ask for them.
     pub async fn clients(&self) -> Result<Vec<String>, BootstrapError> {
-        let places = SrvLookup::new(self)?.places("etcd-client").await?;
-        Ok(places.iter().map(Target::url).collect())
+        let targets = SrvLookup::new(self)?.targets("etcd-client").await?;
+        Ok(targets.iter().map(Target::url).collect())
     }
 }
 
@@ -126,13 +126,13 @@ impl SrvLookup<'_> {
         };
         let builder = match discovery.dns_server {
             Some(server) => {
-                let at = |mut connection: ConnectionConfig| {
+                let with_port = |mut connection: ConnectionConfig| {
                     connection.port = server.port();
                     connection
                 };
-                let mut asked = NameServerConfig::udp_and_tcp(server.ip());
-                asked.connections = asked.connections.into_iter().map(at).collect();
-                let config = ResolverConfig::from_parts(None, Vec::new(), vec![asked]);
+                let mut name_server = NameServerConfig::udp_and_tcp(server.ip());
+                name_server.connections = name_server.connections.into_iter().map(with_port).collect();
+                let config = ResolverConfig::from_parts(None, Vec::new(), vec![name_server]);
                 TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
             }
             None => TokioResolver::builder_tokio().map_err(failed)?,
@@ -146,22 +146,22 @@ impl SrvLookup<'_> {
     }
 
     /// What the records of a service name, with TLS and without, the same for all who ask.
-    async fn places(&self, service: &str) -> Result<Vec<Target>, BootstrapError> {
+    async fn targets(&self, service: &str) -> Result<Vec<Target>, BootstrapError> {
         let domain = self.discovery.domain.trim_matches('.');
         let suffix = match &self.discovery.service_name {
             Some(name) => format!("-{name}"),
             None => String::new(),
         };
-        let mut places = Vec::new();
+        let mut targets = Vec::new();
         let mut reason = String::new();
         for (part, tls) in [("-ssl", true), ("", false)] {
             let name = format!("_{service}{part}{suffix}._tcp.{domain}");
             match self.resolver.srv_lookup(name).await {
-                Ok(answer) => {
-                    let records = answer.answers().iter().take(MAX_RECORDS);
+                Ok(response) => {
+                    let records = response.answers().iter().take(MAX_RECORDS);
                     for record in records {
                         let RData::SRV(srv) = &record.data else { continue };
-                        places.push(Target {
+                        targets.push(Target {
                             host: srv.target.to_utf8().trim_end_matches('.').to_owned(),
                             port: srv.port,
                             tls,
@@ -171,32 +171,32 @@ impl SrvLookup<'_> {
                 Err(error) => reason = error.to_string(),
             }
         }
-        places.sort();
-        places.dedup();
-        if places.is_empty() {
+        targets.sort();
+        targets.dedup();
+        if targets.is_empty() {
             return Err(BootstrapError::Srv {
                 domain: domain.to_owned(),
                 reason: format!("no records for _{service}{suffix}._tcp: {reason}"),
             });
         }
-        Ok(places)
+        Ok(targets)
     }
 
     /// The addresses of a place; none if its host is not known.
-    async fn addresses(&self, place: &Target) -> Vec<(IpAddr, u16)> {
-        let host = place.host.trim_start_matches('[').trim_end_matches(']');
+    async fn addresses(&self, target: &Target) -> Vec<(IpAddr, u16)> {
+        let host = target.host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(address) = host.parse() {
-            return vec![(address, place.port)];
+            return vec![(address, target.port)];
         }
         match self.resolver.lookup_ip(host).await {
-            Ok(found) => found.iter().map(|address| (address, place.port)).collect(),
+            Ok(found) => found.iter().map(|address| (address, target.port)).collect(),
             Err(_) => Vec::new(),
         }
     }
 }
 
 /// Host and port of a URL; of another text nothing that is found.
-fn place_of(url: &str) -> Target {
+fn parse_target(url: &str) -> Target {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let (host, port) = rest.trim_end_matches('/').rsplit_once(':').unwrap_or((rest, ""));
     Target {
@@ -208,13 +208,13 @@ fn place_of(url: &str) -> Target {
 
 #[cfg(test)]
 mod tests {
-    use super::place_of;
+    use super::parse_target;
 
     #[test]
-    fn urls_are_places() {
+    fn parses_urls_into_targets() {
         for url in ["http://h.example:2380", "https://10.0.0.1:1", "http://[::1]:2380"] {
-            assert_eq!(place_of(url).url(), url);
+            assert_eq!(parse_target(url).url(), url);
         }
-        assert_eq!(place_of("odd").port, 0);
+        assert_eq!(parse_target("odd").port, 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Times in ticks, and what flags about the forming of a cluster come to.
 
-use super::{check, limits, new_member};
+use super::{limits, new_member, validate_initial_cluster};
 use crate::config::{InitialCluster, NodeConfig};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(super) fn config(heartbeat: u64, election: u64) -> NodeConfig {
 }
 
 #[test]
-fn times_become_ticks() {
+fn converts_durations_to_ticks() {
     for (heartbeat, election, ticks) in [
         (100, 1_000, (100, 1, 10, 7_000)),
         (50, 1_000, (50, 1, 20, 7_000)),
@@ -23,21 +23,21 @@ fn times_become_ticks() {
         (1, 5, (1, 1, 5, 5_010)),
     ] {
         let limits = limits(&config(heartbeat, election));
-        let found = (
+        let actual = (
             limits.tick_ms,
             limits.heartbeat_ticks,
             limits.election_ticks,
             limits.request_timeout_ms,
         );
-        assert_eq!(found, ticks, "{heartbeat} {election}");
+        assert_eq!(actual, ticks, "{heartbeat} {election}");
     }
 }
 
 const THREE: &str = "a=http://h1:2380,b=http://h2:2380,c=http://h3:2380,b=http://h2:7001";
 
 #[test]
-fn all_founders_come_to_the_same_cluster() {
-    let of = |name: &str, text: &str, token: &str| {
+fn initial_members_derive_same_cluster_id() {
+    let bootstrap = |name: &str, text: &str, token: &str| {
         let mut config = config(100, 1_000);
         config.name = name.to_owned();
         let members = InitialCluster::parse(text).expect("a list of members");
@@ -47,23 +47,34 @@ fn all_founders_come_to_the_same_cluster() {
             existing: false,
         });
         let initial = config.initial_cluster.as_ref().expect("a list of members");
-        new_member(initial, check(&config, initial).expect("a cluster"), true)
+        new_member(
+            initial,
+            validate_initial_cluster(&config, initial).expect("a cluster"),
+            true,
+        )
     };
-    let (a, b) = (of("a", THREE, "t"), of("b", THREE, "t"));
-    assert_eq!(a.founders.len(), 3);
+    let (a, b) = (bootstrap("a", THREE, "t"), bootstrap("b", THREE, "t"));
+    assert_eq!(a.initial_members.len(), 3);
     let identity = |new_member: &crate::disk::NewMember| new_member.identity.expect("not drawn");
     assert_eq!(identity(&a).cluster, identity(&b).cluster);
     assert_ne!(identity(&a).member, identity(&b).member);
-    assert!(b.founders.iter().any(|founder| founder.id == identity(&b).member));
-    let turned = "c=http://h3:2380,b=http://h2:7001,b=http://h2:2380,a=http://h1:2380";
-    assert_eq!(identity(&of("b", turned, "t")), identity(&b));
-    assert_ne!(identity(&of("b", THREE, "u")).cluster, identity(&b).cluster);
-    assert_eq!(of("b", "b=http://h2:2380", "t").identity, None);
+    assert!(
+        b.initial_members
+            .iter()
+            .any(|founder| founder.id == identity(&b).member)
+    );
+    let reordered = "c=http://h3:2380,b=http://h2:7001,b=http://h2:2380,a=http://h1:2380";
+    assert_eq!(identity(&bootstrap("b", reordered, "t")), identity(&b));
+    assert_ne!(
+        identity(&bootstrap("b", THREE, "u")).cluster,
+        identity(&b).cluster
+    );
+    assert_eq!(bootstrap("b", "b=http://h2:2380", "t").identity, None);
 }
 
 #[test]
-fn contradictions_name_their_flag() {
-    for (text, existing, advertised, listens, said) in [
+fn validation_errors_name_the_flag() {
+    for (text, existing, advertised, listens, flag) in [
         ("a=http://h:1,c=http://h:2", false, "", true, "--initial-cluster"),
         ("a=http://h:1,b=http://h:1", false, "", true, "--initial-cluster"),
         ("a=ftp://h:1,b=http://h:2", false, "", true, "--initial-cluster"),
@@ -91,8 +102,10 @@ fn contradictions_name_their_flag() {
             config.peer_listen.clear();
         }
         let initial = config.initial_cluster.as_ref().expect("a list of members");
-        let error = check(&config, initial).expect_err(text).to_string();
-        assert!(error.starts_with(said), "{text}: {error}");
+        let error = validate_initial_cluster(&config, initial)
+            .expect_err(text)
+            .to_string();
+        assert!(error.starts_with(flag), "{text}: {error}");
     }
     for text in ["", "a", "=http://h:1", "a=", "a=http://h:1,,", "a=http://h:1,b"] {
         assert!(InitialCluster::parse(text).is_err(), "{text:?}");

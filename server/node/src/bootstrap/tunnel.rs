@@ -6,14 +6,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The port of a proxy that names none.
-const USUAL_PORT: u16 = 80;
+const DEFAULT_PORT: u16 = 80;
 /// The head of a proxy's answer is not longer; what would follow belongs to the service.
-const MAX_HEAD_BYTES: usize = 8 << 10;
+const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// Where the proxy is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpProxy {
-    pub(crate) place: String,
+    pub(crate) address: String,
 }
 
 /// Why there is no way through.
@@ -31,44 +31,43 @@ impl From<io::Error> for TunnelError {
 
 impl HttpProxy {
     /// Reads `HOST[:PORT]`, with `http://` in front or without.
-    pub(crate) fn read(text: &str) -> Result<HttpProxy, BootstrapError> {
-        let wrong = || BootstrapError::DiscoveryProxy {
+    pub(crate) fn parse(text: &str) -> Result<HttpProxy, BootstrapError> {
+        let invalid = || BootstrapError::DiscoveryProxy {
             text: text.to_owned(),
         };
-        let place = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-        let is_odd =
-            |letter: char| matches!(letter, '/' | '?' | '#' | '@' | '%') || !letter.is_ascii_graphic();
-        if place.is_empty() || place.contains(is_odd) {
-            return Err(wrong());
+        let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+        let is_forbidden = |c: char| matches!(c, '/' | '?' | '#' | '@' | '%') || !c.is_ascii_graphic();
+        if address.is_empty() || address.contains(is_forbidden) {
+            return Err(invalid());
         }
-        let place = match place.rsplit_once(':') {
-            Some((host, port)) if !place.ends_with(']') => {
+        let address = match address.rsplit_once(':') {
+            Some((host, port)) if !address.ends_with(']') => {
                 if host.is_empty() || port.parse::<u16>().is_err() {
-                    return Err(wrong());
+                    return Err(invalid());
                 }
-                place.to_owned()
+                address.to_owned()
             }
-            Some(_) | None => format!("{place}:{USUAL_PORT}"),
+            Some(_) | None => format!("{address}:{DEFAULT_PORT}"),
         };
-        Ok(HttpProxy { place })
+        Ok(HttpProxy { address })
     }
 }
 
 /// Asks the proxy to connect to a host and port; after that the socket leads there.
-pub(crate) async fn open(socket: &mut TcpStream, place: &str) -> Result<(), TunnelError> {
-    let request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n\r\n");
+pub(crate) async fn open(socket: &mut TcpStream, address: &str) -> Result<(), TunnelError> {
+    let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
     socket.write_all(request.as_bytes()).await?;
-    let mut head = Vec::new();
+    let mut header = Vec::new();
     // Byte by byte: what follows the head is the service's. It happens once for each request, which are few.
-    while !head.ends_with(b"\r\n\r\n") {
-        if head.len() >= MAX_HEAD_BYTES {
+    while !header.ends_with(b"\r\n\r\n") {
+        if header.len() >= MAX_HEADER_BYTES {
             return Err(TunnelError::Refused("its answer has no end"));
         }
-        head.push(socket.read_u8().await?);
+        header.push(socket.read_u8().await?);
     }
-    let mut words = head.split(|byte| *byte == b' ');
-    let is_http = words.next().is_some_and(|word| word.starts_with(b"HTTP/1."));
-    match words.next() {
+    let mut tokens = header.split(|byte| *byte == b' ');
+    let is_http = tokens.next().is_some_and(|token| token.starts_with(b"HTTP/1."));
+    match tokens.next() {
         Some([b'2', ..]) if is_http => Ok(()),
         Some(_) if is_http => Err(TunnelError::Refused("it refused")),
         Some(_) | None => Err(TunnelError::Refused("it speaks no HTTP")),
@@ -80,8 +79,8 @@ mod tests {
     use super::HttpProxy;
 
     #[test]
-    fn places_of_proxies() {
-        for (text, place) in [
+    fn parses_proxy_addresses() {
+        for (text, address) in [
             ("bar.com", Some("bar.com:80")),
             ("http://bar.com:3128/", Some("bar.com:3128")),
             ("127.0.0.1:8080", Some("127.0.0.1:8080")),
@@ -94,8 +93,8 @@ mod tests {
             ("foo:bar", None),
             ("user@foo:1", None),
         ] {
-            let read = HttpProxy::read(text).ok().map(|proxy| proxy.place);
-            assert_eq!(read.as_deref(), place, "{text}");
+            let read = HttpProxy::parse(text).ok().map(|proxy| proxy.address);
+            assert_eq!(read.as_deref(), address, "{text}");
         }
     }
 }

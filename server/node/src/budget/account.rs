@@ -15,7 +15,7 @@ const CLOSED: usize = 1 << (usize::BITS - 1);
 
 /// The best credentials that a connection has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub(crate) enum ConnectionClass {
     Unauthenticated,
     User,
     /// A host of the cluster. It never waits for memory, and is not closed for lack of it.
@@ -84,7 +84,7 @@ impl Budget {
             id: self.new_id(),
             bytes: AtomicUsize::new(0),
             received: AtomicUsize::new(0),
-            class: AtomicU8::new(Class::Unauthenticated as u8),
+            class: AtomicU8::new(ConnectionClass::Unauthenticated as u8),
             allowance: OnceLock::new(),
             task: AtomicWaker::new(),
         });
@@ -97,7 +97,7 @@ impl Budget {
         self.accounts
             .all()
             .iter()
-            .filter(|account| account.class() == Class::Host)
+            .filter(|account| account.class() == ConnectionClass::Host)
             .for_each(|account| account.close());
     }
 
@@ -110,11 +110,13 @@ impl Budget {
             .all()
             .into_iter()
             .map(|account| (account.bytes(), account.class(), account));
-        let mut accounts: Vec<_> = accounts.filter(|(_, class, _)| *class != Class::Host).collect();
+        let mut accounts: Vec<_> = accounts
+            .filter(|(_, class, _)| *class != ConnectionClass::Host)
+            .collect();
         accounts.sort_by_key(|(bytes, ..)| *bytes);
         let mut sum = 0;
         let (excess, rest): (Vec<_>, Vec<_>) = accounts.into_iter().partition(|(bytes, class, _)| {
-            *class == Class::Unauthenticated && {
+            *class == ConnectionClass::Unauthenticated && {
                 sum += bytes;
                 sum > share / ALLOWANCE_DIVISOR
             }
@@ -138,20 +140,20 @@ impl Account {
     }
 
     /// While users are switched off, every client counts as one.
-    pub(crate) fn class(&self) -> Class {
+    pub(crate) fn class(&self) -> ConnectionClass {
         match self.class.load(Ordering::Relaxed) {
-            class if class == Class::Host as u8 => Class::Host,
+            class if class == ConnectionClass::Host as u8 => ConnectionClass::Host,
             class
-                if class == Class::Unauthenticated as u8
+                if class == ConnectionClass::Unauthenticated as u8
                     && self.budget.requires_login.load(Ordering::Relaxed) =>
             {
-                Class::Unauthenticated
+                ConnectionClass::Unauthenticated
             }
-            _ => Class::User,
+            _ => ConnectionClass::User,
         }
     }
 
-    pub(crate) fn promote(&self, class: Class) {
+    pub(crate) fn promote(&self, class: ConnectionClass) {
         self.class.fetch_max(class as u8, Ordering::Relaxed);
     }
 
@@ -188,8 +190,10 @@ impl Account {
 
     pub(super) fn allowance(&self) -> &Allowance {
         match self.class() {
-            Class::Unauthenticated => &self.budget.unauthenticated,
-            Class::User | Class::Host => self.allowance.get_or_init(|| Allowance::new(&self.budget.shares)),
+            ConnectionClass::Unauthenticated => &self.budget.unauthenticated,
+            ConnectionClass::User | ConnectionClass::Host => {
+                self.allowance.get_or_init(|| Allowance::new(&self.budget.shares))
+            }
         }
     }
 }

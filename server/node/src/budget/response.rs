@@ -1,6 +1,6 @@
 //! Memory for a response, from before it is encoded until the socket has taken its last byte.
 
-use super::{Account, Budget, Charge, Class, Permit, Pool, lock};
+use super::{Account, Budget, Charge, ConnectionClass, Permit, Pool, lock};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use tokio::time::{Instant, timeout};
 const FREE_BYTES: usize = 4 << 10;
 
 /// One up to this size does not wait behind the long ones of other connections, if its own holds little.
-const SHORT_BYTES: usize = 128 << 10;
-const MODEST_ACCOUNT_BYTES: usize = 1 << 20;
+const SMALL_RESPONSE_BYTES: usize = 128 << 10;
+const LOW_USAGE_BYTES: usize = 1 << 20;
 
 /// While others wait, a reader has this long for a response, and a millisecond more for each so many bytes that it holds.
-const GRACE: Duration = Duration::from_secs(2);
+const READ_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const BYTES_PER_MS: usize = 4 << 10;
 
 /// How often waiting responses look for slow readers.
@@ -23,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Encoded responses that hold a part of the pool, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Unsent {
+pub(super) struct UnsentResponses {
     responses: BTreeMap<u64, (Instant, usize, Arc<Account>)>,
     /// When slow readers were last closed: unauthenticated ones, and all.
     checked: [Option<Instant>; 2],
@@ -38,7 +38,7 @@ pub(crate) enum Reservation {
 }
 
 /// The owner behind the [`Bytes`] of a response, so that no transport has to know of the budget.
-struct Attached {
+struct ReservedBuffer {
     bytes: Vec<u8>,
     reservation: Reservation,
     id: u64,
@@ -47,12 +47,12 @@ struct Attached {
 impl Account {
     /// None if the response would have to wait.
     pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        if bytes <= FREE_BYTES || self.class() == Class::Host {
+        if bytes <= FREE_BYTES || self.class() == ConnectionClass::Host {
             return Some(Reservation::Free);
         }
         let budget = &self.budget;
-        if bytes <= SHORT_BYTES
-            && self.bytes() < MODEST_ACCOUNT_BYTES
+        if bytes <= SMALL_RESPONSE_BYTES
+            && self.bytes() < LOW_USAGE_BYTES
             && budget.accounts.bytes() < budget.shares.connections / 4 * 3
             && !self.is_closed()
         {
@@ -72,21 +72,21 @@ impl Account {
             None => {
                 // The caller keeps the values that it is going to encode.
                 let _values = self.pin(bytes as u64);
-                self.reserve_unread(bytes).await
+                self.reserve_before_read(bytes).await
             }
         }
     }
 
     /// The same for a caller that reads the values afterwards.
-    pub(crate) async fn reserve_unread(self: &Arc<Self>, bytes: usize) -> Reservation {
-        Box::pin(self.wait_for_room(bytes)).await
+    pub(crate) async fn reserve_before_read(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Box::pin(self.wait_for_capacity(bytes)).await
     }
 
-    async fn wait_for_room(self: &Arc<Self>, bytes: usize) -> Reservation {
+    async fn wait_for_capacity(self: &Arc<Self>, bytes: usize) -> Reservation {
         let (budget, allowance) = (&self.budget, &self.allowance().responses);
         let own = match self.class() {
-            Class::Unauthenticated => budget.take_from_slow_readers(allowance, bytes, false).await,
-            Class::User | Class::Host => allowance.take(bytes).await,
+            ConnectionClass::Unauthenticated => budget.take_from_slow_readers(allowance, bytes, false).await,
+            ConnectionClass::User | ConnectionClass::Host => allowance.take(bytes).await,
         };
         let shared = budget
             .take_from_slow_readers(&budget.responses, bytes, true)
@@ -115,11 +115,13 @@ impl Budget {
         *checked = Some(now);
         let mut deadlines = BTreeMap::new();
         for (since, bytes, account) in unsent.responses.values() {
-            let (deadline, _) = deadlines.entry(account.id).or_insert((*since + GRACE, account));
+            let (deadline, _) = deadlines
+                .entry(account.id)
+                .or_insert((*since + READ_GRACE_PERIOD, account));
             *deadline += Duration::from_millis((bytes / BYTES_PER_MS) as u64);
         }
         for (deadline, account) in deadlines.into_values() {
-            if now > deadline && (closes_users || account.class() == Class::Unauthenticated) {
+            if now > deadline && (closes_users || account.class() == ConnectionClass::Unauthenticated) {
                 account.close();
             }
         }
@@ -145,7 +147,7 @@ impl Reservation {
                     .insert(id, (Instant::now(), bytes.len(), Arc::clone(account)));
             }
         }
-        Bytes::from_owner(Attached {
+        Bytes::from_owner(ReservedBuffer {
             bytes,
             reservation: self,
             id,
@@ -153,13 +155,13 @@ impl Reservation {
     }
 }
 
-impl AsRef<[u8]> for Attached {
+impl AsRef<[u8]> for ReservedBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Attached {
+impl Drop for ReservedBuffer {
     fn drop(&mut self) {
         if let Reservation::Pooled(account, _) = &self.reservation {
             lock(&account.budget.unsent).responses.remove(&self.id);

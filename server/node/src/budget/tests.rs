@@ -1,6 +1,6 @@
 //! The budget by itself, on a paused clock.
 
-use super::{Budget, Class, Shares, Stalled, Upload, limit::cgroup_limit};
+use super::{Budget, ConnectionClass, Shares, Stalled, Upload, limit::cgroup_limit};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ fn budget() -> Arc<Budget> {
 }
 
 #[test]
-fn the_lowest_limit_above_the_own_cgroup_counts() {
+fn uses_lowest_limit_of_cgroup_and_ancestors() {
     let mounts = tempfile::tempdir().unwrap();
     for (file, text) in [
         ("a/memory.max", "700\n"),
@@ -31,10 +31,10 @@ fn the_lowest_limit_above_the_own_cgroup_counts() {
 }
 
 #[test]
-fn the_connection_that_holds_most_is_closed_unless_it_is_a_host() {
+fn largest_non_host_connection_is_closed() {
     let budget = budget();
     let [host, greedy, modest] = [(); 3].map(|()| budget.open_account());
-    host.promote(Class::Host);
+    host.promote(ConnectionClass::Host);
     let charges = [host.charge(40 * MIB), greedy.charge(24 * MIB), modest.charge(1)];
     assert_eq!(
         [&host, &greedy, &modest].map(|account| account.is_closed()),
@@ -49,11 +49,11 @@ fn unauthenticated_connections_are_closed_before_a_larger_user() {
     let budget = budget();
     budget.requires_login.store(true, Ordering::Relaxed);
     let user = budget.open_account();
-    user.promote(Class::User);
+    user.promote(ConnectionClass::User);
     let _held = user.charge(30 * MIB);
-    let strangers: Vec<_> = (0..100).map(|_| budget.open_account().charge(MIB)).collect();
+    let unauthenticated: Vec<_> = (0..100).map(|_| budget.open_account().charge(MIB)).collect();
     assert!(!user.is_closed() && budget.used() <= 64 * MIB);
-    assert!(!strangers[0].account.is_closed());
+    assert!(!unauthenticated[0].account.is_closed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn interleaved_uploads_beyond_the_pools_all_finish() {
     let send = async |_| {
         let mut upload = Upload::new(&account, MIB);
         for step in 1..=32 {
-            upload.arrived(step * MIB / 32).await.unwrap();
+            upload.record_received(step * MIB / 32).await.unwrap();
             assert!(budget.used() < 24 * MIB);
             tokio::task::yield_now().await;
         }
@@ -73,26 +73,26 @@ async fn interleaved_uploads_beyond_the_pools_all_finish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_senders_lose_their_memory_to_one_that_waits() {
+async fn stalled_uploads_release_memory_under_contention() {
     let budget = budget();
-    let silent = async |_| {
+    let stalled = async |_| {
         let mut upload = Upload::new(&budget.open_account(), MIB);
-        upload.arrived(MIB - 1).await.unwrap();
+        upload.record_received(MIB - 1).await.unwrap();
         assert_eq!(upload.receive(std::future::pending::<()>()).await, Err(Stalled));
     };
-    let honest = async {
-        let begun = tokio::time::Instant::now();
+    let active = async {
+        let started = tokio::time::Instant::now();
         Upload::new(&budget.open_account(), MIB)
-            .arrived(MIB)
+            .record_received(MIB)
             .await
             .unwrap();
-        assert_eq!(begun.elapsed().as_secs(), 2);
+        assert_eq!(started.elapsed().as_secs(), 2);
     };
-    tokio::join!(biased; join_all((0..16).map(silent)), honest);
+    tokio::join!(biased; join_all((0..16).map(stalled)), active);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_holds_a_quarter_at_most_and_is_closed_when_others_wait() {
+async fn slow_reader_is_limited_to_quarter_of_pool_and_closed_under_contention() {
     let budget = budget();
     let readers = [(); 4].map(|()| budget.open_account());
     let mut unsent = Vec::new();
@@ -115,7 +115,7 @@ async fn a_reader_holds_a_quarter_at_most_and_is_closed_when_others_wait() {
 }
 
 #[test]
-fn a_reader_of_an_old_state_is_closed_only_when_memory_is_short() {
+fn pinning_reader_is_closed_only_under_memory_pressure() {
     let budget = budget();
     let (listing, value) = (budget.open_account(), budget.open_account());
     let _pins = [listing.pin(100 << 20), value.pin(1 << 20)];

@@ -3,7 +3,7 @@
 //! Half-read bodies could fill a pool and then wait for each other. So a body that finds the first pool empty waits once, for its
 //! whole rest, in a second pool whose holders need nothing more.
 
-use super::{Account, Charge, Class, Permit, WAIT_TIMEOUT};
+use super::{Account, Charge, ConnectionClass, Permit, WAIT_TIMEOUT};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// A request up to this size never waits: HTTP/2 lets a client send that much unasked.
-pub(crate) const SHORT_REQUEST_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// A longer one is charged in steps of this size, and its first step does not wait either.
 const STEP_BYTES: usize = 16 << 10;
@@ -60,27 +60,27 @@ impl Upload {
     }
 
     /// So many bytes have arrived in all. Returns when more may be read.
-    pub(crate) async fn arrived(&mut self, bytes: usize) -> Result<(), Elapsed> {
+    pub(crate) async fn record_received(&mut self, bytes: usize) -> Result<(), Elapsed> {
         let more = bytes.saturating_sub(std::mem::replace(&mut self.arrived, bytes));
         self.charge.account.received.fetch_add(more, Ordering::Relaxed);
         let uncovered = bytes.saturating_sub(self.permitted);
         self.charge.set(uncovered);
-        if uncovered > STEP_BYTES && self.expected > SHORT_REQUEST_BYTES && self.permitted < self.expected {
-            Box::pin(self.cover(uncovered)).await?;
+        if uncovered > STEP_BYTES && self.expected > SMALL_REQUEST_BYTES && self.permitted < self.expected {
+            Box::pin(self.acquire_permits(uncovered)).await?;
         }
         Ok(())
     }
 
-    async fn cover(&mut self, bytes: usize) -> Result<(), Elapsed> {
+    async fn acquire_permits(&mut self, bytes: usize) -> Result<(), Elapsed> {
         let account = &self.charge.account;
         let at_once = match account.class() {
-            Class::Host => return Ok(()),
-            Class::User => account
+            ConnectionClass::Host => return Ok(()),
+            ConnectionClass::User => account
                 .allowance()
                 .arrived
                 .try_take(bytes)
                 .zip(account.budget.arrived.try_take(bytes)),
-            Class::Unauthenticated => None,
+            ConnectionClass::Unauthenticated => None,
         };
         if let Some((own, shared)) = at_once {
             self.permits.extend([own, shared]);
@@ -119,7 +119,8 @@ impl Upload {
             let (now, received) = (Instant::now(), account.received.load(Ordering::Relaxed));
             let is_slow = received - std::mem::replace(&mut timer.received, received) < PROGRESS_BYTES;
             let is_contended = account.budget.uploads.is_exhausted()
-                || account.class() == Class::Unauthenticated && account.allowance().uploads.is_exhausted();
+                || account.class() == ConnectionClass::Unauthenticated
+                    && account.allowance().uploads.is_exhausted();
             if now >= timer.deadline || is_slow && is_contended && self.permitted > 0 {
                 return Err(Stalled);
             }
@@ -133,7 +134,7 @@ impl Upload {
     }
 
     /// Moves all of it to the connection's account, for a call that may stay open for ever.
-    pub(crate) fn leave_pools(&mut self) {
+    pub(crate) fn move_to_account(&mut self) {
         let permitted = std::mem::take(&mut self.permitted);
         self.add(permitted.min(self.arrived));
         self.permits.clear();

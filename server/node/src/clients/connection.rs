@@ -2,21 +2,21 @@
 //! requests go.
 
 use crate::budget::Charge;
-use crate::clients::direct::{self, CommonHeaders, NextStep};
+use crate::clients::fast_path::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
-use crate::clients::{http2, live};
-use crate::handle::Refusal;
+use crate::clients::{http2, streaming};
+use crate::handle::AdmissionError;
 use crate::http::MAX_TARGET_BYTES;
 use crate::http::cors::Cors;
-use crate::http::pace::{HEAD_MS, MAX_BUFFER_BYTES, Pace, Paced};
-use crate::http::path::{self, Path};
+use crate::http::path::{self, ParsedPath};
 use crate::http::socket::Socket;
+use crate::http::timeouts::{ConnectionState, HEADER_TIMEOUT_MS, MAX_BUFFER_BYTES, TrackedSocket};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v2::auth::{self, CertificateName, RequestCredentials};
 use crate::v2::body::Body;
-use crate::v2::error::{Failure, Refused};
-use crate::v2::{Answer, App, error, keys, transaction};
+use crate::v2::error::{KeysError, RouteError};
+use crate::v2::{ApiResponse, App, error, keys, transaction};
 use crate::v3::gateway;
 use axum::Router;
 use axum::response::IntoResponse as _;
@@ -51,63 +51,66 @@ pub(crate) enum PortService {
     Clients {
         app: Arc<App>,
         routes: TowerToHyperService<Router>,
-        fixed: CommonHeaders,
+        common_headers: CommonHeaders,
     },
     /// Who asks for figures.
-    Figures { routes: TowerToHyperService<Router> },
+    Metrics { routes: TowerToHyperService<Router> },
 }
 
 impl PortService {
     pub(crate) fn clients(app: Arc<App>, routes: Router) -> PortService {
         PortService::Clients {
-            fixed: CommonHeaders::new(&app),
+            common_headers: CommonHeaders::new(&app),
             app,
             routes: TowerToHyperService::new(routes),
         }
     }
 
-    pub(crate) fn figures(routes: Router) -> PortService {
-        PortService::Figures {
+    pub(crate) fn metrics(routes: Router) -> PortService {
+        PortService::Metrics {
             routes: TowerToHyperService::new(routes),
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, pace: &Arc<Pace>) -> Answer {
+    async fn respond(&self, request: Request<Incoming>, state: &Arc<ConnectionState>) -> ApiResponse {
         let (app, routes) = match self {
             PortService::Clients { app, routes, .. } => (app, routes),
-            PortService::Figures { routes } => {
-                let Ok(answer) = routes.call(request).await.map_err(|error: Infallible| error);
-                return answer.map(Body::Routed);
+            PortService::Metrics { routes } => {
+                let Ok(response) = routes.call(request).await.map_err(|error: Infallible| error);
+                return response.map(Body::Routed);
             }
         };
         let is_host = || {
             app.hosts_key
                 .as_ref()
-                .is_some_and(|key| key.is_shown(request.headers()))
+                .is_some_and(|key| key.authenticates(request.headers()))
         };
-        if !pace.is_secure() && !app.hosts.let_in(request.headers()) && !is_host() {
-            return error::plain(StatusCode::MISDIRECTED_REQUEST, crate::http::hosts::MISDIRECTED);
+        if !state.is_secure() && !app.host_whitelist.allows_request(request.headers()) && !is_host() {
+            return error::plain(
+                StatusCode::MISDIRECTED_REQUEST,
+                crate::http::host_whitelist::MISDIRECTED,
+            );
         }
         let origin = app.cors.origin(request.headers());
-        let mut answer = PortService::reply(app, routes, request, pace).await;
+        let mut response = PortService::dispatch(app, routes, request, state).await;
         if let Some(origin) = origin {
-            Cors::mark(answer.headers_mut(), origin);
+            Cors::add_headers(response.headers_mut(), origin);
         }
-        answer
+        response
     }
 
-    async fn reply(
+    async fn dispatch(
         app: &Arc<App>,
         routes: &TowerToHyperService<Router>,
         mut request: Request<Incoming>,
-        pace: &Arc<Pace>,
-    ) -> Answer {
-        request.extensions_mut().insert(Arc::clone(&pace.account));
-        if let Some(name) = pace.client_name() {
+        state: &Arc<ConnectionState>,
+    ) -> ApiResponse {
+        request.extensions_mut().insert(Arc::clone(&state.account));
+        if let Some(name) = state.client_name() {
             request.extensions_mut().insert(CertificateName(Arc::clone(name)));
         }
-        if let Some(answer) = error::malformed_host(&request) {
-            return answer;
+        if let Some(response) = error::malformed_host(&request) {
+            return response;
         }
         if *request.method() == Method::OPTIONS {
             return error::plain(StatusCode::OK, "");
@@ -119,34 +122,34 @@ impl PortService {
         {
             return error::plain(StatusCode::URI_TOO_LONG, "414 URI Too Long\n");
         }
-        let path = path::read(uri.path());
-        if let Path::Clean(path) = &path
+        let path = path::parse(uri.path());
+        if let ParsedPath::Clean(path) = &path
             && let Some(method) = gateway::method_path(path)
         {
-            return Box::pin(gateway::answer(app, pace, method, request)).await;
+            return Box::pin(gateway::respond(app, state, method, request)).await;
         }
         match path {
-            Path::Malformed => error::malformed_path(),
-            Path::Elsewhere(clean) => error::elsewhere(&clean, uri.query(), request.method()),
-            Path::Clean(path) if app.handle.admit().is_err() && tells_data(&path) => {
-                Failure::from(Refusal::OldData).answer(&app.cluster_id)
+            ParsedPath::Malformed => error::malformed_path(),
+            ParsedPath::Redirect(clean) => error::redirect(&clean, uri.query(), request.method()),
+            ParsedPath::Clean(path) if app.handle.admit().is_err() && serves_replicated_state(&path) => {
+                KeysError::from(AdmissionError::StaleData).into_api_response(&app.cluster_id)
             }
-            Path::Clean(path) => match path.strip_prefix(b"/v2/keys") {
+            ParsedPath::Clean(path) => match path.strip_prefix(b"/v2/keys") {
                 Some(key) if key.is_empty() || key.starts_with(b"/") => {
-                    keys::answer(app, pace, key, request).await
+                    keys::respond(app, state, key, request).await
                 }
-                _ if *path == *transaction::PATH => transaction::answer(app, pace, request).await,
+                _ if *path == *transaction::PATH => transaction::respond(app, state, request).await,
                 _ => {
-                    if auth::is_for_root(request.method(), &path) {
+                    if auth::is_root_only(request.method(), &path) {
                         let credentials = RequestCredentials::new(request.headers(), request.extensions());
                         if let Err(failure) = auth::require_root(app, credentials).await {
-                            return Refused::Failed(failure).into_response().map(Body::Routed);
+                            return RouteError::Failed(failure).into_response().map(Body::Routed);
                         }
                     }
-                    let charge = Arc::new(Mutex::new(pace.account.charge(0)));
-                    let request = request.map(|body| charged(body, Arc::clone(&charge)));
-                    let Ok(answer) = routes.call(request).await.map_err(|error: Infallible| error);
-                    answer.map(Body::Routed)
+                    let charge = Arc::new(Mutex::new(state.account.charge(0)));
+                    let request = request.map(|body| charge_body(body, Arc::clone(&charge)));
+                    let Ok(response) = routes.call(request).await.map_err(|error: Infallible| error);
+                    response.map(Body::Routed)
                 }
             },
         }
@@ -154,7 +157,7 @@ impl PortService {
 }
 
 /// Charges a body's bytes as they arrive, and a decoded copy of them. The routes bound its length.
-fn charged(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
+fn charge_body(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
     axum::body::Body::new(body.map_frame(move |frame| {
         let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
         let bytes = charge.bytes() + 2 * frame.data_ref().map_or(0, bytes::Bytes::len);
@@ -164,8 +167,8 @@ fn charged(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
 }
 
 /// Whether what is there is told by the replicated state, and not by this process alone.
-fn tells_data(path: &[u8]) -> bool {
-    let own = [
+fn serves_replicated_state(path: &[u8]) -> bool {
+    let local = [
         "/health",
         "/metrics",
         "/version",
@@ -175,57 +178,58 @@ fn tells_data(path: &[u8]) -> bool {
         "/v2/stats/",
         "/berth/backup",
     ];
-    !own.iter().any(|own| path.starts_with(own.as_bytes()))
+    !local.iter().any(|local| path.starts_with(local.as_bytes()))
 }
 
 /// Serves a connection to its end.
 pub(crate) async fn serve<S: Socket>(
     socket: S,
-    pace: Arc<Pace>,
+    state: Arc<ConnectionState>,
     port_service: &Arc<PortService>,
     shared: &Shared,
     mut phase: watch::Receiver<Phase>,
 ) {
-    let mut io = Paced::new(socket, pace);
+    let mut io = TrackedSocket::new(socket, state);
     let mut is_new = true;
     loop {
         // Boxed so that its memory is free while a watch is open.
-        let answer = match Box::pin(plain(&mut io, port_service, shared, &mut phase)).await {
-            NextStep::Ended => return io.socket.part(),
-            NextStep::Open(answer) => answer,
+        let response = match Box::pin(serve_fast_path(&mut io, port_service, shared, &mut phase)).await {
+            NextStep::Close => return io.socket.try_close_notify(),
+            NextStep::Stream(response) => response,
             NextStep::Hyper => {
                 if let PortService::Clients { app, .. } = &**port_service
                     && std::mem::take(&mut is_new)
                 {
-                    match Box::pin(http2::is_spoken(&mut io, &mut phase)).await {
+                    match Box::pin(http2::detect_preface(&mut io, &mut phase)).await {
                         Some(true) => return Box::pin(http2::serve(io, app, &mut phase)).await,
                         Some(false) => {}
                         None => return,
                     }
                 }
-                let _hyper = io.pace.account.charge(HYPER_BYTES);
-                let Some((back, answer)) = Box::pin(exchange(io, port_service, shared, &mut phase)).await
+                let _hyper = io.state.account.charge(HYPER_BYTES);
+                let Some((back, response)) =
+                    Box::pin(serve_with_hyper(io, port_service, shared, &mut phase)).await
                 else {
                     return;
                 };
                 io = back;
                 io.buffer.set(0);
-                answer
+                response
             }
         };
-        if let Err(error) = live::send(&mut io, shared, answer, &mut phase).await {
+        if let Err(error) = streaming::send(&mut io, shared, response, &mut phase).await {
             tracing::debug!(%error, "connection ended");
             return;
         }
         if *phase.borrow() > Phase::Open {
-            return io.socket.part();
+            return io.socket.try_close_notify();
         }
     }
 }
 
 /// Answers plain requests to keys, of which most connections have no others.
-async fn plain<S: Socket>(
-    io: &mut Paced<S>,
+async fn serve_fast_path<S: Socket>(
+    io: &mut TrackedSocket<S>,
     port_service: &PortService,
     shared: &Shared,
     phase: &mut watch::Receiver<Phase>,
@@ -234,39 +238,42 @@ async fn plain<S: Socket>(
         // Where every answer names the pages that may read it, hyper's side does so.
         PortService::Clients { app, .. } if app.cors.origin(&HeaderMap::new()).is_some() => NextStep::Hyper,
         // Nor does the short way look at the host.
-        PortService::Clients { app, .. } if !S::SECURE && app.hosts.are_few() => NextStep::Hyper,
-        PortService::Figures { .. } => NextStep::Hyper,
-        PortService::Clients { app, fixed, .. } => direct::serve(io, app, fixed, shared, phase).await,
+        PortService::Clients { app, .. } if !S::SECURE && app.host_whitelist.is_enabled() => NextStep::Hyper,
+        PortService::Metrics { .. } => NextStep::Hyper,
+        PortService::Clients {
+            app, common_headers, ..
+        } => fast_path::serve(io, app, common_headers, shared, phase).await,
     }
 }
 
 /// Lets hyper answer requests, to the end of the connection or to an answer that stays open, which is given back.
-async fn exchange<S: Socket>(
-    io: Paced<S>,
+async fn serve_with_hyper<S: Socket>(
+    io: TrackedSocket<S>,
     port_service: &Arc<PortService>,
     shared: &Shared,
     phase: &mut watch::Receiver<Phase>,
-) -> Option<(Paced<S>, Answer)> {
-    let pace = Arc::clone(&io.pace);
-    let kept = Mutex::new(None);
+) -> Option<(TrackedSocket<S>, ApiResponse)> {
+    let state = Arc::clone(&io.state);
+    let streaming_response = Mutex::new(None);
     let service = service_fn(|request: Request<Incoming>| {
-        pace.work();
+        state.set_processing();
         // At once: hyper looks for an end of the connection before it first polls what is below.
         if request.body().is_end_stream() && !may_wait(&request) {
-            pace.owe();
+            state.defer_eof();
         }
-        let (port_service, pace, kept) = (Arc::clone(port_service), Arc::clone(&pace), &kept);
+        let (port_service, state, streaming_response) =
+            (Arc::clone(port_service), Arc::clone(&state), &streaming_response);
         async move {
-            let plain = is_plain(&request);
-            let answer = port_service.answer(request, &pace).await;
-            pace.holds(answer.body().size_hint().lower());
-            if !matches!(answer.body(), Body::Watch(_)) {
-                pace.idle();
-            } else if plain {
-                *lock(kept) = Some(answer);
+            let can_stream = can_stream_without_hyper(&request);
+            let response = port_service.respond(request, &state).await;
+            state.set_response_size(response.body().size_hint().lower());
+            if !matches!(response.body(), Body::Watch(_)) {
+                state.set_idle();
+            } else if can_stream {
+                *lock(streaming_response) = Some(response);
                 return std::future::pending().await;
             }
-            Ok::<_, Infallible>(answer)
+            Ok::<_, Infallible>(response)
         }
     });
     let mut connection = http1::Builder::new()
@@ -277,31 +284,31 @@ async fn exchange<S: Socket>(
         .max_header_size(MAX_HEAD_BYTES)
         .max_buf_size(MAX_BUFFER_BYTES)
         .serve_connection(TokioIo::new(io), service);
-    let mut look = pin!(tokio::time::sleep(Duration::from_millis(HEAD_MS)));
-    let mut seen = Phase::Open;
-    let mut waits = None;
-    let answer = loop {
+    let mut timer = pin!(tokio::time::sleep(Duration::from_millis(HEADER_TIMEOUT_MS)));
+    let mut last_phase = Phase::Open;
+    let mut backlog_entry = None;
+    let response = loop {
         tokio::select! {
             biased;
             next = poll_fn(|context| {
-                let next = poll(&mut connection, &kept, &pace, context);
-                if next.is_pending() && pace.is_evicted(&mut waits, &shared.waiting, context) {
-                    Metrics::add(&shared.metrics.cut_connections, 1);
+                let next = poll(&mut connection, &streaming_response, &state, context);
+                if next.is_pending() && state.is_evicted(&mut backlog_entry, &shared.backlog, context) {
+                    Metrics::add(&shared.metrics.evicted_connections, 1);
                     return Poll::Ready(None);
                 }
                 next
             }) => break next?,
-            () = look.as_mut() => match pace.left() {
-                Some(left) => look.as_mut().reset(Instant::now() + left),
+            () = timer.as_mut() => match state.next_check() {
+                Some(left) => timer.as_mut().reset(Instant::now() + left),
                 None => {
-                    Metrics::add(&shared.metrics.cut_connections, 1);
+                    Metrics::add(&shared.metrics.evicted_connections, 1);
                     return None;
                 }
             },
-            changed = phase.wait_for(|phase| *phase > seen) => {
+            changed = phase.wait_for(|phase| *phase > last_phase) => {
                 // Whoever served this port is gone: so is the connection.
-                seen = changed.map_or(Phase::Cut, |phase| *phase);
-                if seen == Phase::Cut {
+                last_phase = changed.map_or(Phase::Aborted, |phase| *phase);
+                if last_phase == Phase::Aborted {
                     return None;
                 }
                 Pin::new(&mut connection).graceful_shutdown();
@@ -312,35 +319,35 @@ async fn exchange<S: Socket>(
     let mut io = parts.io.into_inner();
     // The next requests may have come already. Bytes that the connection put back are before those not read yet.
     let mut ahead = BytesMut::from(&parts.read_buf[..]);
-    ahead.unsplit(std::mem::take(&mut io.ahead));
-    io.ahead = ahead;
-    Some((io, answer))
+    ahead.unsplit(std::mem::take(&mut io.read_ahead));
+    io.read_ahead = ahead;
+    Some((io, response))
 }
 
 /// The end of the connection as `None`; or an answer that stays open, once all before it is sent.
 fn poll<C: Future<Output = hyper::Result<()>> + Unpin>(
     connection: &mut C,
-    kept: &Mutex<Option<Answer>>,
-    pace: &Pace,
+    streaming_response: &Mutex<Option<ApiResponse>>,
+    state: &ConnectionState,
     context: &mut Context<'_>,
-) -> Poll<Option<Answer>> {
+) -> Poll<Option<ApiResponse>> {
     if let Poll::Ready(end) = Pin::new(connection).poll(context) {
         if let Err(error) = end {
             tracing::debug!(%error, "connection ended");
         }
         return Poll::Ready(None);
     }
-    if pace.is_stalled() {
+    if state.is_stalled() {
         return Poll::Pending;
     }
-    match lock(kept).take() {
-        Some(answer) => Poll::Ready(Some(answer)),
+    match lock(streaming_response).take() {
+        Some(response) => Poll::Ready(Some(response)),
         None => Poll::Pending,
     }
 }
 
 /// Whether nothing but the answer is left of a request, and the connection goes on after it.
-fn is_plain(request: &Request<Incoming>) -> bool {
+fn can_stream_without_hyper(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_11
         && request.body().is_end_stream()
         && !request.headers().contains_key(header::CONNECTION)
@@ -353,6 +360,6 @@ fn may_wait(request: &Request<Incoming>) -> bool {
 }
 
 /// Only the connection's own task comes here.
-fn lock(kept: &Mutex<Option<Answer>>) -> MutexGuard<'_, Option<Answer>> {
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(streaming_response: &Mutex<Option<ApiResponse>>) -> MutexGuard<'_, Option<ApiResponse>> {
+    streaming_response.lock().unwrap_or_else(PoisonError::into_inner)
 }

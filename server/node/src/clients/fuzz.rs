@@ -5,9 +5,9 @@
     reason = "the lint spares test functions, but not what they call"
 )]
 
-use crate::clients::direct::head::{self, Head, Parsed};
+use crate::clients::fast_path::head::{self, Parsed, RequestHead};
 use crate::http::form::{self, Form, MAX_FIELDS};
-use crate::http::path::{self, Path};
+use crate::http::path::{self, ParsedPath};
 use crate::keys_render;
 use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
 use crate::v2::keys_parse::{self, KeysRequest};
@@ -17,7 +17,7 @@ use percent_encoding::percent_decode;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-const WORDS: &[&[u8]] = &[
+const DICTIONARY: &[&[u8]] = &[
     b"%2F",
     b"%2e%2E",
     b"%00",
@@ -63,16 +63,16 @@ fn is_escaped(text: &[u8]) -> bool {
 }
 
 /// Go's cleaning of a path, one rewriting at a time.
-fn slow_clean(path: &[u8]) -> Vec<u8> {
+fn reference_clean(path: &[u8]) -> Vec<u8> {
     let slash = path.ends_with(b"/");
     let mut text = [b"/", path, b"/"].concat();
     loop {
-        let spot = |what: &[u8]| text.windows(what.len()).position(|window| window == what);
-        if let Some(at) = spot(b"//") {
+        let find = |needle: &[u8]| text.windows(needle.len()).position(|window| window == needle);
+        if let Some(at) = find(b"//") {
             text.remove(at);
-        } else if let Some(at) = spot(b"/./") {
+        } else if let Some(at) = find(b"/./") {
             text.drain(at..at + 2);
-        } else if let Some(at) = spot(b"/../") {
+        } else if let Some(at) = find(b"/../") {
             let parent = text[..at].iter().rposition(|byte| *byte == b'/').unwrap_or(0);
             text.drain(parent..at + 3);
         } else {
@@ -86,32 +86,32 @@ fn slow_clean(path: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn paths_are_read_as_by_a_slow_reference() {
-    let mut inputs = Mutator::new("path", Vec::new(), WORDS, 4 << 10);
+fn path_parser_matches_reference() {
+    let mut inputs = Mutator::new("path", Vec::new(), DICTIONARY, 4 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let raw = String::from_utf8_lossy(&input);
         let decoded: Vec<u8> = percent_decode(raw.as_bytes()).collect();
-        let clean = slow_clean(&decoded);
-        match path::read(&raw) {
-            Path::Malformed => assert!(!is_escaped(raw.as_bytes())),
-            Path::Clean(path) => {
+        let clean = reference_clean(&decoded);
+        match path::parse(&raw) {
+            ParsedPath::Malformed => assert!(!is_escaped(raw.as_bytes())),
+            ParsedPath::Clean(path) => {
                 assert!(is_escaped(raw.as_bytes()) && clean == decoded);
                 assert_eq!(*path, decoded);
             }
-            Path::Elsewhere(to) => {
+            ParsedPath::Redirect(to) => {
                 assert!(is_escaped(raw.as_bytes()) && clean != decoded);
                 // Whoever follows is not sent on again, and cannot be led to another line of the head.
                 assert!(to.bytes().all(|byte| byte.is_ascii_graphic()));
-                assert_eq!(path::read(&to), Path::Clean(Cow::Borrowed(&clean[..])));
+                assert_eq!(path::parse(&to), ParsedPath::Clean(Cow::Borrowed(&clean[..])));
             }
         }
     }
 }
 
 /// Fields by name, the first of each; or what is wrong, as the first word of the message.
-fn slow_form(body: Option<&[u8]>, query: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, &'static str> {
+fn reference_form(body: Option<&[u8]>, query: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, &'static str> {
     let mut fields = BTreeMap::new();
     let whole = [body.unwrap_or_default(), b"&", query].concat();
     let parts = whole.split(|byte| *byte == b'&').filter(|part| !part.is_empty());
@@ -139,7 +139,7 @@ fn slow_form(body: Option<&[u8]>, query: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<
     Ok(fields)
 }
 
-fn named<'a>(form: &'a Form<'_>) -> [(&'static str, &'a Option<Cow<'a, [u8]>>); 14] {
+fn fields_by_name<'a>(form: &'a Form<'_>) -> [(&'static str, &'a Option<Cow<'a, [u8]>>); 14] {
     [
         ("value", &form.value),
         ("ttl", &form.ttl),
@@ -159,19 +159,19 @@ fn named<'a>(form: &'a Form<'_>) -> [(&'static str, &'a Option<Cow<'a, [u8]>>); 
 }
 
 #[test]
-fn forms_are_read_as_by_a_slow_reference() {
-    let mut inputs = Mutator::new("form", Vec::new(), WORDS, 4 << 10);
-    let mut good = 0;
+fn form_parser_matches_reference() {
+    let mut inputs = Mutator::new("form", Vec::new(), DICTIONARY, 4 << 10);
+    let mut valid = 0;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let cut = inputs.noise.below(input.len() + 1);
         let (body, query) = input.split_at(cut);
         let body = Some(body).filter(|_| !inputs.noise.once_in(4));
-        match (form::read(body, query), slow_form(body, query)) {
+        match (form::parse(body, query), reference_form(body, query)) {
             (Ok(form), Ok(fields)) => {
-                good += 1;
-                for (name, value) in named(&form) {
+                valid += 1;
+                for (name, value) in fields_by_name(&form) {
                     assert_eq!(
                         value.as_deref(),
                         fields.get(name.as_bytes()).map(Vec::as_slice),
@@ -179,15 +179,15 @@ fn forms_are_read_as_by_a_slow_reference() {
                     );
                 }
             }
-            (Err(said), Err(expected)) => assert!(said.starts_with(expected), "{said}"),
+            (Err(message), Err(expected)) => assert!(message.starts_with(expected), "{message}"),
             (read, expected) => panic!("{read:?}, not {expected:?}"),
         }
     }
-    assert!(good > rounds(ROUNDS) / 5, "only {good} were right");
+    assert!(valid > rounds(ROUNDS) / 5, "only {valid} were right");
 }
 
 #[test]
-fn fields_have_a_limit() {
+fn form_field_count_is_limited() {
     let fields = |count: usize| vec!["x=y"; count].join("&");
     for (body, query, fits) in [
         (MAX_FIELDS - 1, 0, true),
@@ -198,11 +198,11 @@ fn fields_have_a_limit() {
         (0, MAX_FIELDS + 1, false),
     ] {
         let (form, target) = (fields(body), fields(query));
-        let read = form::read(Some(form.as_bytes()), target.as_bytes());
+        let read = form::parse(Some(form.as_bytes()), target.as_bytes());
         assert_eq!(read.is_ok(), fits, "{body} and {query}");
     }
     assert!(
-        form::read(Some(&[b'&'; 5_000]), b"").is_ok(),
+        form::parse(Some(&[b'&'; 5_000]), b"").is_ok(),
         "nothing is no field"
     );
 }
@@ -213,8 +213,8 @@ fn check_write(kind: &Kind, fields: &BTreeMap<Vec<u8>, Vec<u8>>) {
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     let text = |name: &str| fields.get(name.as_bytes()).map(Vec::as_slice);
     let yes = |name: &str| {
-        let words: [&[u8]; 6] = [b"1", b"t", b"T", b"TRUE", b"true", b"True"];
-        text(name).is_some_and(|value| words.contains(&value))
+        let tokens: [&[u8]; 6] = [b"1", b"t", b"T", b"TRUE", b"true", b"True"];
+        text(name).is_some_and(|value| tokens.contains(&value))
     };
     let Some(put) = kind.put() else { return };
     assert_eq!(&*put.value, text("value").unwrap_or_default());
@@ -228,7 +228,7 @@ fn check_write(kind: &Kind, fields: &BTreeMap<Vec<u8>, Vec<u8>>) {
 }
 
 #[test]
-fn whole_requests_are_understood_or_refused_with_a_code() {
+fn requests_parse_or_fail_with_an_error_code() {
     let codes = [
         code::INVALID_FORM,
         code::INVALID_FIELD,
@@ -245,32 +245,32 @@ fn whole_requests_are_understood_or_refused_with_a_code() {
         Method::DELETE,
         Method::HEAD,
     ];
-    let mut inputs = Mutator::new("request", Vec::new(), WORDS, 10 << 10);
+    let mut inputs = Mutator::new("request", Vec::new(), DICTIONARY, 10 << 10);
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let (head, body) = input.split_at(
             input
                 .iter()
                 .position(|byte| *byte == b'\n')
                 .unwrap_or(input.len()),
         );
-        let mut words = head.splitn(2, |byte| *byte == b' ');
-        let method = Method::from_bytes(words.next().unwrap_or_default())
+        let mut tokens = head.splitn(2, |byte| *byte == b' ');
+        let method = Method::from_bytes(tokens.next().unwrap_or_default())
             .ok()
             .filter(|method| methods.contains(method));
         let method = method.unwrap_or_else(|| inputs.noise.pick(&methods).clone());
-        let target = words.next().unwrap_or_default();
+        let target = tokens.next().unwrap_or_default();
         let cut = target.iter().position(|byte| *byte == b'?');
         let (path, query) = target.split_at(cut.unwrap_or(target.len()));
         let query = query.strip_prefix(b"?").unwrap_or_default();
         let form =
             matches!(method, Method::PUT | Method::POST).then(|| body.strip_prefix(b"\n").unwrap_or(body));
-        let what = match keys_parse::parse(&method, path, query, form) {
+        let outcome = match keys_parse::parse(&method, path, query, form) {
             Ok(KeysRequest::Write { kind, .. }) => {
                 assert!(matches!(method, Method::PUT | Method::POST | Method::DELETE));
-                check_write(&kind, &slow_form(form, query).unwrap());
+                check_write(&kind, &reference_form(form, query).unwrap());
                 "write"
             }
             Ok(KeysRequest::Watch { .. }) => {
@@ -286,7 +286,7 @@ fn whole_requests_are_understood_or_refused_with_a_code() {
                 "refused"
             }
         };
-        *kinds.entry(what).or_default() += 1;
+        *kinds.entry(outcome).or_default() += 1;
     }
     println!("{kinds:?}");
     assert!(
@@ -296,14 +296,14 @@ fn whole_requests_are_understood_or_refused_with_a_code() {
 }
 
 #[test]
-fn content_types_are_read_without_end_or_panic() {
+fn content_type_parser_never_hangs_or_panics() {
     let seeds = [
         "application/x-www-form-urlencoded; charset=\"utf\\\"8\"; a=b",
         "text/plain;",
         "a/b ; c = d",
     ];
     let seeds = seeds.map(|seed| seed.as_bytes().to_vec()).to_vec();
-    let words: &[&[u8]] = &[
+    let tokens: &[&[u8]] = &[
         b";",
         b"\"",
         b"\\",
@@ -313,25 +313,25 @@ fn content_types_are_read_without_end_or_panic() {
         b"\t",
         b"application/x-www-form-urlencoded",
     ];
-    let mut inputs = Mutator::new("form", seeds, words, 1 << 10);
+    let mut inputs = Mutator::new("form", seeds, tokens, 1 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let kind = input.split(|byte| *byte == b';').next().unwrap_or_default();
-        let named = kind
+        let expected = kind
             .trim_ascii()
             .eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
         if let Ok(is_form) = form::is_form(Some(&input)) {
-            assert_eq!(is_form, named && !input.is_empty());
+            assert_eq!(is_form, expected && !input.is_empty());
         }
     }
 }
 
 /// Method, target, length of the head, and the fields.
-type SlowHead = (String, String, usize, Vec<(String, String)>);
+type ReferenceHead = (String, String, usize, Vec<(String, String)>);
 
 /// A head by splitting it at its lines; what a plain one may not have is not looked for.
-fn slow_head(bytes: &[u8]) -> Option<SlowHead> {
+fn reference_head(bytes: &[u8]) -> Option<ReferenceHead> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let text = str::from_utf8(&bytes[..end]).ok()?;
     let mut lines = text.split("\r\n");
@@ -352,8 +352,8 @@ fn slow_head(bytes: &[u8]) -> Option<SlowHead> {
     ))
 }
 
-fn check_head(head: &Head<'_>, input: &[u8]) {
-    let (method, target, length, headers) = slow_head(input).expect("a head that is not one was taken");
+fn check_head(head: &RequestHead<'_>, input: &[u8]) {
+    let (method, target, length, headers) = reference_head(input).expect("a head that is not one was taken");
     assert_eq!((head.method.as_str(), head.length), (&*method, length));
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     assert_eq!((head.path, head.query), (path, query.as_bytes()));
@@ -375,7 +375,7 @@ fn check_head(head: &Head<'_>, input: &[u8]) {
     let lengths = all("content-length");
     assert!(lengths.len() < 2 && all("content-type").len() < 2);
     assert_eq!(
-        head.body,
+        head.body_length,
         lengths.first().map_or(0, |length| length.parse().unwrap())
     );
     assert_eq!(
@@ -385,7 +385,7 @@ fn check_head(head: &Head<'_>, input: &[u8]) {
     assert!(
         all("connection")
             .iter()
-            .all(|word| word.eq_ignore_ascii_case("keep-alive"))
+            .all(|token| token.eq_ignore_ascii_case("keep-alive"))
     );
     assert!(
         headers
@@ -395,7 +395,7 @@ fn check_head(head: &Head<'_>, input: &[u8]) {
 }
 
 #[test]
-fn plain_heads_are_read_as_by_a_slow_reference() {
+fn head_parser_matches_reference() {
     let seeds = [
         "GET /v2/keys/a?recursive=true HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n",
         "PUT /v2/keys/a%20b HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n\r\nvalue=1",
@@ -403,7 +403,7 @@ fn plain_heads_are_read_as_by_a_slow_reference() {
         "DELETE /v2/keys HTTP/1.1\r\n\r\nGET /v2/keys HTTP/1.1\r\n\r\n",
     ];
     let seeds: Vec<Vec<u8>> = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
-    let words: &[&[u8]] = &[
+    let tokens: &[&[u8]] = &[
         b"\r\n",
         b"\r",
         b"\n",
@@ -425,19 +425,19 @@ fn plain_heads_are_read_as_by_a_slow_reference() {
         b"Content-Type: text/plain\r\n",
         b"Authorization: Basic x\r\n",
     ];
-    let mut inputs = Mutator::new("head", seeds, words, 4 << 10);
+    let mut inputs = Mutator::new("head", seeds, tokens, 4 << 10);
     let mut whole = 0;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         match head::parse(&input) {
-            Parsed::Whole(head) => {
+            Parsed::Complete(head) => {
                 whole += 1;
                 check_head(&head, &input);
                 let cut = inputs.noise.below(head.length);
-                assert_eq!(head::parse(&input[..cut]), Parsed::Part, "cut at {cut}");
+                assert_eq!(head::parse(&input[..cut]), Parsed::Partial, "cut at {cut}");
             }
-            Parsed::Part => {
+            Parsed::Partial => {
                 let end = input.windows(4).any(|window| window == b"\r\n\r\n");
                 assert!(!end, "a head that is there was waited for");
             }

@@ -2,8 +2,8 @@
 //!
 //! They count only once they have stood still for a while: an event of 1 MiB waits for each of its watchers for a moment.
 
-use crate::http::pace::STALL_MS;
-use crate::waiting::{Backlog, PendingAnswer};
+use crate::backlog::{Backlog, StalledResponse};
+use crate::http::timeouts::STALL_TIMEOUT_MS;
 use berth_http2::{Connection, Service};
 use futures_util::FutureExt as _;
 use std::pin::Pin;
@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 /// Between two looks. An answer of which nothing was sent between them stands still.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// After so many looks the connection is closed, as one of HTTP/1 would be.
-const MAX_LOOKS: u64 = STALL_MS / 1_000 / LOOK.as_secs();
+const MAX_STALLED_CHECKS: u64 = STALL_TIMEOUT_MS / 1_000 / CHECK_INTERVAL.as_secs();
 
 #[derive(Default)]
-pub(super) struct Stall {
-    look: Option<Pin<Box<Sleep>>>,
-    waiting: Option<(usize, PendingAnswer)>,
+pub(super) struct StallDetector {
+    timer: Option<Pin<Box<Sleep>>>,
+    waiting: Option<(usize, StalledResponse)>,
 }
 
-impl Stall {
+impl StallDetector {
     /// Ready when the connection is to be cut: it has timed out, or has to make room for others.
     pub(super) fn poll<I, S: Service>(
         &mut self,
@@ -32,8 +32,8 @@ impl Stall {
         backlog: &Arc<Backlog>,
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        if !connection.holds_answers() {
-            *self = Stall::default();
+        if !connection.has_unsent_responses() {
+            *self = StallDetector::default();
             return Poll::Pending;
         }
         loop {
@@ -43,18 +43,19 @@ impl Stall {
                 return Poll::Ready(());
             }
             ready!(
-                self.look
-                    .get_or_insert_with(|| Box::pin(sleep(LOOK)))
+                self.timer
+                    .get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL)))
                     .poll_unpin(context)
             );
-            self.look = None;
+            self.timer = None;
             let bytes = connection.stalled_bytes();
-            if u64::from(connection.longest_stall()) >= MAX_LOOKS {
+            if u64::from(connection.longest_stall()) >= MAX_STALLED_CHECKS {
                 return Poll::Ready(());
             }
             self.waiting.take_if(|(before, _)| *before != bytes);
             if bytes > 0 {
-                self.waiting.get_or_insert_with(|| (bytes, backlog.answer(bytes)));
+                self.waiting
+                    .get_or_insert_with(|| (bytes, backlog.add_response(bytes)));
             }
         }
     }

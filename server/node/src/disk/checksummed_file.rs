@@ -21,21 +21,21 @@ impl ChecksummedFile {
         }
     }
 
-    pub(super) fn line(mut self, word: &str, rest: impl Display) -> ChecksummedFile {
-        self.text.push_str(&format!("{word} {rest}\n"));
+    pub(super) fn line(mut self, key: &str, rest: impl Display) -> ChecksummedFile {
+        self.text.push_str(&format!("{key} {rest}\n"));
         self
     }
 
     /// Writes it durably, whole or not at all.
     pub(super) fn write(self, path: &Path) -> Result<(), DiskError> {
         let crc = crc32c::crc32c(self.text.as_bytes());
-        files::write_whole(path, format!("{}crc {crc:08x}\n", self.text).as_bytes())
+        files::write_atomic(path, format!("{}crc {crc:08x}\n", self.text).as_bytes())
     }
 }
 
 /// The lines of a file between the first and the last, as word and rest. An unknown version is told from damage.
 pub(super) fn read(path: &Path, name: &str, version: u64) -> Result<Vec<(String, String)>, DiskError> {
-    let bytes = files::read_whole(path, MAX_FILE_BYTES)?;
+    let bytes = files::read_limited(path, MAX_FILE_BYTES)?;
     let damaged = |reason| corrupt(path, 0, reason);
     let text = String::from_utf8(bytes).map_err(|_| damaged("not text"))?;
     let first = text.lines().next().and_then(|line| line.split_once(' '));
@@ -55,8 +55,8 @@ pub(super) fn read(path: &Path, name: &str, version: u64) -> Result<Vec<(String,
         return Err(damaged("the checksum does not match"));
     }
     let lines = text[..end].lines().skip(1).map(|line| {
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        (word.to_owned(), rest.to_owned())
+        let (key, rest) = line.split_once(' ').unwrap_or((line, ""));
+        (key.to_owned(), rest.to_owned())
     });
     Ok(lines.collect())
 }

@@ -74,7 +74,7 @@ pub enum DiskError {
     },
     /// The disk is full.
     #[error("no room on the disk for {}", path.display())]
-    NoRoom {
+    NoSpace {
         /// What should have been written.
         path: PathBuf,
     },
@@ -104,7 +104,11 @@ pub enum DiskError {
 impl From<WalError> for DiskError {
     fn from(error: WalError) -> DiskError {
         match error {
-            WalError::Version { path, found, known } => DiskError::Version { path, found, known },
+            WalError::Version {
+                path,
+                found,
+                supported: known,
+            } => DiskError::Version { path, found, known },
             WalError::Record { path, offset, kind } => DiskError::Record { path, offset, kind },
             WalError::Corrupt { path, offset, reason } => DiskError::Corrupt { path, offset, reason },
             WalError::TooLarge { index, bytes, limit } => DiskError::TooLarge { index, bytes, limit },
@@ -114,14 +118,14 @@ impl From<WalError> for DiskError {
 }
 
 /// The error of a system call; a full disk has a variant of its own because it can pass.
-pub(super) fn failed(path: &Path, action: &'static str) -> impl Fn(io::Error) -> DiskError {
+pub(super) fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> DiskError {
     move |source| {
         let path = path.to_path_buf();
         if matches!(
             source.kind(),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
         ) {
-            DiskError::NoRoom { path }
+            DiskError::NoSpace { path }
         } else {
             DiskError::Io { path, action, source }
         }

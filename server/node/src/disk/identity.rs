@@ -12,7 +12,7 @@ use std::path::Path;
 const LAYOUT_VERSION: u64 = 1;
 
 /// The same with founders. A program that does not know of them would take the member for alone: it must not read this.
-const FOUNDERS_VERSION: u64 = 2;
+const INITIAL_MEMBERS_VERSION: u64 = 2;
 
 /// The same of a member that joined a cluster, to which the founders are only those it knew then.
 const JOINED_VERSION: u64 = 3;
@@ -33,9 +33,9 @@ pub(crate) struct Identity {
 pub(crate) struct MemberOrigin {
     pub(crate) identity: Identity,
     /// Drawn with the data directory: a member that lost its data has another one.
-    pub(crate) birth: u64,
+    pub(crate) data_dir_id: u64,
     /// Those it formed the cluster with, itself among them; none if it was alone. If it joined, those that it knew then.
-    pub(crate) founders: Vec<Member>,
+    pub(crate) initial_members: Vec<Member>,
     /// It was added to a cluster that was there.
     pub(crate) joined: bool,
     /// What the cluster's forming was given to tell it from others, as far as this member knows.
@@ -47,14 +47,14 @@ pub(crate) struct MemberOrigin {
 pub(crate) struct NewMember {
     /// None: one drawn at random.
     pub(crate) identity: Option<Identity>,
-    pub(crate) founders: Vec<Member>,
+    pub(crate) initial_members: Vec<Member>,
     pub(crate) joins: bool,
     pub(crate) token: Option<String>,
 }
 
 /// A founder in the file.
 #[derive(Serialize, Deserialize)]
-struct FounderLine {
+struct InitialMemberRecord {
     id: u64,
     name: String,
     peer_urls: Vec<String>,
@@ -68,13 +68,13 @@ impl MemberOrigin {
         }
         let lines = match checksummed_file::read(path, NAME, LAYOUT_VERSION) {
             Err(DiskError::Version {
-                found: found @ (FOUNDERS_VERSION | JOINED_VERSION),
+                found: found @ (INITIAL_MEMBERS_VERSION | JOINED_VERSION),
                 ..
             }) => checksummed_file::read(path, NAME, found),
             read => read,
         }?;
-        let number = |word: &str| {
-            let line = lines.iter().find(|(found, _)| found == word);
+        let number = |key: &str| {
+            let line = lines.iter().find(|(found, _)| found == key);
             line.and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok())
                 .filter(|number| *number != 0)
         };
@@ -83,9 +83,9 @@ impl MemberOrigin {
             member: number("member").ok_or_else(missing)?,
             cluster: number("cluster").ok_or_else(missing)?,
         };
-        let founders = lines.iter().filter(|(word, _)| word == "founder");
-        let founders = founders.map(|(_, line)| {
-            let founder: FounderLine =
+        let initial_members = lines.iter().filter(|(key, _)| key == "founder");
+        let initial_members = initial_members.map(|(_, line)| {
+            let founder: InitialMemberRecord =
                 serde_json::from_str(line).map_err(|_| corrupt(path, 0, "a founder cannot be read"))?;
             Ok(Member {
                 id: founder.id,
@@ -97,12 +97,12 @@ impl MemberOrigin {
         Ok(Some(MemberOrigin {
             identity,
             // Directories of earlier versions have none, and are known by this one.
-            birth: number("birth").unwrap_or(identity.cluster),
-            founders: founders.collect::<Result<_, DiskError>>()?,
-            joined: lines.iter().any(|(word, _)| word == "joined"),
+            data_dir_id: number("birth").unwrap_or(identity.cluster),
+            initial_members: initial_members.collect::<Result<_, DiskError>>()?,
+            joined: lines.iter().any(|(key, _)| key == "joined"),
             token: lines
                 .iter()
-                .find(|(word, _)| word == "token")
+                .find(|(key, _)| key == "token")
                 .and_then(|(_, text)| serde_json::from_str(text).ok()),
         }))
     }
@@ -116,20 +116,20 @@ impl MemberOrigin {
                 cluster: files::random()?,
             },
         };
-        let birth = files::random()?;
+        let data_dir_id = files::random()?;
         let version = if new_member.joins {
             JOINED_VERSION
-        } else if new_member.founders.is_empty() {
+        } else if new_member.initial_members.is_empty() {
             LAYOUT_VERSION
         } else {
-            FOUNDERS_VERSION
+            INITIAL_MEMBERS_VERSION
         };
         let mut document = ChecksummedFile::new(NAME, version)
             .line("member", format_args!("{:016x}", identity.member))
             .line("cluster", format_args!("{:016x}", identity.cluster))
-            .line("birth", format_args!("{birth:016x}"));
-        for member in &new_member.founders {
-            let founder = FounderLine {
+            .line("birth", format_args!("{data_dir_id:016x}"));
+        for member in &new_member.initial_members {
+            let founder = InitialMemberRecord {
                 id: member.id,
                 name: member.name.clone(),
                 peer_urls: member.peer_urls.clone(),
@@ -146,8 +146,8 @@ impl MemberOrigin {
         document.write(path)?;
         Ok(MemberOrigin {
             identity,
-            birth,
-            founders: new_member.founders.clone(),
+            data_dir_id,
+            initial_members: new_member.initial_members.clone(),
             joined: new_member.joins,
             token: new_member.token.clone(),
         })

@@ -1,14 +1,14 @@
 //! The durable log: the one of [`berth_replica::wal`] on the file system, with a thread that keeps its next segment ready.
 
 use crate::clock::Clock;
-use crate::disk::aside::Aside;
-use crate::disk::error::{DiskError, failed};
-use crate::disk::prepare::{FreeSpace, SegmentPreparer};
+use crate::disk::error::{DiskError, io_error};
+use crate::disk::preallocate::{FreeSpace, SegmentPreparer};
 use crate::disk::snapshots::Snapshots;
-use crate::disk::stats::DiskFigures;
+use crate::disk::stats::DiskMetrics;
+use crate::disk::throttle::IoThrottle;
 use crate::disk::{Options, files};
 use berth_replica::wal::{self, Files, Journal, OpenedJournal, Replay};
-use berth_replica::{Entry, HardState, Recovered, SnapshotMark};
+use berth_replica::{Entry, HardState, Recovered, SnapshotMeta};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 #[derive(Debug)]
 pub(super) struct Log {
-    journal: Journal<System>,
+    journal: Journal<OsFiles>,
     preparer: SegmentPreparer,
 }
 
@@ -26,7 +26,7 @@ impl Log {
         dir: &Path,
         options: &Options,
         fresh: bool,
-        figures: Arc<DiskFigures>,
+        metrics: Arc<DiskMetrics>,
     ) -> Result<(Log, Replay), DiskError> {
         let OpenedJournal {
             journal,
@@ -34,20 +34,20 @@ impl Log {
             spares,
             next,
         } = wal::open(
-            System {
-                figures: Arc::clone(&figures),
-                aside: None,
+            OsFiles {
+                metrics: Arc::clone(&metrics),
+                throttle: None,
             },
             dir,
             options.segment_bytes,
             fresh,
         )?;
-        let preparer = SegmentPreparer::start(dir, options, Aside::new(figures), spares, next)?;
+        let preparer = SegmentPreparer::start(dir, options, IoThrottle::new(metrics), spares, next)?;
         Ok((Log { journal, preparer }, replay))
     }
 
-    pub(super) fn room(&self) -> FreeSpace {
-        self.preparer.room()
+    pub(super) fn free_space(&self) -> FreeSpace {
+        self.preparer.free_space()
     }
 
     /// Whether the next segment is there, or half of the present one is free.
@@ -58,7 +58,7 @@ impl Log {
     /// Writes one batch: a mark that voids what stood before, entries, the hard state.
     pub(super) fn append(
         &mut self,
-        mark: Option<&SnapshotMark>,
+        mark: Option<&SnapshotMeta>,
         entries: &[Entry],
         hard_state: Option<&HardState>,
         must_sync: bool,
@@ -83,23 +83,23 @@ impl Log {
 
 /// The file system, and what is counted of its use.
 #[derive(Debug, Default)]
-pub(super) struct System {
-    figures: Arc<DiskFigures>,
+pub(super) struct OsFiles {
+    metrics: Arc<DiskMetrics>,
     /// For work beside the log, which is written meanwhile.
-    aside: Option<Aside>,
+    throttle: Option<IoThrottle>,
 }
 
-impl System {
+impl OsFiles {
     /// For work beside the log.
-    pub(super) fn aside(aside: Aside) -> System {
-        System {
-            aside: Some(aside),
-            ..System::default()
+    pub(super) fn background(throttle: IoThrottle) -> OsFiles {
+        OsFiles {
+            throttle: Some(throttle),
+            ..OsFiles::default()
         }
     }
 }
 
-impl Files for System {
+impl Files for OsFiles {
     type File = File;
     type Error = DiskError;
 
@@ -108,7 +108,7 @@ impl Files for System {
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Vec<u8>, DiskError> {
-        files::read_whole(path, limit)
+        files::read_limited(path, limit)
     }
 
     fn open(&self, path: &Path) -> Result<File, DiskError> {
@@ -117,40 +117,40 @@ impl Files for System {
 
     fn create(&self, path: &Path) -> Result<File, DiskError> {
         let file = files::create(path)?;
-        files::overwrite_in_place(&file, path);
+        files::disable_copy_on_write(&file, path);
         Ok(file)
     }
 
     fn write(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
-        file.write_all_at(bytes, offset).map_err(failed(path, "write"))
+        file.write_all_at(bytes, offset).map_err(io_error(path, "write"))
     }
 
     fn append(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
         self.write(file, path, bytes, offset)?;
-        self.figures.wrote(bytes.len());
+        self.metrics.record_write(bytes.len());
         Ok(())
     }
 
     fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
-        match &self.aside {
-            Some(aside) => aside.write_zeros(file, path, from, to),
+        match &self.throttle {
+            Some(throttle) => throttle.write_zeros(file, path, from, to),
             None => files::write_zeros(file, path, from, to),
         }
     }
 
     fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {
         let started = Clock::new();
-        file.sync_data().map_err(failed(path, "sync"))?;
-        self.figures.synced(started.uptime());
+        file.sync_data().map_err(io_error(path, "sync"))?;
+        self.metrics.record_fsync(started.uptime());
         Ok(())
     }
 
     fn sync_all(&self, file: &File, path: &Path) -> Result<(), DiskError> {
-        file.sync_all().map_err(failed(path, "sync"))
+        file.sync_all().map_err(io_error(path, "sync"))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
-        fs::rename(from, to).map_err(failed(to, "name"))
+        fs::rename(from, to).map_err(io_error(to, "name"))
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {

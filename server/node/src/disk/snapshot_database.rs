@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 
 use berth_store::{Restorer, Store};
 
-use crate::disk::error::{DiskError, corrupt, failed};
+use crate::disk::error::{DiskError, corrupt, io_error};
 use crate::disk::files;
 
 /// A database that was closed stays locked until sled's own threads have let go of it, which takes its time on a busy machine.
 /// Nobody else opens one. After that time the snapshot counts as not saved.
-const LOCK_TIME: Duration = Duration::from_secs(20);
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// sled's cache while a snapshot is written or read front to back: nothing is read twice, so it only has to hold the
 /// pages being filled.
 const CACHE_BYTES: u64 = 8 << 20;
 
 /// What a database takes per byte of its snapshot, and beside that, at most (measured: 1.8 for large snapshots, 2 MiB for small).
-const DATABASE_FACTOR: u64 = 3;
-const DATABASE_BYTES: u64 = 4 << 20;
+const SPACE_AMPLIFICATION: u64 = 3;
+const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
 /// double the member's memory.
-const RESTORED_BYTES: u64 = 8 << 20;
+const MAX_RESTORE_CHECK_BYTES: u64 = 8 << 20;
 
 /// Where the copy is made if the disk is full.
-const IN_MEMORY: &str = "/dev/shm";
+const TMPFS_DIR: &str = "/dev/shm";
 
 fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
     let config = sled::Config::new()
@@ -36,13 +36,13 @@ fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
         .cache_capacity(CACHE_BYTES)
         .flush_every_ms(None)
         .mode(sled::Mode::LowSpace);
-    let end = Instant::now() + LOCK_TIME;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match config.open() {
-            Err(sled::Error::Io(error)) if is_locked(&error) && Instant::now() < end => {
-                std::thread::sleep(LOCK_PAUSE);
+            Err(sled::Error::Io(error)) if is_locked(&error) && Instant::now() < deadline => {
+                std::thread::sleep(LOCK_POLL_INTERVAL);
             }
-            opened => return opened.map_err(engine(path)),
+            opened => return opened.map_err(engine_error(path)),
         }
     }
 }
@@ -52,7 +52,7 @@ fn is_locked(error: &std::io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
+fn engine_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     move |source| DiskError::Engine {
         path: path.to_path_buf(),
         source,
@@ -62,20 +62,21 @@ fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
 /// Writes a state of so many bytes, and checks it. The files do not change after this.
 pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
     // sled does not get by with a full disk, so it is not let near one.
-    if files::free_bytes(files::parent_of(snapshot))? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
-        return Err(DiskError::NoRoom {
+    if files::free_bytes(files::parent_of(snapshot))? < bytes * SPACE_AMPLIFICATION + DATABASE_OVERHEAD_BYTES
+    {
+        return Err(DiskError::NoSpace {
             path: snapshot.to_path_buf(),
         });
     }
     {
         let db = open_database(snapshot)?;
         for (number, chunk) in store.chunks() {
-            db.insert(number, chunk).map_err(engine(snapshot))?;
+            db.insert(number, chunk).map_err(engine_error(snapshot))?;
         }
-        db.flush().map_err(engine(snapshot))?;
+        db.flush().map_err(engine_error(snapshot))?;
     }
     // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening.
-    let is_same = if bytes <= RESTORED_BYTES {
+    let is_same = if bytes <= MAX_RESTORE_CHECK_BYTES {
         read_in_place(snapshot)?.digest() == store.digest()
     } else {
         holds_chunks(snapshot, store)?
@@ -93,11 +94,13 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
 /// sled's threads may write until they release its lock.
 fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
     let path = snapshot.join("db");
-    let (file, end) = (files::open(&path)?, Instant::now() + LOCK_TIME);
+    let (file, deadline) = (files::open(&path)?, Instant::now() + LOCK_TIMEOUT);
     loop {
         match file.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < end => std::thread::sleep(LOCK_PAUSE),
-            locked => return locked.map_err(|error| failed(&path, "lock")(error.into())),
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                std::thread::sleep(LOCK_POLL_INTERVAL)
+            }
+            locked => return locked.map_err(|error| io_error(&path, "lock")(error.into())),
         }
     }
 }
@@ -106,7 +109,7 @@ fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
 fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
     let (db, mut written) = (open_database(snapshot)?, store.chunks());
     for item in &*db {
-        let (number, chunk) = item.map_err(engine(snapshot))?;
+        let (number, chunk) = item.map_err(engine_error(snapshot))?;
         if written
             .next()
             .is_none_or(|written| number != written.0 || chunk != written.1)
@@ -124,9 +127,11 @@ pub(super) fn is_page_table(name: &str) -> bool {
 
 /// Reads a database of so many bytes from a copy at `scratch`, or in memory. Only where neither fits is it read in place.
 pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
-    let in_memory = PathBuf::from(format!("{IN_MEMORY}/berth-snapshot-{:016x}", files::random()?));
+    let in_memory = PathBuf::from(format!("{TMPFS_DIR}/berth-snapshot-{:016x}", files::random()?));
     for copy in [scratch, &in_memory] {
-        if !files::free_bytes(files::parent_of(copy)).is_ok_and(|free| free >= bytes + DATABASE_BYTES) {
+        if !files::free_bytes(files::parent_of(copy))
+            .is_ok_and(|free| free >= bytes + DATABASE_OVERHEAD_BYTES)
+        {
             continue;
         }
         let state = copy_tree(snapshot, copy).map(|()| read_in_place(copy));
@@ -139,13 +144,13 @@ pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store,
 }
 
 fn copy_tree(from: &Path, to: &Path) -> Result<(), DiskError> {
-    files::make_dir(to)?;
+    files::create_dir(to)?;
     for path in files::list(from)? {
         let target = to.join(path.file_name().unwrap_or_default());
         if path.is_dir() {
             copy_tree(&path, &target)?;
         } else {
-            fs::copy(&path, &target).map_err(failed(&path, "copy"))?;
+            fs::copy(&path, &target).map_err(io_error(&path, "copy"))?;
         }
     }
     Ok(())
@@ -159,7 +164,7 @@ fn read_in_place(snapshot: &Path) -> Result<Store, DiskError> {
     let db = open_database(snapshot)?;
     let mut restorer = Restorer::new();
     for item in &*db {
-        let (number, chunk) = item.map_err(engine(snapshot))?;
+        let (number, chunk) = item.map_err(engine_error(snapshot))?;
         restorer.push(&number, &chunk).map_err(unreadable)?;
     }
     restorer.finish().map_err(unreadable)
@@ -171,7 +176,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_database_that_is_being_closed_is_waited_for() {
+    fn open_waits_for_closing_database() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("image");
         let open = open_database(&path).expect("a database");

@@ -8,15 +8,15 @@ const FSYNC_BUCKETS: usize = 15;
 
 /// What the durable log did since the start. Readable from every thread.
 #[derive(Debug, Default)]
-pub(crate) struct DiskFigures {
+pub(crate) struct DiskMetrics {
     fsyncs: AtomicU64,
     bytes: AtomicU64,
     last_fsync_us: AtomicU64,
-    all_fsyncs_us: AtomicU64,
-    fsyncs_by_time: [AtomicU64; FSYNC_BUCKETS],
+    total_fsync_us: AtomicU64,
+    fsync_histogram: [AtomicU64; FSYNC_BUCKETS],
 }
 
-impl DiskFigures {
+impl DiskMetrics {
     /// Syncs of the log.
     pub(crate) fn fsyncs(&self) -> u64 {
         self.fsyncs.load(Ordering::Relaxed)
@@ -33,25 +33,25 @@ impl DiskFigures {
     }
 
     /// How long all syncs took together, in microseconds.
-    pub(crate) fn all_fsyncs_us(&self) -> u64 {
-        self.all_fsyncs_us.load(Ordering::Relaxed)
+    pub(crate) fn total_fsync_us(&self) -> u64 {
+        self.total_fsync_us.load(Ordering::Relaxed)
     }
 
     /// Syncs by how long they took, each in one bucket.
-    pub(crate) fn fsyncs_by_time(&self) -> [u64; FSYNC_BUCKETS] {
-        std::array::from_fn(|at| self.fsyncs_by_time[at].load(Ordering::Relaxed))
+    pub(crate) fn fsync_histogram(&self) -> [u64; FSYNC_BUCKETS] {
+        std::array::from_fn(|at| self.fsync_histogram[at].load(Ordering::Relaxed))
     }
 
-    pub(super) fn wrote(&self, bytes: usize) {
+    pub(super) fn record_write(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn synced(&self, took: Duration) {
+    pub(super) fn record_fsync(&self, elapsed: Duration) {
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.last_fsync_us.store(micros, Ordering::Relaxed);
-        self.all_fsyncs_us.fetch_add(micros, Ordering::Relaxed);
-        self.fsyncs_by_time[bucket(micros)].fetch_add(1, Ordering::Relaxed);
+        self.total_fsync_us.fetch_add(micros, Ordering::Relaxed);
+        self.fsync_histogram[bucket(micros)].fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::bucket;
 
     #[test]
-    fn times_fall_into_buckets() {
+    fn durations_map_to_buckets() {
         for (micros, at) in [
             (0, 0),
             (1_000, 0),

@@ -5,15 +5,15 @@
     reason = "the lint spares test functions, but not what they call"
 )]
 
-mod aside;
-mod damage;
+mod corruption;
 mod full;
 mod fuzz;
 mod log;
 mod saved_snapshots;
+mod throttle;
 
-use crate::disk::{Disk, DiskError, NewMember, Opened, Options};
-use berth_replica::{Entry, HardState, Persist, Recovered, Roster, SnapshotMark};
+use crate::disk::{Disk, DiskError, NewMember, OpenedDisk, Options};
+use berth_replica::{Entry, HardState, Membership, Persist, Recovered, SnapshotMeta};
 use berth_store::{Key, Kind, Put, Store};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,11 +44,11 @@ impl Scratch {
         self.data().join(format!("snapshots/{index:016x}-{term:016x}"))
     }
 
-    fn try_open(&self) -> Result<Opened, DiskError> {
-        Disk::open_with(&self.data(), &NewMember::default(), small())
+    fn try_open(&self) -> Result<OpenedDisk, DiskError> {
+        Disk::open_with(&self.data(), &NewMember::default(), small_options())
     }
 
-    fn open(&self) -> Opened {
+    fn open(&self) -> OpenedDisk {
         self.try_open().unwrap()
     }
 
@@ -87,11 +87,11 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-fn small() -> Options {
+fn small_options() -> Options {
     Options {
         segment_bytes: 4096,
         reserve_bytes: 0,
-        room_wait: Duration::from_secs(10),
+        space_timeout: Duration::from_secs(10),
     }
 }
 
@@ -122,7 +122,7 @@ fn batch(entries: Vec<Entry>, hard_state: Option<HardState>) -> Persist {
         entries,
         hard_state,
         must_sync: true,
-        after: Vec::new(),
+        send_after: Vec::new(),
     }
 }
 
@@ -130,12 +130,12 @@ fn persist(disk: &mut Disk, entries: Vec<Entry>) {
     disk.persist(&batch(entries, None)).unwrap();
 }
 
-fn mark(index: u64, term: u64) -> SnapshotMark {
-    SnapshotMark {
+fn mark(index: u64, term: u64) -> SnapshotMeta {
+    SnapshotMeta {
         index,
         term,
         voters: vec![7, 9],
-        roster: Roster::founding(&[7, 9]),
+        membership: Membership::bootstrap(&[7, 9]),
         level: 2,
     }
 }
@@ -159,10 +159,10 @@ fn flip(path: &Path, offset: usize, bit: u32) {
     fs::write(path, bytes).unwrap();
 }
 
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "not within 20 s: {what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "not within 20 s: {description}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

@@ -20,9 +20,9 @@ impl Queue {
     }
 
     /// How many wait, up to `most`.
-    pub(super) fn count(&mut self, most: usize) -> usize {
-        let room = most.saturating_sub(self.counted.len());
-        self.counted.extend(self.channel.try_iter().take(room));
+    pub(super) fn count(&mut self, limit: usize) -> usize {
+        let remaining = limit.saturating_sub(self.counted.len());
+        self.counted.extend(self.channel.try_iter().take(remaining));
         self.counted.len()
     }
 
@@ -32,9 +32,9 @@ impl Queue {
     }
 
     /// The next one, if one comes in this time. The event loop keeps a sender, so the channel never ends.
-    pub(super) fn pop_within(&mut self, time: Duration) -> Option<Request> {
+    pub(super) fn pop_within(&mut self, timeout: Duration) -> Option<Request> {
         self.counted
             .pop_front()
-            .or_else(|| self.channel.recv_timeout(time).ok())
+            .or_else(|| self.channel.recv_timeout(timeout).ok())
     }
 }

@@ -2,15 +2,15 @@
 //! member sees them.
 
 use super::Handle;
-use crate::membership::{MembershipChange, Verdict};
-use crate::peers::call;
+use crate::membership::{ChangeOutcome, MembershipChange};
+use crate::peers::forward_change;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Pause before a change is tried again: another change is being made, or a leader looked for.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a member that was asked looks whether it sees the change.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Handle {
     pub(crate) const PLAIN_URL_ERROR: &str =
@@ -18,57 +18,64 @@ impl Handle {
 
     /// Carries out a change, or gives why not. It waits for a leader, and for other changes that are being made, as long as a
     /// write would.
-    pub(crate) async fn change(&self, change: MembershipChange) -> Verdict {
+    pub(crate) async fn change(&self, change: MembershipChange) -> ChangeOutcome {
         if let MembershipChange::Add { peer_urls, .. } | MembershipChange::Move { peer_urls, .. } = &change
             && self.cluster.tls.as_ref().is_some_and(|tls| tls.is_mandatory())
             && !peer_urls.iter().all(|url| url.starts_with("https://"))
         {
-            return Verdict::Unsafe(Self::PLAIN_URL_ERROR.to_owned());
+            return ChangeOutcome::Unsafe(Self::PLAIN_URL_ERROR.to_owned());
         }
-        let end = Instant::now() + self.cluster.timeouts.change;
-        let before = self.published().status.leader;
+        let deadline = Instant::now() + self.cluster.timeouts.change;
+        let previous_leader = self.published().status.leader;
         loop {
             let status = self.published().status;
-            let left = end.saturating_duration_since(Instant::now());
-            let verdict = match status.leader {
-                0 => Verdict::Again,
-                leader if leader == status.id => self.cluster.change_here(change.clone()).await,
-                leader => call::ask(&self.cluster, leader, &change, left).await,
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let outcome = match status.leader {
+                0 => ChangeOutcome::Again,
+                leader if leader == status.id => self.cluster.submit_change(change.clone()).await,
+                leader => forward_change::send_to_leader(&self.cluster, leader, &change, remaining).await,
             };
-            match verdict {
-                Verdict::Again if left > PAUSE => sleep(PAUSE).await,
-                Verdict::Again => return Verdict::Open,
-                Verdict::Made if self.sees(&change, before, end).await => return Verdict::Made,
-                Verdict::Made => return Verdict::Open,
-                Verdict::Unknown
-                | Verdict::Gone
-                | Verdict::UrlTaken
-                | Verdict::IdTaken
-                | Verdict::Unsafe(_)
-                | Verdict::Open => return verdict,
+            match outcome {
+                ChangeOutcome::Again if remaining > RETRY_INTERVAL => sleep(RETRY_INTERVAL).await,
+                ChangeOutcome::Again => return ChangeOutcome::Open,
+                ChangeOutcome::Made if self.wait_until_applied(&change, previous_leader, deadline).await => {
+                    return ChangeOutcome::Made;
+                }
+                ChangeOutcome::Made => return ChangeOutcome::Open,
+                ChangeOutcome::Unknown
+                | ChangeOutcome::Gone
+                | ChangeOutcome::UrlTaken
+                | ChangeOutcome::IdTaken
+                | ChangeOutcome::Unsafe(_)
+                | ChangeOutcome::Open => return outcome,
             }
         }
     }
 
     /// Waits until this member sees what the leader made.
-    async fn sees(&self, change: &MembershipChange, before: u64, end: Instant) -> bool {
+    async fn wait_until_applied(
+        &self,
+        change: &MembershipChange,
+        previous_leader: u64,
+        deadline: Instant,
+    ) -> bool {
         loop {
             let leader = self.published().status.leader;
-            let led = match change {
+            let leader_matches = match change {
                 MembershipChange::Lead { id: Some(id) } => leader == *id,
-                MembershipChange::Lead { id: None } => leader != 0 && leader != before,
+                MembershipChange::Lead { id: None } => leader != 0 && leader != previous_leader,
                 MembershipChange::Add { .. }
                 | MembershipChange::Remove { .. }
                 | MembershipChange::Promote { .. }
                 | MembershipChange::Move { .. } => true,
             };
-            if led && change.shows(&self.cluster.roster()) {
+            if leader_matches && change.is_applied(&self.cluster.membership()) {
                 return true;
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return false;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes on their way to the event loop. Those of clients wait here until there is memory for them.
 
-use super::{Handle, MAX_REQUESTS, RETRY_INTERVAL, Refusal};
-use crate::budget::{Class, Permit, Pool, WAIT_TIMEOUT};
+use super::{AdmissionError, Handle, MAX_REQUESTS, RETRY_INTERVAL};
+use crate::budget::{ConnectionClass, Permit, Pool, WAIT_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::requests::{PendingReply, Request};
 use berth_replica::Reply;
@@ -11,24 +11,30 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 /// Longer writes have a pool of their own, so that short ones do not wait behind them.
-const SHORT_WRITE_BYTES: usize = 16 << 10;
+const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// Writes that hold a part of one pool. The rest of the replica's places is for the long ones, and for the hosts.
 const MAX_WRITES: usize = MAX_REQUESTS / 2;
 
 /// Events that leave v2's history in one step.
-const TRIMMED_EVENTS: usize = 250;
+const TRIM_BATCH_EVENTS: usize = 250;
 
 impl Handle {
     /// Carries out a write.
-    pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, Refusal> {
-        self.propose_as(Class::User, kind, Permit::default()).await
+    pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, AdmissionError> {
+        self.propose_as(ConnectionClass::User, kind, Permit::default())
+            .await
     }
 
     /// The same for a client of a known class. `turn` is held until the write is applied.
-    pub(crate) async fn propose_as(&self, class: Class, kind: Kind, turn: Permit) -> Result<Reply, Refusal> {
+    pub(crate) async fn propose_as(
+        &self,
+        class: ConnectionClass,
+        kind: Kind,
+        permit: Permit,
+    ) -> Result<Reply, AdmissionError> {
         let sent = match self.admit_write(class, &kind).await {
-            Ok(memory) => self.submit(kind, [memory, turn]).await,
+            Ok(memory) => self.submit(kind, [memory, permit]).await,
             Err(error) => Err(error),
         };
         let metrics = &self.shared.metrics;
@@ -40,31 +46,35 @@ impl Handle {
             },
             1,
         );
-        sent?.await.map_err(|_| Refusal::Stopped)
+        sent?.await.map_err(|_| AdmissionError::Stopped)
     }
 
-    async fn submit(&self, kind: Kind, permits: [Permit; 2]) -> Result<oneshot::Receiver<Reply>, Refusal> {
-        if !self.takes(&kind) {
-            return Err(Refusal::DiskFull);
+    async fn submit(
+        &self,
+        kind: Kind,
+        permits: [Permit; 2],
+    ) -> Result<oneshot::Receiver<Reply>, AdmissionError> {
+        if !self.accepts_write(&kind) {
+            return Err(AdmissionError::DiskFull);
         }
-        let (answer, reply) = PendingReply::new(permits);
+        let (reply_tx, reply) = PendingReply::new(permits);
         self.enqueue(Request::Propose {
             command: kind.into(),
-            answer,
+            reply_tx,
         })
         .await?;
         Ok(reply)
     }
 
-    async fn admit_write(&self, class: Class, kind: &Kind) -> Result<Permit, Refusal> {
+    async fn admit_write(&self, class: ConnectionClass, kind: &Kind) -> Result<Permit, AdmissionError> {
         let (budget, bytes) = (&self.shared.budget, kind.memory_bytes());
-        let (pool, max_backlog) = if bytes <= SHORT_WRITE_BYTES {
-            (&budget.short_writes, 2 * budget.shares.log)
+        let (pool, max_backlog) = if bytes <= SMALL_WRITE_BYTES {
+            (&budget.small_writes, 2 * budget.shares.log)
         } else {
-            (&budget.long_writes, budget.shares.log)
+            (&budget.large_writes, budget.shares.log)
         };
         let counted = bytes.max(pool.size / MAX_WRITES);
-        let permit = if class == Class::Host {
+        let permit = if class == ConnectionClass::Host {
             Permit::default()
         } else if !self.is_snapshot_behind(max_backlog)
             && !self.is_history_above(budget.shares.history)
@@ -74,22 +84,22 @@ impl Handle {
         } else {
             Box::pin(timeout(
                 WAIT_TIMEOUT,
-                self.wait_for_room(pool, counted, max_backlog),
+                self.wait_for_capacity(pool, counted, max_backlog),
             ))
             .await
-            .map_err(|_| Refusal::Overloaded)?
+            .map_err(|_| AdmissionError::Overloaded)?
         };
         // After the wait, so that only the writes that hold a permit can pass a limit.
         let view = &self.shared.published.load().view;
-        let is_full = class != Class::Host && view.bytes() + bytes as u64 > budget.shares.keys
+        let is_full = class != ConnectionClass::Host && view.bytes() + bytes as u64 > budget.shares.keys
             || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
         if is_full && view.grows(kind) {
-            return Err(Refusal::MemoryFull);
+            return Err(AdmissionError::MemoryFull);
         }
         Ok(permit)
     }
 
-    async fn wait_for_room(&self, pool: &Pool, bytes: usize, max_backlog: u64) -> Permit {
+    async fn wait_for_capacity(&self, pool: &Pool, bytes: usize, max_backlog: u64) -> Permit {
         let permit = pool.take(bytes).await;
         while self.is_snapshot_behind(max_backlog) {
             sleep(RETRY_INTERVAL).await;
@@ -111,15 +121,15 @@ impl Handle {
 
     /// Pushes large events out of v2's history by indexes without an event, which members of all versions apply alike.
     async fn trim_history(&self) -> Option<()> {
-        let _alone = self.trimming.lock().await;
-        for _ in 0..HISTORY_EVENTS / TRIMMED_EVENTS {
+        let _guard = self.trimming.lock().await;
+        for _ in 0..HISTORY_EVENTS / TRIM_BATCH_EVENTS {
             if !self.is_history_above(self.shared.budget.shares.history / 2)
                 || self.published().status.leader == 0
             {
                 break;
             }
             let mut last = None;
-            for _ in 0..TRIMMED_EVENTS {
+            for _ in 0..TRIM_BATCH_EVENTS {
                 last = Some(self.submit(Kind::Bump, Default::default()).await.ok()?);
             }
             last?.await.ok()?.outcome.ok()?;

@@ -39,10 +39,10 @@ impl Cors {
     }
 
     /// Lets the pages of an origin read an answer.
-    pub(crate) fn mark(answer: &mut HeaderMap, origin: HeaderValue) {
-        answer.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-        answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
+    pub(crate) fn add_headers(headers: &mut HeaderMap, origin: HeaderValue) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
     }
 }
 
@@ -52,9 +52,9 @@ mod tests {
     use http::{HeaderMap, HeaderValue, header};
 
     #[test]
-    fn origins_are_compared_as_a_whole() {
+    fn origins_must_match_exactly() {
         let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
-        for (origins, asked, named) in [
+        for (origins, request_origin, expected) in [
             ("", Some("http://a"), None),
             ("*", None, Some("*")),
             ("http://b, *", Some("http://a"), Some("*")),
@@ -64,11 +64,15 @@ mod tests {
             ("http://a", Some("https://a"), None),
         ] {
             let mut headers = HeaderMap::new();
-            if let Some(asked) = asked {
-                headers.insert(header::ORIGIN, HeaderValue::from_static(asked));
+            if let Some(request_origin) = request_origin {
+                headers.insert(header::ORIGIN, HeaderValue::from_static(request_origin));
             }
             let origin = Cors::new(&list(origins)).origin(&headers);
-            assert_eq!(origin, named.map(HeaderValue::from_static), "{origins} {asked:?}");
+            assert_eq!(
+                origin,
+                expected.map(HeaderValue::from_static),
+                "{origins} {request_origin:?}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The `Date` of an answer, formatted once a second.
 
 use crate::clock::wall_ms;
-use crate::keys_render::moment;
+use crate::keys_render::datetime_from_ms;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
@@ -22,7 +22,7 @@ impl Date {
         let second = wall.div_euclid(1000);
         if second != self.second || self.text.is_empty() {
             self.second = second;
-            self.text = moment(wall).format(FORMAT).unwrap_or_default();
+            self.text = datetime_from_ms(wall).format(FORMAT).unwrap_or_default();
         }
         &self.text
     }

@@ -29,17 +29,17 @@ pub(crate) struct Form<'a> {
 }
 
 /// Reads body and query. The error is the first one found, in Go's words.
-pub(crate) fn read<'a>(body: Option<&'a [u8]>, query: &'a [u8]) -> Result<Form<'a>, String> {
+pub(crate) fn parse<'a>(body: Option<&'a [u8]>, query: &'a [u8]) -> Result<Form<'a>, String> {
     let mut form = Form::default();
-    pairs(body, query, |name, value| form.take(name, value))?;
+    for_each_pair(body, query, |name, value| form.set_field(name, value))?;
     Ok(form)
 }
 
 /// Gives all names and values to `take`, the body's before the query's. The error is the first one found, in Go's words.
-pub(crate) fn pairs<'a>(
+pub(crate) fn for_each_pair<'a>(
     body: Option<&'a [u8]>,
     query: &'a [u8],
-    mut take: impl FnMut(&[u8], Cow<'a, [u8]>),
+    mut visit: impl FnMut(&[u8], Cow<'a, [u8]>),
 ) -> Result<(), String> {
     let mut fields = 0;
     for part in body.into_iter().chain([query]) {
@@ -59,15 +59,15 @@ pub(crate) fn pairs<'a>(
                 Some(at) => (&field[..at], &field[at + 1..]),
                 None => (field, &field[field.len()..]),
             };
-            take(&unescape(name)?, unescape(value)?);
+            visit(&unescape(name)?, unescape(value)?);
         }
     }
     Ok(())
 }
 
 impl<'a> Form<'a> {
-    fn take(&mut self, name: &[u8], value: Cow<'a, [u8]>) {
-        let place = match name {
+    fn set_field(&mut self, name: &[u8], value: Cow<'a, [u8]>) {
+        let slot = match name {
             b"value" => &mut self.value,
             b"ttl" => &mut self.ttl,
             b"dir" => &mut self.dir,
@@ -85,7 +85,7 @@ impl<'a> Form<'a> {
             b"noValueOnSuccess" => &mut self.no_value_on_success,
             _ => return,
         };
-        place.get_or_insert(value);
+        slot.get_or_insert(value);
     }
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     };
     let mut parts = text.split(|byte| *byte == b';');
     let kind = parts.next().unwrap_or_default().trim_ascii();
-    check_kind(kind)?;
+    check_media_type(kind)?;
     let form = kind.eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
     // A semicolon at the end is fine.
     let rest = &text[text.iter().position(|byte| *byte == b';').unwrap_or(text.len())..];
@@ -162,7 +162,7 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     Ok(form)
 }
 
-fn check_kind(kind: &[u8]) -> Result<(), &'static str> {
+fn check_media_type(kind: &[u8]) -> Result<(), &'static str> {
     let rest = after_token(kind).ok_or("mime: no media type")?;
     if rest.is_empty() {
         return Ok(());
@@ -226,11 +226,11 @@ fn is_token(byte: &u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{is_form, read};
+    use super::{is_form, parse};
 
     #[test]
-    fn the_first_value_counts_and_the_body_comes_first() {
-        let form = read(
+    fn first_value_wins_and_body_precedes_query() {
+        let form = parse(
             Some(b"value=body&&ttl=&x=y&a"),
             b"value=query&ttl=5&recursive&dir=t%72ue",
         )
@@ -240,12 +240,12 @@ mod tests {
         assert_eq!(form.recursive.as_deref(), Some(&b""[..]));
         assert_eq!(form.dir.as_deref(), Some(&b"true"[..]));
         assert!(form.sorted.is_none());
-        let form = read(Some(b"v%61lue=a+b%2b%26=c%ff"), b"").unwrap();
+        let form = parse(Some(b"v%61lue=a+b%2b%26=c%ff"), b"").unwrap();
         assert_eq!(form.value.as_deref(), Some(&b"a b+&=c\xff"[..]));
     }
 
     #[test]
-    fn bad_escapes_are_named() {
+    fn errors_quote_the_invalid_escape() {
         for (form, error) in [
             ("value=%zz", r#"invalid URL escape "%zz""#),
             ("value=%", r#"invalid URL escape "%""#),
@@ -254,13 +254,13 @@ mod tests {
             ("value=%\"x", r#"invalid URL escape "%\"x""#),
             ("value=a;b=c", "invalid semicolon separator in query"),
         ] {
-            assert_eq!(read(None, form.as_bytes()).unwrap_err(), error, "{form}");
-            assert_eq!(read(Some(form.as_bytes()), b"").unwrap_err(), error, "{form}");
+            assert_eq!(parse(None, form.as_bytes()).unwrap_err(), error, "{form}");
+            assert_eq!(parse(Some(form.as_bytes()), b"").unwrap_err(), error, "{form}");
         }
     }
 
     #[test]
-    fn content_types_are_read_as_by_go() {
+    fn content_type_parsing_matches_go() {
         for (text, expected) in [
             ("", Ok(false)),
             ("application/x-www-form-urlencoded", Ok(true)),

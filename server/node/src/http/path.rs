@@ -21,24 +21,24 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// What a path is.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Path<'a> {
+pub(crate) enum ParsedPath<'a> {
     /// In its clean form; decoded.
     Clean(Cow<'a, [u8]>),
     /// To be asked for in another form, which is this, encoded.
-    Elsewhere(String),
+    Redirect(String),
     /// A percent sign without two hexadecimal digits.
     Malformed,
 }
 
 /// Reads the path of a request target.
-pub(crate) fn read(raw: &str) -> Path<'_> {
+pub(crate) fn parse(raw: &str) -> ParsedPath<'_> {
     let Some(decoded) = decode(raw.as_bytes()) else {
-        return Path::Malformed;
+        return ParsedPath::Malformed;
     };
     if is_clean(&decoded) {
-        return Path::Clean(decoded);
+        return ParsedPath::Clean(decoded);
     }
-    Path::Elsewhere(percent_encode(&clean(&decoded), ESCAPED).to_string())
+    ParsedPath::Redirect(percent_encode(&clean(&decoded), ESCAPED).to_string())
 }
 
 /// Replaces `%XX`; `None` if a percent sign is followed by anything else. A plus is a plus.
@@ -103,17 +103,17 @@ fn clean(path: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Path, read};
+    use super::{ParsedPath, parse};
 
     #[test]
-    fn paths_are_decoded_and_cleaned_as_by_go() {
+    fn path_decoding_and_cleaning_match_go() {
         let check = |raw: &str, expected: &str| {
-            let seen = match read(raw) {
-                Path::Clean(path) => format!("= {}", String::from_utf8_lossy(&path)),
-                Path::Elsewhere(path) => format!("> {path}"),
-                Path::Malformed => "!".to_owned(),
+            let actual = match parse(raw) {
+                ParsedPath::Clean(path) => format!("= {}", String::from_utf8_lossy(&path)),
+                ParsedPath::Redirect(path) => format!("> {path}"),
+                ParsedPath::Malformed => "!".to_owned(),
             };
-            assert_eq!(seen, expected, "{raw}");
+            assert_eq!(actual, expected, "{raw}");
         };
         for (raw, expected) in [
             ("/", "= /"),

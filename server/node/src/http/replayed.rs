@@ -9,13 +9,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Gives those bytes once more, and then what follows.
 #[derive(Debug)]
 pub(crate) struct Replayed<S> {
-    first: Bytes,
+    prefix: Bytes,
     socket: S,
 }
 
 impl<S> Replayed<S> {
-    pub(crate) fn new(first: Bytes, socket: S) -> Replayed<S> {
-        Replayed { first, socket }
+    pub(crate) fn new(prefix: Bytes, socket: S) -> Replayed<S> {
+        Replayed { prefix, socket }
     }
 }
 
@@ -25,11 +25,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Replayed<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
+        if self.prefix.is_empty() {
             return Pin::new(&mut self.socket).poll_read(context, buffer);
         }
-        let count = self.first.len().min(buffer.remaining());
-        buffer.put_slice(&self.first.split_to(count));
+        let count = self.prefix.len().min(buffer.remaining());
+        buffer.put_slice(&self.prefix.split_to(count));
         Poll::Ready(Ok(()))
     }
 }

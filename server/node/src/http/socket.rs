@@ -33,7 +33,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     fn receive(&mut self, into: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send;
 
     /// Says that nothing more comes, if it can be said at once.
-    fn part(&mut self);
+    fn try_close_notify(&mut self);
 }
 
 impl Socket for TcpStream {
@@ -66,13 +66,13 @@ impl Socket for TcpStream {
         }
     }
 
-    fn part(&mut self) {}
+    fn try_close_notify(&mut self) {}
 }
 
 /// Lets rustls write where nothing waits.
-struct Now<'a>(&'a TcpStream);
+struct NonBlockingWriter<'a>(&'a TcpStream);
 
-impl io::Write for Now<'_> {
+impl io::Write for NonBlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
@@ -101,7 +101,7 @@ impl Socket for TlsStream<TcpStream> {
     fn try_flush(&mut self) -> io::Result<()> {
         let (socket, session) = self.get_mut();
         while session.wants_write() {
-            if session.write_tls(&mut Now(socket))? == 0 {
+            if session.write_tls(&mut NonBlockingWriter(socket))? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
@@ -116,7 +116,7 @@ impl Socket for TlsStream<TcpStream> {
         std::future::poll_fn(|context| poll_receive(self, into, context)).await
     }
 
-    fn part(&mut self) {
+    fn try_close_notify(&mut self) {
         self.get_mut().1.send_close_notify();
         // The connection ends either way.
         drop(self.try_flush());

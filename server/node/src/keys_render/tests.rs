@@ -1,6 +1,6 @@
 //! Commands on a keyspace, and the documents that come of them.
 
-use super::{brief, error, event, got};
+use super::{action_only, error, event, get_response};
 use crate::clock::ClockOffsets;
 use berth_store::{Action, Command, Condition, Key, Kind, Put, Store, StoreError};
 
@@ -22,31 +22,31 @@ impl Keys {
     fn new() -> Keys {
         Keys {
             store: Store::new(),
-            times: ClockOffsets::fixed(),
+            times: ClockOffsets::common_headers(),
         }
     }
 
     fn apply(&mut self, kind: Kind) -> String {
-        self.at(0, kind)
+        self.apply_at(0, kind)
     }
 
-    fn at(&mut self, cluster_ms: u64, kind: Kind) -> String {
+    fn apply_at(&mut self, cluster_ms: u64, kind: Kind) -> String {
         let applied = self.store.apply(&Command { cluster_ms, kind });
-        let shown = match &applied {
+        let rendered = match &applied {
             Ok(applied) => event(applied.event().unwrap(), self.times),
-            Err(refusal) => error(refusal),
+            Err(store_error) => error(store_error),
         };
-        String::from_utf8(shown).unwrap()
+        String::from_utf8(rendered).unwrap()
     }
 
     fn get(&self, path: &str, recursive: bool, now: u64) -> String {
         let node = self.store.view().get(&key(path), recursive).unwrap();
-        String::from_utf8(got(&node, self.times, now)).unwrap()
+        String::from_utf8(get_response(&node, self.times, now)).unwrap()
     }
 }
 
 #[test]
-fn changes_are_shown_with_what_was_there_before() {
+fn events_include_prev_node() {
     let mut keys = Keys::new();
     assert_eq!(
         keys.apply(Kind::Set(put("/a/b", "x"))),
@@ -97,10 +97,10 @@ fn the_root_has_no_key_and_no_indexes() {
 }
 
 #[test]
-fn lifetimes_are_shown_as_moment_and_seconds() {
+fn renders_expiration_and_ttl() {
     let mut keys = Keys::new();
     assert_eq!(
-        keys.at(500, Kind::Set(put("/t", "x").with_ttl(20))),
+        keys.apply_at(500, Kind::Set(put("/t", "x").with_ttl(20))),
         "{\"action\":\"set\",\"node\":{\"key\":\"/t\",\"value\":\"x\",\"expiration\":\"1970-01-01T00:00:20.5Z\",\"ttl\":20,\
          \"modifiedIndex\":1,\"createdIndex\":1}}\n"
     );
@@ -112,14 +112,14 @@ fn lifetimes_are_shown_as_moment_and_seconds() {
     assert!(!keys.get("/t", false, 20_500).contains("\"ttl\""));
     assert!(keys.get("/t", false, 22_000).contains("\"ttl\":-1,"));
     assert_eq!(
-        keys.at(21_000, Kind::Tick),
+        keys.apply_at(21_000, Kind::Tick),
         "{\"action\":\"expire\",\"node\":{\"key\":\"/t\",\"modifiedIndex\":2,\"createdIndex\":1},\"prevNode\":{\"key\":\"/t\",\
          \"value\":\"x\",\"expiration\":\"1970-01-01T00:00:20.5Z\",\"modifiedIndex\":1,\"createdIndex\":1}}\n"
     );
 }
 
 #[test]
-fn errors_and_brief_answers() {
+fn renders_errors_and_action_only_responses() {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     assert_eq!(
         text(error(&StoreError::new(300, "", 0))),
@@ -131,7 +131,7 @@ fn errors_and_brief_answers() {
          \"cause\":\"the requested history has been cleared [14/5]\",\"index\":1013}\n"
     );
     assert_eq!(
-        text(brief(Action::CompareAndSwap)),
+        text(action_only(Action::CompareAndSwap)),
         "{\"action\":\"compareAndSwap\"}\n"
     );
 }

@@ -3,11 +3,11 @@
 //! It contains every write that was answered before the request. With `?stale=true` it needs no quorum, and may lack
 //! the last of them.
 
-use crate::backup::{BackupBody, BackupHead, secrets};
+use crate::backup::{BackupBody, BackupHeader, secrets};
 use crate::budget::{Account, StatePin};
 use crate::metrics::Metrics;
 use crate::v2::App;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use crate::v2::keys::X_ETCD_CLUSTER_ID;
 use axum::body::Body;
 use axum::extract::{Extension, RawQuery, State};
@@ -24,20 +24,20 @@ use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 /// A backup that holds its place among those that are read. Its pieces are made beside the thread that serves all clients, one
 /// ahead of the reader: a fast reader would keep that thread for the whole backup.
-struct LimitedBody {
+struct BackupStream {
     /// None behind the end.
-    next: Option<NextPiece>,
+    next: Option<NextChunk>,
     _permit: OwnedSemaphorePermit,
     _state: StatePin,
 }
 
-type NextPiece = JoinHandle<Option<(Vec<u8>, BackupBody)>>;
+type NextChunk = JoinHandle<Option<(Vec<u8>, BackupBody)>>;
 
-fn next_piece(mut body: BackupBody) -> NextPiece {
-    spawn_blocking(move || Some((body.piece()?, body)))
+fn spawn_next_chunk(mut body: BackupBody) -> NextChunk {
+    spawn_blocking(move || Some((body.next_block()?, body)))
 }
 
-impl http_body::Body for LimitedBody {
+impl http_body::Body for BackupStream {
     type Data = Bytes;
     /// Only a runtime that ends gives up a piece; the reader sees a broken answer then.
     type Error = JoinError;
@@ -49,11 +49,11 @@ impl http_body::Body for LimitedBody {
         let Some(next) = &mut self.next else {
             return Poll::Ready(None);
         };
-        let made = ready!(Pin::new(next).poll(context));
+        let result = ready!(Pin::new(next).poll(context));
         self.next = None;
-        Poll::Ready(made?.map(|(piece, body)| {
-            self.next = Some(next_piece(body));
-            Ok(Frame::data(piece.into()))
+        Poll::Ready(result?.map(|(chunk, body)| {
+            self.next = Some(spawn_next_chunk(body));
+            Ok(Frame::data(chunk.into()))
         }))
     }
 }
@@ -63,35 +63,35 @@ pub(crate) async fn backup(
     Extension(account): Extension<Arc<Account>>,
     method: Method,
     RawQuery(query): RawQuery,
-) -> Result<Response, Refused> {
+) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let stale = match query.as_deref() {
         None | Some("" | "stale=false") => false,
         Some("stale=true") => true,
-        Some(_) => return Err(Refused::Parameters("there is nothing but stale=true")),
+        Some(_) => return Err(RouteError::InvalidParameters("there is nothing but stale=true")),
     };
     let permit = Arc::clone(&app.backups).try_acquire_owned();
-    let permit = permit.map_err(|_| Refused::Unavailable("two other backups are being taken"))?;
+    let permit = permit.map_err(|_| RouteError::Unavailable("two other backups are being taken"))?;
     if !stale && app.handle.admit().is_err() {
-        return Err(Refused::Unavailable(
+        return Err(RouteError::Unavailable(
             "this member has old data, as after a restore of a backup: ask another one; stale=true (berth backup --stale) takes what it has",
         ));
     }
     if !stale && !matches!(app.handle.quorum_read().await, Ok(Ok(()))) {
-        return Err(Refused::Unavailable(
+        return Err(RouteError::Unavailable(
             "there is no quorum; stale=true (berth backup --stale) takes what this member has",
         ));
     }
-    let ended = |_| Refused::Unavailable("the member is busy or ends");
-    let mut snapshot = app.handle.snapshot().await.map_err(ended)?;
+    let unavailable = |_| RouteError::Unavailable("the member is busy or ends");
+    let mut snapshot = app.handle.snapshot().await.map_err(unavailable)?;
     let state = account.pin(snapshot.store.view().bytes());
     let id = format!("{:016x}", crate::random::random().unwrap_or_default());
     let encrypted = protect(&app, &mut snapshot.store, &id)
         .await
-        .ok_or(Refused::Unavailable(
+        .ok_or(RouteError::Unavailable(
             "this member cannot read cluster/ca-key.pem, which encrypts backups: ask another one",
         ))?;
-    let head = BackupHead {
+    let backup_header = BackupHeader {
         id,
         encrypted,
         cluster: format!("{:x}", app.handle.identity.cluster),
@@ -108,23 +108,23 @@ pub(crate) async fn backup(
     };
     Metrics::add(&app.handle.shared.metrics.backups, 1);
     tracing::info!(
-        index = head.index,
-        raft_index = head.raft_index,
+        index = backup_header.index,
+        raft_index = backup_header.raft_index,
         "a backup is taken"
     );
-    let body = Body::new(LimitedBody {
-        next: Some(next_piece(BackupBody::new(head, &snapshot.store))),
+    let body = Body::new(BackupStream {
+        next: Some(spawn_next_chunk(BackupBody::new(backup_header, &snapshot.store))),
         _permit: permit,
         _state: state,
     });
-    let kind = HeaderValue::from_static("application/octet-stream");
-    let named = (X_ETCD_CLUSTER_ID, app.cluster_id.clone());
-    Ok(([(header::CONTENT_TYPE, kind), named], body).into_response())
+    let content_type = HeaderValue::from_static("application/octet-stream");
+    let cluster_id = (X_ETCD_CLUSTER_ID, app.cluster_id.clone());
+    Ok(([(header::CONTENT_TYPE, content_type), cluster_id], body).into_response())
 }
 
 /// [`secrets::protect`], beside the thread that serves clients.
 async fn protect(app: &App, store: &mut Store, id: &str) -> Option<bool> {
-    let (mut copy, keys, id) = (store.clone(), app.authority_keys.clone(), id.to_owned());
+    let (mut copy, keys, id) = (store.clone(), app.ca_keys.clone(), id.to_owned());
     let protecting = spawn_blocking(move || (secrets::protect(&mut copy, keys.as_deref(), &id), copy));
     let (encrypted, copy) = protecting.await.ok()?;
     *store = copy;

@@ -1,20 +1,20 @@
 //! `/debug/vars`: what etcd's variables tell and this program has as well. It has no memory statistics of Go's.
 
 use crate::pages::process;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use crate::v2::{App, stats};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use std::sync::Arc;
 
-pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let status = app.handle.published().status;
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     let variables = serde_json::json!({
-        "cmdline": without_secrets(arguments),
-        "file_descriptor_limit": process::most_descriptors(),
+        "cmdline": redact_secrets(arguments),
+        "file_descriptor_limit": process::max_descriptors(),
         "raft.status": {
             "id": app.member_id,
             "term": status.term,
@@ -29,10 +29,10 @@ pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<
 }
 
 /// The page needs no credentials. So it leaves out the values of flags for users, URLs of discovery, and URLs with a password.
-fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
+fn redact_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const HIDDEN: &str = "REDACTED";
     let mut follows_secret_flag = false;
-    let shown = arguments.map(|argument| {
+    let redacted = arguments.map(|argument| {
         let (flag, value) = argument
             .split_once('=')
             .map_or((argument.as_str(), None), |(flag, value)| (flag, Some(value)));
@@ -40,7 +40,7 @@ fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
         let is_secret = is_flag
             && ["username", "-user", "password", "-discovery", "-u"]
                 .iter()
-                .any(|end| flag.ends_with(end));
+                .any(|suffix| flag.ends_with(suffix));
         // As in -uroot:password.
         let has_joined_value = is_flag && flag.contains(':');
         let is_value = std::mem::replace(&mut follows_secret_flag, is_secret && value.is_none());
@@ -52,19 +52,19 @@ fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
             argument
         }
     });
-    shown.collect()
+    redacted.collect()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_spelling_of_a_flag_shows_a_password() {
+    fn passwords_are_redacted_in_every_flag_syntax() {
         let line = "berth -u a:pw -ua:pw dev --store-username a:pw --store-username=a:pw=pw --discovery http://d/pw \
                     --registry-mirror https://a:pw@m --registry-mirror=https://a:pw@m --name one --listen-client=[::]:1";
-        let shown = super::without_secrets(line.split(' ').map(str::to_owned)).join(" ");
+        let redacted = super::redact_secrets(line.split(' ').map(str::to_owned)).join(" ");
         assert!(
-            !shown.contains("pw") && shown.ends_with("--name one --listen-client=[::]:1"),
-            "{shown}"
+            !redacted.contains("pw") && redacted.ends_with("--name one --listen-client=[::]:1"),
+            "{redacted}"
         );
     }
 }

@@ -1,14 +1,14 @@
 //! What the page for people shows of the hosts of a cluster. Somebody else in this process knows them.
 
 use crate::v2::App;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, Method, header};
 use std::sync::Arc;
 
 /// All hosts with their containers.
-pub(crate) async fn hosts(app: State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn hosts(app: State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     page(app, Path(String::new()), method).await
 }
 
@@ -17,10 +17,17 @@ pub(crate) async fn page(
     State(app): State<Arc<App>>,
     Path(path): Path<String>,
     method: Method,
-) -> Result<Response, Refused> {
+) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
-    let pages = app.host_pages.as_ref().ok_or(Refused::NotFound)?;
-    let has_users = app.handle.published().view.auth().is_enabled();
-    let (kind, body) = pages.answer(&path, has_users).await.ok_or(Refused::NotFound)?;
-    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(kind))], body).into_response())
+    let pages = app.host_pages.as_ref().ok_or(RouteError::NotFound)?;
+    let auth_enabled = app.handle.published().view.auth().is_enabled();
+    let (content_type, body) = pages
+        .respond(&path, auth_enabled)
+        .await
+        .ok_or(RouteError::NotFound)?;
+    Ok((
+        [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))],
+        body,
+    )
+        .into_response())
 }

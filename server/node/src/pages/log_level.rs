@@ -2,7 +2,7 @@
 
 use crate::config::LogLevel;
 use crate::v2::App;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -11,38 +11,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// More than any document with a level; a longer one is refused.
-const MAX_DOCUMENT_BYTES: usize = 1 << 10;
+const MAX_BODY_BYTES: usize = 1 << 10;
 
 /// For the document to come.
-const DOCUMENT_TIME: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes `{"Level":"DEBUG"}`.
 pub(crate) async fn log_level(
     State(app): State<Arc<App>>,
     method: Method,
     body: Body,
-) -> Result<Response, Refused> {
+) -> Result<Response, RouteError> {
     allow(&method, "PUT")?;
     let Some(control) = &app.set_log_level else {
-        return Err(Refused::FixedLog);
+        return Err(RouteError::LogLevelFixed);
     };
-    let read = tokio::time::timeout(DOCUMENT_TIME, axum::body::to_bytes(body, MAX_DOCUMENT_BYTES)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES)).await;
     let Ok(Ok(document)) = read else {
-        return Err(Refused::LogDocument);
+        return Err(RouteError::InvalidLogLevelBody);
     };
-    let word = word(&document).ok_or(Refused::LogDocument)?;
-    let Some(level) = level(&word) else {
-        return Err(Refused::LogLevel(word));
+    let name = level_name(&document).ok_or(RouteError::InvalidLogLevelBody)?;
+    let Some(level) = level(&name) else {
+        return Err(RouteError::LogLevel(name));
     };
     if !control.set(level) {
-        return Err(Refused::FixedLog);
+        return Err(RouteError::LogLevelFixed);
     }
     tracing::info!(?level, "the level of the log was changed");
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// The level's name in the document. A document without one has the empty name, as for etcd.
-fn word(document: &[u8]) -> Option<String> {
+fn level_name(document: &[u8]) -> Option<String> {
     let document: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(document).ok()?;
     let found = document
         .iter()
@@ -53,8 +53,8 @@ fn word(document: &[u8]) -> Option<String> {
     }
 }
 
-fn level(word: &str) -> Option<LogLevel> {
-    match word.to_ascii_uppercase().as_str() {
+fn level(name: &str) -> Option<LogLevel> {
+    match name.to_ascii_uppercase().as_str() {
         "CRITICAL" | "ERROR" => Some(LogLevel::Error),
         "WARNING" => Some(LogLevel::Warn),
         "NOTICE" | "INFO" => Some(LogLevel::Info),
@@ -66,11 +66,11 @@ fn level(word: &str) -> Option<LogLevel> {
 
 #[cfg(test)]
 mod tests {
-    use super::{level, word};
+    use super::{level, level_name};
     use crate::config::LogLevel;
 
     #[test]
-    fn documents_are_read_in_any_case() {
+    fn level_parsing_is_case_insensitive() {
         for (document, name) in [
             ("{\"Level\":\"debug\"}", Some("debug")),
             ("{\"LEVEL\":\"x\",\"a\":1}", Some("x")),
@@ -79,7 +79,7 @@ mod tests {
             ("[]", None),
             ("", None),
         ] {
-            assert_eq!(word(document.as_bytes()).as_deref(), name, "{document}");
+            assert_eq!(level_name(document.as_bytes()).as_deref(), name, "{document}");
         }
         assert_eq!(level("Warning"), Some(LogLevel::Warn));
         assert_eq!(level("warn"), None);

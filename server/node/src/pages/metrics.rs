@@ -1,8 +1,8 @@
 //! `/metrics` in Prometheus' text format: the names that dashboards of etcd's v2 store know, and our own.
 
-use crate::metrics::{Metrics, REASONS};
-use crate::pages::process::Process;
-use crate::peers::Figures;
+use crate::metrics::{Metrics, UNHEALTHY_REASONS};
+use crate::pages::process::ProcessStats;
+use crate::peers::PeerStats;
 use crate::v2::App;
 use crate::version::{COMPATIBLE, COMPATIBLE_CLUSTER};
 use axum::extract::State;
@@ -15,27 +15,27 @@ use std::sync::Arc;
 /// Answers any method, as etcd does.
 pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
     // A task that ended early leaves the figures out.
-    let process = tokio::task::spawn_blocking(Process::read)
+    let process = tokio::task::spawn_blocking(ProcessStats::read)
         .await
         .unwrap_or_default();
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text(&app, &process)).into_response()
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], render(&app, &process)).into_response()
 }
 
-fn text(app: &App, process: &Process) -> String {
+fn render(app: &App, process: &ProcessStats) -> String {
     let mut page = Page::default();
     server(app, &mut page);
     log(app, &mut page);
     store(app, &mut page);
-    super::metrics_v3::tell(app, &mut page);
-    of_process(app, process, &mut page);
-    own_state(app, &mut page);
+    super::metrics_v3::write_metrics(app, &mut page);
+    process_metrics(app, process, &mut page);
+    berth_state(app, &mut page);
     votes(app, &mut page);
-    own_traffic(app, &mut page);
+    berth_traffic(app, &mut page);
     health(app, &mut page);
-    others(app, &mut page);
+    peer_connectivity(app, &mut page);
     network(app, &mut page);
-    if let Some(tell) = app.more_figures {
-        tell(&mut page);
+    if let Some(write_extra) = app.extra_metrics {
+        write_extra(&mut page);
     }
     page.into_text()
 }
@@ -43,12 +43,12 @@ fn text(app: &App, process: &Process) -> String {
 /// The member and its part in the consensus.
 fn server(app: &App, page: &mut Page) {
     let status = app.handle.published().status;
-    let own = &app.handle.shared.metrics;
+    let counters = &app.handle.shared.metrics;
     let leads = u64::from(status.role == Role::Leader);
-    let led = u64::from(status.leader != 0);
-    page.gauge("etcd_server_has_leader", "Whether a leader exists.", led);
+    let has_leader = u64::from(status.leader != 0);
+    page.gauge("etcd_server_has_leader", "Whether a leader exists.", has_leader);
     page.gauge("etcd_server_is_leader", "Whether this member leads.", leads);
-    let changes = Metrics::get(&own.leader_changes);
+    let changes = Metrics::get(&counters.leader_changes);
     page.counter("etcd_server_leader_changes_seen_total", "Leaders seen.", changes);
     page.gauge(
         "etcd_server_proposals_committed_total",
@@ -60,13 +60,13 @@ fn server(app: &App, page: &mut Page) {
         "The last applied log entry.",
         status.applied,
     );
-    let pending = Metrics::get(&own.pending);
+    let pending = Metrics::get(&counters.pending);
     page.gauge(
         "etcd_server_proposals_pending",
         "Writes without an answer.",
         pending,
     );
-    let failed = Metrics::get(&own.failed_writes);
+    let failed = Metrics::get(&counters.failed_writes);
     page.counter(
         "etcd_server_proposals_failed_total",
         "Writes without a result.",
@@ -91,57 +91,61 @@ fn server(app: &App, page: &mut Page) {
 
 /// The durable log.
 fn log(app: &App, page: &mut Page) {
-    let disk = &app.handle.figures;
+    let disk = &app.handle.metrics;
     let name = "etcd_disk_wal_fsync_duration_seconds";
     page.head("histogram", name, "How long syncs of the log take.");
-    page.times(name, &[], 1_000, disk.all_fsyncs_us(), &disk.fsyncs_by_time());
+    page.times(name, &[], 1_000, disk.total_fsync_us(), &disk.fsync_histogram());
 }
 
 /// The looks at the health, and the disk, under etcd's names and our own.
 fn health(app: &App, page: &mut Page) {
-    let own = &app.handle.shared.metrics;
+    let counters = &app.handle.shared.metrics;
     let get = Metrics::get;
-    let healthy = get(&own.healthy);
+    let healthy = get(&counters.healthy);
     page.counter("etcd_server_health_success", "Looks with a good answer.", healthy);
     let name = "etcd_server_health_failures";
-    let failures = own.unhealthy.iter().map(get).sum::<u64>();
+    let failures = counters.unhealthy.iter().map(get).sum::<u64>();
     page.counter(name, "Looks with a bad answer.", failures);
     let name = "berth_health_failures_total";
     page.head("counter", name, "Looks with a bad answer, by the reason.");
-    for (reason, count) in REASONS.iter().zip(&own.unhealthy) {
+    for (reason, count) in UNHEALTHY_REASONS.iter().zip(&counters.unhealthy) {
         page.sample(name, &[("reason", reason)], get(count));
     }
-    let written = app.handle.figures.bytes_written();
+    let written = app.handle.metrics.bytes_written();
     page.gauge(
         "etcd_disk_wal_write_bytes_total",
         "Bytes written to the log.",
         written,
     );
-    let write = seconds(own.write_ms(app.handle.clock.now()).saturating_mul(1_000));
+    let write = seconds(counters.write_ms(app.handle.clock.now()).saturating_mul(1_000));
     page.gauge(
         "berth_log_write_seconds",
         "How long the write to the log takes that goes on.",
         write,
     );
-    page.certificate_ends(app.certificates.iter().map(|end| (end.port(), end.seconds())));
-    let room = u64::from(app.handle.has_room());
-    page.gauge("berth_disk_has_room", "Whether the log can grow.", room);
+    page.certificate_ends(
+        app.certificates
+            .iter()
+            .map(|expiry| (expiry.port(), expiry.seconds())),
+    );
+    let has_space = u64::from(app.handle.has_disk_space());
+    page.gauge("berth_disk_has_room", "Whether the log can grow.", has_space);
     for (name, help, value) in [
         (
             "images_total",
             "Snapshots of the state saved.",
-            get(&own.snapshots),
+            get(&counters.snapshots),
         ),
         (
             "failed_images_total",
             "Snapshots of the state that could not be saved.",
-            get(&own.failed_snapshots),
+            get(&counters.failed_snapshots),
         ),
-        ("backups_total", "Backups begun.", get(&own.backups)),
+        ("backups_total", "Backups begun.", get(&counters.backups)),
     ] {
         page.counter(&format!("berth_{name}"), help, value);
     }
-    let took = seconds(get(&own.snapshots_us));
+    let took = seconds(get(&counters.snapshots_us));
     page.counter(
         "berth_images_seconds_total",
         "How long saving snapshots took together.",
@@ -150,7 +154,7 @@ fn health(app: &App, page: &mut Page) {
 }
 
 /// A counter of each member: name, help, label and value.
-type PeerCounter = (&'static str, &'static str, &'static str, fn(&Figures) -> u64);
+type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
 
 /// The traffic with the other members under etcd's names; nothing for a member that is alone.
 fn network(app: &App, page: &mut Page) {
@@ -158,9 +162,9 @@ fn network(app: &App, page: &mut Page) {
     if links.is_empty() {
         return;
     }
-    let all: Vec<(String, bool, Figures)> = links
+    let all: Vec<(String, bool, PeerStats)> = links
         .iter()
-        .map(|(id, link)| (format!("{id:x}"), link.is_up(), link.figures()))
+        .map(|(id, link)| (format!("{id:x}"), link.is_up(), link.stats()))
         .collect();
     let name = "etcd_network_active_peers";
     page.head("gauge", name, "Members that are reached.");
@@ -169,27 +173,27 @@ fn network(app: &App, page: &mut Page) {
         page.sample(name, &labels, u64::from(*up));
     }
     let counters: [PeerCounter; 3] = [
-        ("sent_bytes_total", "Bytes sent to a member.", "To", |of| {
-            of.sent_bytes
+        ("sent_bytes_total", "Bytes sent to a member.", "To", |stats| {
+            stats.sent_bytes
         }),
         (
             "received_bytes_total",
             "Bytes received from a member.",
             "From",
-            |of| of.received_bytes,
+            |stats| stats.received_bytes,
         ),
         (
             "sent_failures_total",
             "Messages to a member that were dropped.",
             "To",
-            |of| of.failed,
+            |stats| stats.failed,
         ),
     ];
     for (name, help, label, value) in counters {
         let name = format!("etcd_network_peer_{name}");
         page.head("counter", &name, help);
-        for (id, _, of) in &all {
-            page.sample(&name, &[(label, id)], value(of));
+        for (id, _, stats) in &all {
+            page.sample(&name, &[(label, id)], value(stats));
         }
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
@@ -198,18 +202,18 @@ fn network(app: &App, page: &mut Page) {
         name,
         "How long messages to a member take there and back.",
     );
-    for (id, _, of) in &all {
-        page.times(name, &[("To", id)], 100, of.all_us, &of.by_time);
+    for (id, _, stats) in &all {
+        page.times(name, &[("To", id)], 100, stats.total_us, &stats.histogram);
     }
 }
 
 /// The keyspace under etcd's names.
 fn store(app: &App, page: &mut Page) {
-    let own = &app.handle.shared.metrics;
+    let counters = &app.handle.shared.metrics;
     let stats = app.handle.published().view.stats();
     let reads = [
-        ("reads_total", "Gets with a result.", &own.gets),
-        ("reads_failed_total", "Gets refused.", &own.failed_gets),
+        ("reads_total", "Gets with a result.", &counters.gets),
+        ("reads_failed_total", "Gets refused.", &counters.failed_gets),
     ];
     for (name, help, count) in reads {
         let name = format!("etcd_debugging_store_{name}");
@@ -236,17 +240,17 @@ fn store(app: &App, page: &mut Page) {
     }
     let expired = "Keys whose time was over.";
     page.counter("etcd_debugging_store_expires_total", expired, stats.expired);
-    let asked = Metrics::get(&own.watch_requests);
+    let requests = Metrics::get(&counters.watch_requests);
     page.counter(
         "etcd_debugging_store_watch_requests_total",
         "Watches asked for.",
-        asked,
+        requests,
     );
-    let open = Metrics::get(&own.watchers);
+    let open = Metrics::get(&counters.watchers);
     page.gauge("etcd_debugging_store_watchers", "Open watches.", open);
 }
 
-fn of_process(app: &App, process: &Process, page: &mut Page) {
+fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
     page.counter(
         "process_cpu_seconds_total",
         "Processor time of all threads.",
@@ -269,7 +273,7 @@ fn of_process(app: &App, process: &Process, page: &mut Page) {
         (
             "max_fds",
             "The limit of open file descriptors.",
-            process.most_descriptors,
+            process.max_descriptors,
         ),
     ] {
         page.gauge(&format!("process_{name}"), help, value);
@@ -277,7 +281,7 @@ fn of_process(app: &App, process: &Process, page: &mut Page) {
 }
 
 /// What this member is and holds, under our own names.
-fn own_state(app: &App, page: &mut Page) {
+fn berth_state(app: &App, page: &mut Page) {
     let published = app.handle.published();
     let (status, view) = (published.status, &published.view);
     let leads = u64::from(status.role == Role::Leader);
@@ -308,8 +312,8 @@ fn own_state(app: &App, page: &mut Page) {
 
 /// Which members vote.
 fn votes(app: &App, page: &mut Page) {
-    let roster = app.handle.cluster.roster();
-    if roster.is_empty() {
+    let membership = app.handle.cluster.membership();
+    if membership.is_empty() {
         return;
     }
     let name = "berth_raft_member_votes";
@@ -318,14 +322,14 @@ fn votes(app: &App, page: &mut Page) {
         name,
         "Whether a member votes; one that was added does not before it has caught up.",
     );
-    for id in roster.members.keys().filter(|id| roster.contains(**id)) {
-        let votes = u64::from(roster.votes(*id));
+    for id in membership.members.keys().filter(|id| membership.contains(**id)) {
+        let votes = u64::from(membership.is_voter(*id));
         page.sample(name, &[("member", &format!("{id:x}"))], votes);
     }
 }
 
 /// The other members as this one reaches them; nothing for a member that is alone.
-fn others(app: &App, page: &mut Page) {
+fn peer_connectivity(app: &App, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
@@ -348,32 +352,36 @@ fn others(app: &App, page: &mut Page) {
         page.sample(
             name,
             &[("to", &format!("{id:x}"))],
-            link.figures().current / 1_000.0,
+            link.stats().current / 1_000.0,
         );
     }
     let name = "berth_peer_dropped_total";
     page.head("counter", name, "Messages to a member that were dropped.");
     for (id, link) in links.iter() {
-        page.sample(name, &[("to", &format!("{id:x}"))], link.figures().failed);
+        page.sample(name, &[("to", &format!("{id:x}"))], link.stats().failed);
     }
 }
 
 /// What it did, under our own names.
-fn own_traffic(app: &App, page: &mut Page) {
-    let own = &app.handle.shared.metrics;
-    let disk = &app.handle.figures;
+fn berth_traffic(app: &App, page: &mut Page) {
+    let counters = &app.handle.shared.metrics;
+    let disk = &app.handle.metrics;
     let get = Metrics::get;
     for (name, help, value) in [
-        ("store_gets_total", "Gets with a result.", get(&own.gets)),
-        ("store_failed_gets_total", "Gets refused.", get(&own.failed_gets)),
-        ("store_writes_total", "Writes taken.", get(&own.writes)),
+        ("store_gets_total", "Gets with a result.", get(&counters.gets)),
+        (
+            "store_failed_gets_total",
+            "Gets refused.",
+            get(&counters.failed_gets),
+        ),
+        ("store_writes_total", "Writes taken.", get(&counters.writes)),
         (
             "store_refused_writes_total",
             "Writes turned away.",
-            get(&own.refused_writes),
+            get(&counters.refused_writes),
         ),
-        ("log_batches_total", "Writes to the log.", get(&own.batches)),
-        ("log_entries_total", "Entries in them.", get(&own.entries)),
+        ("log_batches_total", "Writes to the log.", get(&counters.batches)),
+        ("log_entries_total", "Entries in them.", get(&counters.entries)),
         ("log_fsyncs_total", "Syncs of the log.", disk.fsyncs()),
         (
             "log_bytes_total",
@@ -383,12 +391,12 @@ fn own_traffic(app: &App, page: &mut Page) {
         (
             "http_cut_connections_total",
             "Connections cut for being slow.",
-            get(&own.cut_connections),
+            get(&counters.evicted_connections),
         ),
         (
             "http_refused_connections_total",
             "Connections closed since their address has too many.",
-            get(&own.refused_connections),
+            get(&counters.refused_connections),
         ),
     ] {
         page.counter(&format!("berth_{name}"), help, value);
@@ -414,12 +422,16 @@ fn own_traffic(app: &App, page: &mut Page) {
             "Share of the budget for the keys.",
             app.handle.shared.budget.shares.keys,
         ),
-        ("store_watchers", "Open watches.", get(&own.watchers)),
-        ("http_connections", "Open connections.", get(&own.connections)),
+        ("store_watchers", "Open watches.", get(&counters.watchers)),
+        (
+            "http_connections",
+            "Open connections.",
+            get(&counters.connections),
+        ),
         (
             "http_waiting_bytes",
             "Bytes of answers and events that wait for slow readers.",
-            app.handle.shared.waiting.bytes() as u64,
+            app.handle.shared.backlog.bytes() as u64,
         ),
         (
             "log_last_fsync_microseconds",

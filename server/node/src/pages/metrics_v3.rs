@@ -5,7 +5,7 @@ use crate::v2::App;
 use crate::v3_shared::{CODES, CallCounts};
 use berth_wire::prometheus::Page;
 
-pub(super) fn tell(app: &App, page: &mut Page) {
+pub(super) fn write_metrics(app: &App, page: &mut Page) {
     keyspace(app, page);
     traffic(app, page);
     calls(app, page);

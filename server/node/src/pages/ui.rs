@@ -1,6 +1,6 @@
 //! `/ui`: a page for people. Its files are a part of the program; what it shows, it asks for as any client does.
 
-use crate::v2::error::{self, Refused, allow};
+use crate::v2::error::{self, RouteError, allow};
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
-const DRAWING: &str = "image/svg+xml";
+const SVG: &str = "image/svg+xml";
 
 /// Nothing comes from elsewhere, no text becomes a script or markup, and no other page may hold this one in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -48,7 +48,7 @@ const FILES: &[File] = &files! {
     "groups.js" SCRIPT,
     "help.js" SCRIPT,
     "hosts.js" SCRIPT,
-    "icon.svg" DRAWING,
+    "icon.svg" SVG,
     "instance.js" SCRIPT,
     "keys.js" SCRIPT,
     "lifetime.js" SCRIPT,
@@ -66,14 +66,14 @@ const FILES: &[File] = &files! {
 };
 
 /// The page. It names its files relative to this path, so that it also works below a prefix of somebody's proxy.
-pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, Refused> {
+pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
-    Ok(PAGE.answer(&headers))
+    Ok(PAGE.respond(&headers))
 }
 
 /// With a slash behind it the path has other neighbours.
-pub(crate) async fn with_slash(method: Method, uri: Uri) -> Response {
-    error::elsewhere("../ui", uri.query(), &method).map(axum::body::Body::new)
+pub(crate) async fn redirect_trailing_slash(method: Method, uri: Uri) -> Response {
+    error::redirect("../ui", uri.query(), &method).map(axum::body::Body::new)
 }
 
 /// A file of the page.
@@ -81,17 +81,17 @@ pub(crate) async fn file(
     Path(name): Path<String>,
     method: Method,
     headers: HeaderMap,
-) -> Result<Response, Refused> {
+) -> Result<Response, RouteError> {
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
         return Ok(error::page_not_found().await);
     };
     allow(&method, "GET,HEAD")?;
-    Ok(file.answer(&headers))
+    Ok(file.respond(&headers))
 }
 
 impl File {
     /// Changes when the file does.
-    fn tag(&self) -> String {
+    fn etag(&self) -> String {
         format!(
             "\"{:08x}-{:x}\"",
             crc32c::crc32c(self.text.as_bytes()),
@@ -100,13 +100,14 @@ impl File {
     }
 
     /// The file, or that the browser has it. Browsers ask each time: after an upgrade all files are of the new version.
-    fn answer(&self, request: &HeaderMap) -> Response {
-        let tag = self.tag();
-        let known = request.get_all(header::IF_NONE_MATCH).iter();
-        let mut known = known
+    fn respond(&self, request: &HeaderMap) -> Response {
+        let tag = self.etag();
+        let cached_tags = request.get_all(header::IF_NONE_MATCH).iter();
+        let mut cached_tags = cached_tags
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
-        let has = known.any(|one| matches!(one.trim(), "*") || one.trim().trim_start_matches("W/") == tag);
+        let is_cached =
+            cached_tags.any(|one| matches!(one.trim(), "*") || one.trim().trim_start_matches("W/") == tag);
         let fixed = [
             (header::CONTENT_TYPE, self.kind),
             (header::CACHE_CONTROL, "no-cache"),
@@ -120,7 +121,7 @@ impl File {
         ];
         let fixed = fixed.map(|(name, value)| (name, HeaderValue::from_static(value)));
         let tag = [(header::ETAG, tag)];
-        if has {
+        if is_cached {
             (StatusCode::NOT_MODIFIED, fixed, tag).into_response()
         } else {
             (fixed, tag, self.text).into_response()
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_named_is_served() {
+    fn all_referenced_assets_are_served() {
         let is_served = |name: &str| FILES.iter().any(|file| file.name == name);
         let mut imports = 0;
         for file in scripts() {
@@ -153,21 +154,21 @@ mod tests {
             }
         }
         assert!(imports > FILES.len(), "only {imports} imports were found");
-        let named: Vec<&str> = PAGE
+        let referenced: Vec<&str> = PAGE
             .text
             .split("\"ui/")
             .skip(1)
             .filter_map(|rest| rest.split('"').next())
             .collect();
         assert!(
-            named.len() >= 3 && named.iter().all(|name| is_served(name)),
-            "{named:?}"
+            referenced.len() >= 3 && referenced.iter().all(|name| is_served(name)),
+            "{referenced:?}"
         );
     }
 
     #[test]
-    fn nothing_makes_markup_of_text() {
-        let ways = [
+    fn scripts_avoid_unsafe_dom_apis() {
+        let forbidden = [
             "innerHTML",
             "outerHTML",
             "insertAdjacentHTML",
@@ -181,31 +182,31 @@ mod tests {
                 "{} does not say what it is for",
                 file.name
             );
-            for way in ways {
-                assert!(!file.text.contains(way), "{}: {way}", file.name);
+            for api in forbidden {
+                assert!(!file.text.contains(api), "{}: {api}", file.name);
             }
         }
     }
 
     #[test]
-    fn who_has_a_file_is_not_sent_it_again() {
-        let asked = |known: &str| {
+    fn matching_etag_returns_not_modified() {
+        let status_for = |if_none_match: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(
                 header::IF_NONE_MATCH,
-                HeaderValue::from_str(known).expect("a header"),
+                HeaderValue::from_str(if_none_match).expect("a header"),
             );
-            PAGE.answer(&headers).status()
+            PAGE.respond(&headers).status()
         };
-        let tag = PAGE.tag();
-        for (known, status) in [
+        let tag = PAGE.etag();
+        for (if_none_match, status) in [
             (tag.clone(), StatusCode::NOT_MODIFIED),
             (format!("\"a\", W/{tag}"), StatusCode::NOT_MODIFIED),
             ("*".to_owned(), StatusCode::NOT_MODIFIED),
             ("\"a\"".to_owned(), StatusCode::OK),
         ] {
-            assert_eq!(asked(&known), status, "{known}");
+            assert_eq!(status_for(&if_none_match), status, "{if_none_match}");
         }
-        assert!(FILES.iter().all(|file| file.tag() != tag));
+        assert!(FILES.iter().all(|file| file.etag() != tag));
     }
 }

@@ -18,7 +18,7 @@ const PROTOCOL: &str = "berth-peer";
 const MAX_HELLO_BYTES: usize = 32 << 10;
 
 /// As many members as a cluster may have, each with the longest name and URLs.
-const MAX_ROSTER_BYTES: usize = 1 << 20;
+const MAX_MEMBERSHIP_BYTES: usize = 1 << 20;
 
 /// The longest text that goes with a refusal or a failure.
 const MAX_TEXT_BYTES: usize = 1 << 10;
@@ -31,7 +31,7 @@ const STEP_BYTES: usize = 64 << 10;
 
 /// What a frame carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     /// Who calls, and what for. The first frame of a connection.
     Hello,
     /// The call is taken.
@@ -66,26 +66,26 @@ pub(crate) enum Kind {
     Verdict,
 }
 
-const KINDS: [(Kind, u8, usize); 16] = [
-    (Kind::Hello, 1, MAX_HELLO_BYTES),
-    (Kind::Accept, 2, MAX_HELLO_BYTES),
-    (Kind::Refuse, 3, MAX_HELLO_BYTES),
-    (Kind::Ping, 4, 8),
-    (Kind::Pong, 5, 8),
-    (Kind::Message, 6, MAX_MESSAGE_BYTES),
-    (Kind::Removed, 7, 0),
-    (Kind::Snapshot, 8, MAX_MESSAGE_BYTES),
-    (Kind::Chunk, 9, CHUNK_BYTES + 8),
-    (Kind::End, 10, 12),
-    (Kind::Done, 11, 0),
-    (Kind::Failed, 12, MAX_TEXT_BYTES),
-    (Kind::Question, 13, MAX_TEXT_BYTES),
-    (Kind::ClusterInfo, 14, MAX_ROSTER_BYTES),
-    (Kind::MembershipChange, 15, MAX_HELLO_BYTES),
-    (Kind::Verdict, 16, MAX_TEXT_BYTES),
+const KINDS: [(FrameKind, u8, usize); 16] = [
+    (FrameKind::Hello, 1, MAX_HELLO_BYTES),
+    (FrameKind::Accept, 2, MAX_HELLO_BYTES),
+    (FrameKind::Refuse, 3, MAX_HELLO_BYTES),
+    (FrameKind::Ping, 4, 8),
+    (FrameKind::Pong, 5, 8),
+    (FrameKind::Message, 6, MAX_MESSAGE_BYTES),
+    (FrameKind::Removed, 7, 0),
+    (FrameKind::Snapshot, 8, MAX_MESSAGE_BYTES),
+    (FrameKind::Chunk, 9, CHUNK_BYTES + 8),
+    (FrameKind::End, 10, 12),
+    (FrameKind::Done, 11, 0),
+    (FrameKind::Failed, 12, MAX_TEXT_BYTES),
+    (FrameKind::Question, 13, MAX_TEXT_BYTES),
+    (FrameKind::ClusterInfo, 14, MAX_MEMBERSHIP_BYTES),
+    (FrameKind::MembershipChange, 15, MAX_HELLO_BYTES),
+    (FrameKind::Verdict, 16, MAX_TEXT_BYTES),
 ];
 
-impl Kind {
+impl FrameKind {
     fn byte(self) -> u8 {
         KINDS
             .iter()
@@ -102,7 +102,7 @@ pub(crate) enum FrameError {
     #[error("frame of the unknown kind {0}")]
     Kind(u8),
     #[error("frame of kind {kind:?} with {bytes} bytes")]
-    Size { kind: Kind, bytes: usize },
+    Size { kind: FrameKind, bytes: usize },
     #[error("checksum of a frame does not match")]
     Checksum,
     #[error("not a frame but an HTTP request")]
@@ -110,11 +110,11 @@ pub(crate) enum FrameError {
     #[error("a document cannot be read")]
     Document(#[from] serde_json::Error),
     #[error("frame of kind {0:?} out of place")]
-    Unexpected(Kind),
+    Unexpected(FrameKind),
 }
 
 /// Adds a frame.
-pub(crate) fn put(out: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
+pub(crate) fn put(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
     // Payloads are bounded far below 4 GiB; one that is not would be refused by its receiver.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_be_bytes());
@@ -124,7 +124,7 @@ pub(crate) fn put(out: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
 }
 
 /// Adds a frame with a document.
-pub(crate) fn put_document(out: &mut Vec<u8>, kind: Kind, document: &impl Serialize) {
+pub(crate) fn put_json(out: &mut Vec<u8>, kind: FrameKind, document: &impl Serialize) {
     // Documents of strings and numbers can always be written.
     put(out, kind, &serde_json::to_vec(document).unwrap_or_default());
 }
@@ -138,8 +138,8 @@ fn checksum(kind: u8, payload: &[u8]) -> u32 {
 pub(crate) async fn read(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
-) -> Result<Kind, FrameError> {
-    read_of(from, payload, |_| true).await
+) -> Result<FrameKind, FrameError> {
+    read_filtered(from, payload, |_| true).await
 }
 
 /// The same of a caller that nobody knows yet: what may not come first is refused before memory is taken for it. Of an HTTP
@@ -147,15 +147,18 @@ pub(crate) async fn read(
 pub(crate) async fn read_first(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
-) -> Result<Kind, FrameError> {
-    read_of(from, payload, |kind| matches!(kind, Kind::Hello | Kind::Question)).await
+) -> Result<FrameKind, FrameError> {
+    read_filtered(from, payload, |kind| {
+        matches!(kind, FrameKind::Hello | FrameKind::Question)
+    })
+    .await
 }
 
-async fn read_of(
+async fn read_filtered(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
-    may_come: impl Fn(Kind) -> bool,
-) -> Result<Kind, FrameError> {
+    is_allowed: impl Fn(FrameKind) -> bool,
+) -> Result<FrameKind, FrameError> {
     let mut header = [0; HEADER_BYTES];
     from.read_exact(&mut header).await?;
     let [l0, l1, l2, l3, c0, c1, c2, c3, byte] = header;
@@ -166,7 +169,7 @@ async fn read_of(
     }
     let found = KINDS.iter().find(|(_, known, _)| *known == byte);
     let (kind, _, limit) = *found.ok_or(FrameError::Kind(byte))?;
-    if !may_come(kind) {
+    if !is_allowed(kind) {
         return Err(FrameError::Unexpected(kind));
     }
     let length = usize::try_from(u32::from_be_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
@@ -188,7 +191,7 @@ async fn read_of(
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Stream {
+pub(crate) enum StreamKind {
     /// Heartbeats, votes, reads, answers: small, and not to wait behind large ones.
     Control,
     /// Appends and forwarded writes.
@@ -239,7 +242,7 @@ pub(crate) struct Hello {
     pub(crate) to: u64,
     /// Drawn with the caller's data directory: a member that lost its data comes back with another one.
     pub(crate) birth: u64,
-    pub(crate) stream: Stream,
+    pub(crate) stream: StreamKind,
     pub(crate) about: MemberAttributes,
     /// The caller's cluster has a leader, so a majority of it lives. Members of early versions do not say it.
     #[serde(default)]
@@ -254,8 +257,8 @@ impl Hello {
     /// The highest version that both speak; none if there is no such.
     pub(crate) fn common_version(&self) -> Option<u16> {
         let highest = self.versions.1.min(VERSIONS.1);
-        let spoken = self.protocol == PROTOCOL && highest >= self.versions.0.max(VERSIONS.0);
-        spoken.then_some(highest)
+        let is_supported = self.protocol == PROTOCOL && highest >= self.versions.0.max(VERSIONS.0);
+        is_supported.then_some(highest)
     }
 }
 
@@ -270,7 +273,7 @@ pub(crate) struct Accept {
 /// Why a call is not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Reason {
+pub(crate) enum RejectReason {
     #[error("no version of the protocol is spoken by both")]
     Version,
     #[error("it belongs to another cluster (another --initial-cluster or --initial-cluster-token)")]
@@ -288,14 +291,14 @@ pub(crate) enum Reason {
 /// The answer of a member that does not take the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refuse {
-    pub(crate) reason: Reason,
+    pub(crate) reason: RejectReason,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FrameError, KINDS, Kind, put, read};
+    use super::{FrameError, FrameKind, KINDS, put, read};
 
-    fn read_back(bytes: &[u8]) -> Result<(Kind, Vec<u8>), FrameError> {
+    fn read_back(bytes: &[u8]) -> Result<(FrameKind, Vec<u8>), FrameError> {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("a runtime").block_on(async {
             let mut payload = Vec::new();
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_and_damaged_ones_do_not() {
+    fn frames_round_trip_and_corruption_is_detected() {
         for (kind, _, limit) in KINDS {
             let payload = vec![7; limit.min(70_000)];
             let mut bytes = Vec::new();
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_begins_with_a_small_frame() {
+    fn first_frame_must_be_hello_or_info_request() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("a runtime");
@@ -338,20 +341,20 @@ mod tests {
             let refused = matches!(read, Err(FrameError::Unexpected(found)) if found == kind);
             assert_eq!(
                 refused,
-                !matches!(kind, Kind::Hello | Kind::Question),
+                !matches!(kind, FrameKind::Hello | FrameKind::Question),
                 "{kind:?}: {read:?}"
             );
         }
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_memory_is_taken() {
+    fn oversized_frame_is_rejected_before_allocation() {
         let mut bytes = u32::MAX.to_be_bytes().to_vec();
         bytes.extend_from_slice(&[0, 0, 0, 0, 6]);
         assert!(matches!(
             read_back(&bytes),
             Err(FrameError::Size {
-                kind: Kind::Message,
+                kind: FrameKind::Message,
                 ..
             })
         ));

@@ -2,7 +2,7 @@
 //! port trusts whoever reaches it, and tells them no more than the port for clients would.
 
 use crate::peers::Cluster;
-use crate::peers::listener::{CallError, answer};
+use crate::peers::listener::{InboundError, write_response};
 use crate::version;
 use berth_replica::Member;
 use serde::Serialize;
@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::time::timeout;
 
 /// For the head of a request.
-const HEAD_TIME: Duration = Duration::from_secs(5);
-const MAX_HEAD_BYTES: usize = 8 << 10;
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// What others hear that take this for a port of theirs.
-const ELSEWHERE: &str =
+const WRONG_PORT_BODY: &str =
     "{\"message\":\"this port speaks the protocol of the members; clients use another one\"}\n";
 
 /// A member as etcd's own port for members shows it.
@@ -52,19 +52,21 @@ pub(crate) async fn serve(
     socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     cluster: &Cluster,
     mut head: Vec<u8>,
-) -> Result<(), CallError> {
+) -> Result<(), InboundError> {
     let read = async {
-        while !head.windows(4).any(|end| end == b"\r\n\r\n") && head.len() < MAX_HEAD_BYTES {
+        while !head.windows(4).any(|end| end == b"\r\n\r\n") && head.len() < MAX_HEADER_BYTES {
             if socket.read_buf(&mut head).await? == 0 {
                 break;
             }
         }
         Ok::<(), std::io::Error>(())
     };
-    timeout(HEAD_TIME, read).await.map_err(|_| CallError::Slow)??;
+    timeout(HEADER_TIMEOUT, read)
+        .await
+        .map_err(|_| InboundError::Timeout)??;
     let line = String::from_utf8_lossy(&head);
-    let mut words = line.split([' ', '?']);
-    let (status, body) = match (words.next(), words.next()) {
+    let mut tokens = line.split([' ', '?']);
+    let (status, body) = match (tokens.next(), tokens.next()) {
         (Some("GET"), Some("/members")) => {
             let members: Vec<MemberDocument> =
                 cluster.members().into_iter().map(MemberDocument::from).collect();
@@ -74,7 +76,7 @@ pub(crate) async fn serve(
             )
         }
         (Some("GET"), Some("/version")) => ("200 OK", version::document()),
-        _ => ("501 Not Implemented", ELSEWHERE.to_owned()),
+        _ => ("501 Not Implemented", WRONG_PORT_BODY.to_owned()),
     };
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nX-Etcd-Cluster-Id: {:x}\r\nContent-Length: {}\r\n\
@@ -82,5 +84,5 @@ pub(crate) async fn serve(
         cluster.identity.cluster,
         body.len()
     );
-    answer(socket, (head + &body).as_bytes()).await
+    write_response(socket, (head + &body).as_bytes()).await
 }

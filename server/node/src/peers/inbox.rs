@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// it would put in here beyond its share.
 #[derive(Debug)]
 pub(crate) struct Inbox {
-    arrivals: Mutex<VecDeque<QueuedInput>>,
+    queue: Mutex<VecDeque<QueuedInput>>,
     wake: SyncSender<Request>,
 }
 
@@ -20,22 +20,25 @@ pub(crate) struct Inbox {
 #[derive(Debug)]
 pub(crate) struct QueuedInput {
     pub(crate) input: Input,
-    pub(crate) _share: Option<OwnedSemaphorePermit>,
+    pub(crate) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Inbox {
     pub(crate) fn new(wake: SyncSender<Request>) -> Inbox {
         Inbox {
-            arrivals: Mutex::default(),
+            queue: Mutex::default(),
             wake,
         }
     }
 
-    pub(crate) fn push(&self, input: Input, share: Option<OwnedSemaphorePermit>) {
-        let mut arrivals = locked(&self.arrivals);
-        let first = arrivals.is_empty();
-        arrivals.push_back(QueuedInput { input, _share: share });
-        drop(arrivals);
+    pub(crate) fn push(&self, input: Input, permit: Option<OwnedSemaphorePermit>) {
+        let mut queue = locked(&self.queue);
+        let first = queue.is_empty();
+        queue.push_back(QueuedInput {
+            input,
+            _permit: permit,
+        });
+        drop(queue);
         if first {
             // A loop with a full queue is awake anyway, and one that has ended needs no waking.
             drop(self.wake.try_send(Request::Wake));
@@ -43,11 +46,11 @@ impl Inbox {
     }
 
     /// Gives the event loop a request of another member; false if too many wait.
-    pub(crate) fn ask(&self, request: Request) -> bool {
+    pub(crate) fn try_submit(&self, request: Request) -> bool {
         self.wake.try_send(request).is_ok()
     }
 
     pub(crate) fn take(&self) -> VecDeque<QueuedInput> {
-        std::mem::take(&mut *locked(&self.arrivals))
+        std::mem::take(&mut *locked(&self.queue))
     }
 }

@@ -1,9 +1,9 @@
 //! The way to one other member, as all see it: whether it is open, and what became of what was sent.
 
-use crate::peers::frame::Stream;
+use crate::peers::frame::StreamKind;
 use crate::peers::locked;
-use crate::peers::room::SharedRoom;
-use crate::peers::stats::Figures;
+use crate::peers::log_space::AtomicLogSpace;
+use crate::peers::stats::PeerStats;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -14,16 +14,16 @@ pub(crate) struct Link {
     control_up: AtomicBool,
     bulk_up: AtomicBool,
     /// Bytes of entries that wait.
-    pub(super) waiting: AtomicUsize,
+    pub(super) queued_bytes: AtomicUsize,
     /// Something was dropped since the event loop last looked.
-    pub(super) lost: AtomicBool,
+    pub(super) has_dropped: AtomicBool,
     /// What it told of its log.
-    pub(super) room: SharedRoom,
+    pub(super) log_space: AtomicLogSpace,
     /// A snapshot is on its way to it.
-    pub(super) imaging: AtomicBool,
+    pub(super) sending_snapshot: AtomicBool,
     /// What the last failure to connect was, so that each is logged once.
-    trouble: Mutex<String>,
-    pub(super) figures: Mutex<Figures>,
+    last_error: Mutex<String>,
+    pub(super) stats: Mutex<PeerStats>,
 }
 
 impl Link {
@@ -32,19 +32,19 @@ impl Link {
             id,
             control_up: AtomicBool::new(false),
             bulk_up: AtomicBool::new(false),
-            waiting: AtomicUsize::new(0),
-            lost: AtomicBool::new(false),
-            room: SharedRoom::default(),
-            imaging: AtomicBool::new(false),
-            trouble: Mutex::default(),
-            figures: Mutex::default(),
+            queued_bytes: AtomicUsize::new(0),
+            has_dropped: AtomicBool::new(false),
+            log_space: AtomicLogSpace::default(),
+            sending_snapshot: AtomicBool::new(false),
+            last_error: Mutex::default(),
+            stats: Mutex::default(),
         }
     }
 
-    pub(super) fn up(&self, stream: Stream) -> &AtomicBool {
+    pub(super) fn up(&self, stream: StreamKind) -> &AtomicBool {
         match stream {
-            Stream::Control => &self.control_up,
-            Stream::Bulk | Stream::Snapshot | Stream::MembershipChange => &self.bulk_up,
+            StreamKind::Control => &self.control_up,
+            StreamKind::Bulk | StreamKind::Snapshot | StreamKind::MembershipChange => &self.bulk_up,
         }
     }
 
@@ -53,38 +53,38 @@ impl Link {
         self.control_up.load(Ordering::Relaxed) && self.bulk_up.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn figures(&self) -> Figures {
-        *locked(&self.figures)
+    pub(crate) fn stats(&self) -> PeerStats {
+        *locked(&self.stats)
     }
 
     /// Bytes went to it.
-    pub(super) fn sent(&self, bytes: usize) {
-        locked(&self.figures).sent_bytes += bytes as u64;
+    pub(super) fn record_sent(&self, bytes: usize) {
+        locked(&self.stats).sent_bytes += bytes as u64;
     }
 
     /// Bytes came from it.
-    pub(super) fn received(&self, bytes: usize) {
-        locked(&self.figures).received_bytes += bytes as u64;
+    pub(super) fn record_received(&self, bytes: usize) {
+        locked(&self.stats).received_bytes += bytes as u64;
     }
 
-    pub(super) fn drop_one(&self) {
-        self.lost.store(true, Ordering::Relaxed);
-        locked(&self.figures).failed += 1;
+    pub(super) fn record_drop(&self) {
+        self.has_dropped.store(true, Ordering::Relaxed);
+        locked(&self.stats).failed += 1;
     }
 
     /// Logs a failure to connect once.
-    pub(super) fn log_trouble(&self, trouble: &str) {
-        let mut logged = locked(&self.trouble);
-        if *logged != trouble {
-            trouble.clone_into(&mut logged);
+    pub(super) fn log_connect_error(&self, error: &str) {
+        let mut logged = locked(&self.last_error);
+        if *logged != error {
+            error.clone_into(&mut logged);
             drop(logged);
-            tracing::warn!(member = %format_args!("{:x}", self.id), trouble, "cannot reach a member; trying on");
+            tracing::warn!(member = %format_args!("{:x}", self.id), error, "cannot reach a member; trying on");
         }
     }
 
     /// The member is reached again: that is logged if the trouble was.
     pub(super) fn log_recovery(&self) {
-        let logged = std::mem::take(&mut *locked(&self.trouble));
+        let logged = std::mem::take(&mut *locked(&self.last_error));
         if !logged.is_empty() {
             tracing::info!(member = %format_args!("{:x}", self.id), "a member is reached again");
         }

@@ -1,11 +1,11 @@
 //! One connection to another member that messages are sent on: made, fed, watched, and made again when it breaks.
 
 use crate::clock::wall_ms;
-use crate::peers::frame::{self, Accept, FrameError, Kind, Reason, Refuse, Stream, VERSIONS};
-use crate::peers::outbox::{Outgoing, Outlet};
+use crate::peers::frame::{self, Accept, FrameError, FrameKind, Refuse, RejectReason, StreamKind, VERSIONS};
+use crate::peers::outbox::{OutboxReceiver, Outgoing};
 use crate::peers::wire::{self, PeerStream};
-use crate::peers::{Cluster, Link, inquiry, locked, room};
-use crate::tls::Refused;
+use crate::peers::{Cluster, Link, cluster_info, locked, log_space};
+use crate::tls::HandshakeError;
 use berth_replica::{Input, MessageType, encode_message};
 use berth_wire::failure::chain;
 use std::io::{self, ErrorKind};
@@ -17,25 +17,25 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 /// A member says whether it takes a call in this time. One that was stopped has the connection taken by its kernel.
-const HELLO_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pauses between two tries to connect: the first, doubled each time, and the longest. Short, since the first try tells
 /// whether a member's process is gone, and an election may wait for that; each is drawn anew from its upper half, so that
 /// members do not call in step.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the other members are asked for the address of one that cannot be reached.
-const INQUIRY_INTERVAL: Duration = Duration::from_secs(3);
+const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the other side is asked whether it is there.
-const PING: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// Without an answer for so long the connection is given up: one that broke without a word would keep its messages back in
 /// the kernel's ever longer retries.
-const SILENCE: Duration = Duration::from_secs(2);
+const PONG_TIMEOUT: Duration = Duration::from_secs(2);
 /// What is written has to leave in this time.
-const WRITE_TIME: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages that wait together are written together, up to this size.
 const BATCH_BYTES: usize = 256 << 10;
 /// Room that is kept from one batch to the next.
-const KEPT_BYTES: usize = 512 << 10;
+const RETAINED_BUFFER_BYTES: usize = 512 << 10;
 
 /// Why a connection is not there, or no longer.
 #[derive(Debug, thiserror::Error)]
@@ -45,11 +45,11 @@ pub(crate) enum LinkError {
     #[error("cannot connect to {url}")]
     Connect { url: String, source: io::Error },
     #[error("no answer")]
-    Silent,
+    Timeout,
     #[error("refused by it: {0}")]
-    Refused(Reason),
+    Refused(RejectReason),
     #[error("refused here: {0}")]
-    Unfit(Reason),
+    RejectedLocally(RejectReason),
     #[error("broken connection")]
     Frame(#[from] FrameError),
     #[error("broken connection")]
@@ -57,7 +57,7 @@ pub(crate) enum LinkError {
     #[error("its URL is https, but this member has no --peer-cert-file")]
     NoTls,
     #[error("no TLS")]
-    Tls(#[from] Refused),
+    Tls(#[from] HandshakeError),
     #[error("it could not use the snapshot: {0}")]
     Snapshot(String),
     #[error("another snapshot is on its way to it")]
@@ -66,7 +66,7 @@ pub(crate) enum LinkError {
 
 impl LinkError {
     /// Whether the other host closed a connection, not a silence here.
-    fn is_end(&self) -> bool {
+    fn is_closed_by_peer(&self) -> bool {
         let (LinkError::Io(error) | LinkError::Frame(FrameError::Io(error))) = self else {
             return false;
         };
@@ -80,62 +80,67 @@ impl LinkError {
     }
 
     /// Whether the other host says that nobody listens there.
-    fn is_refusal(&self) -> bool {
+    fn is_connection_refused(&self) -> bool {
         matches!(self, LinkError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused)
     }
 }
 
 /// Sends what comes through the queue, until that is closed. What comes while there is no connection is dropped.
-pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: Stream, mut outlet: Outlet) {
-    let mut pause = FIRST_PAUSE;
+pub(crate) async fn run(
+    cluster: Arc<Cluster>,
+    link: Arc<Link>,
+    stream: StreamKind,
+    mut outbox_rx: OutboxReceiver,
+) {
+    let mut backoff = INITIAL_BACKOFF;
     // The last connection was closed by the other host.
-    let mut ended = false;
-    let mut next_inquiry = Instant::now() + INQUIRY_INTERVAL;
+    let mut closed_by_peer = false;
+    let mut next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
     loop {
         match connect(&cluster, &link, stream).await {
             Ok(socket) => {
-                pause = FIRST_PAUSE;
+                backoff = INITIAL_BACKOFF;
                 link.log_recovery();
-                locked(&cluster.looked_up).remove(&link.id);
+                locked(&cluster.discovered_urls).remove(&link.id);
                 link.up(stream).store(true, Ordering::Relaxed);
-                let fed = feed(socket, &cluster, &link, stream, &mut outlet).await;
-                outlet.take_back();
+                let result = write_loop(socket, &cluster, &link, stream, &mut outbox_rx).await;
+                outbox_rx.disable_direct_writes();
                 link.up(stream).store(false, Ordering::Relaxed);
-                link.lost.store(true, Ordering::Relaxed);
-                match fed {
+                link.has_dropped.store(true, Ordering::Relaxed);
+                match result {
                     Ok(()) => return,
                     Err(error) => {
-                        ended = error.is_end();
+                        closed_by_peer = error.is_closed_by_peer();
                         tracing::debug!(member = %format_args!("{:x}", link.id), ?stream, %error, "connection ended")
                     }
                 }
             }
             Err(error) => {
-                if matches!(error, LinkError::Refused(Reason::Removed)) {
+                if matches!(error, LinkError::Refused(RejectReason::Removed)) {
                     cluster.inbox.push(Input::Removed { by: link.id }, None);
                 }
-                if ended && error.is_refusal() && !cluster.callers.has(link.id) {
-                    cluster.inbox.push(Input::Gone { peer: link.id }, None);
+                if closed_by_peer && error.is_connection_refused() && !cluster.inbound.is_connected(link.id) {
+                    cluster.inbox.push(Input::PeerDown { peer: link.id }, None);
                 }
-                link.lost.store(true, Ordering::Relaxed);
-                link.log_trouble(&chain(&error));
-                if cluster.members_move
-                    && stream == Stream::Control
-                    && pause == LONGEST_PAUSE
-                    && next_inquiry <= Instant::now()
+                link.has_dropped.store(true, Ordering::Relaxed);
+                link.log_connect_error(&chain(&error));
+                if cluster.dynamic_addresses
+                    && stream == StreamKind::Control
+                    && backoff == MAX_BACKOFF
+                    && next_lookup <= Instant::now()
                 {
-                    next_inquiry = Instant::now() + INQUIRY_INTERVAL;
-                    tokio::spawn(inquiry::look_up(Arc::clone(&cluster), link.id));
+                    next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
+                    tokio::spawn(cluster_info::discover_peer_urls(Arc::clone(&cluster), link.id));
                 }
             }
         }
-        if discard(&cluster, &link, &mut outlet, jittered(pause))
+        if discard(&cluster, &link, &mut outbox_rx, jittered(backoff))
             .await
             .is_err()
         {
             return;
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -146,52 +151,53 @@ struct QueueClosed;
 async fn discard(
     cluster: &Cluster,
     link: &Link,
-    outlet: &mut Outlet,
-    time: Duration,
+    outbox_rx: &mut OutboxReceiver,
+    duration: Duration,
 ) -> Result<(), QueueClosed> {
-    let end = Instant::now() + time;
+    let deadline = Instant::now() + duration;
     loop {
         tokio::select! {
-            outgoing = outlet.recv() => match outgoing {
+            outgoing = outbox_rx.recv() => match outgoing {
                 Some(Outgoing::Message(message, bytes)) => {
-                    link.waiting.fetch_sub(bytes, Ordering::Relaxed);
+                    link.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     if message.get_msg_type() == MessageType::MsgPropose {
                         cluster.inbox.push(Input::Message(*message), None);
                     } else {
-                        link.drop_one();
+                        link.record_drop();
                     }
                 }
                 Some(Outgoing::Remainder(_, bytes)) => {
-                    link.waiting.fetch_sub(bytes, Ordering::Relaxed);
-                    link.drop_one();
+                    link.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                    link.record_drop();
                 }
                 Some(Outgoing::Removed) => {}
                 None => return Err(QueueClosed),
             },
-            () = sleep_until(end) => return Ok(()),
+            () = sleep_until(deadline) => return Ok(()),
         }
     }
 }
 
-fn jittered(pause: Duration) -> Duration {
+fn jittered(backoff: Duration) -> Duration {
     // Without random numbers all pauses are the longest.
     let random = crate::random::random().unwrap_or(0) % 512;
-    pause - pause.mul_f64(f64::from(u32::try_from(random).unwrap_or(0)) / 1_024.0)
+    backoff - backoff.mul_f64(f64::from(u32::try_from(random).unwrap_or(0)) / 1_024.0)
 }
 
 /// Connects to the first of a member's URLs that answers, and is let in. Fails with a refusal only if all refuse.
 pub(crate) async fn connect(
     cluster: &Arc<Cluster>,
     link: &Link,
-    stream: Stream,
+    stream: StreamKind,
 ) -> Result<PeerStream, LinkError> {
     let mut failure = LinkError::NoUrl;
     for url in cluster.peer_urls(link.id) {
         match PeerStream::connect(&url, cluster.tls.as_ref()).await {
-            Err(error) if error.is_refusal() && !matches!(failure, LinkError::NoUrl) => {}
+            Err(error) if error.is_connection_refused() && !matches!(failure, LinkError::NoUrl) => {}
             Err(error) => failure = error,
-            Ok(socket) => match timeout(HELLO_TIME, introduce(socket, cluster, link.id, stream)).await {
-                Err(_) => failure = LinkError::Silent,
+            Ok(socket) => match timeout(HANDSHAKE_TIMEOUT, handshake(socket, cluster, link.id, stream)).await
+            {
+                Err(_) => failure = LinkError::Timeout,
                 Ok(Err(error)) => failure = error,
                 Ok(Ok(socket)) => return Ok(socket),
             },
@@ -200,101 +206,105 @@ pub(crate) async fn connect(
     Err(failure)
 }
 
-async fn introduce(
+async fn handshake(
     mut socket: PeerStream,
     cluster: &Arc<Cluster>,
     id: u64,
-    stream: Stream,
+    stream: StreamKind,
 ) -> Result<PeerStream, LinkError> {
     let mut bytes = Vec::new();
-    frame::put_document(&mut bytes, Kind::Hello, &cluster.hello(id, stream));
+    frame::put_json(&mut bytes, FrameKind::Hello, &cluster.hello(id, stream));
     wire::send(&mut socket, &bytes).await?;
     let kind = frame::read(&mut socket, &mut bytes).await?;
-    if kind == Kind::Refuse {
+    if kind == FrameKind::Refuse {
         let refuse: Refuse = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
         return Err(LinkError::Refused(refuse.reason));
     }
-    if kind != Kind::Accept {
+    if kind != FrameKind::Accept {
         return Err(FrameError::Unexpected(kind).into());
     }
     let accept: Accept = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
     if accept.version < VERSIONS.0 || accept.version > VERSIONS.1 {
-        return Err(LinkError::Unfit(Reason::Version));
+        return Err(LinkError::RejectedLocally(RejectReason::Version));
     }
     let cluster = Arc::clone(cluster);
-    let met =
-        tokio::task::spawn_blocking(move || cluster.meet(id, accept.birth, accept.version, accept.about));
+    let registered = tokio::task::spawn_blocking(move || {
+        cluster.register_peer(id, accept.birth, accept.version, accept.about)
+    });
     // The first meeting is written to the disk; a task that is gone is a process that ends.
-    met.await.unwrap_or(Err(Reason::Busy)).map_err(LinkError::Unfit)?;
+    registered
+        .await
+        .unwrap_or(Err(RejectReason::Busy))
+        .map_err(LinkError::RejectedLocally)?;
     Ok(socket)
 }
 
 /// Ends with what it stands for.
-struct AnswerReader(JoinHandle<FrameError>);
+struct PongReader(JoinHandle<FrameError>);
 
-impl Drop for AnswerReader {
+impl Drop for PongReader {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// Writes what comes until the queue is closed.
-pub(super) async fn feed(
+pub(super) async fn write_loop(
     socket: PeerStream,
     cluster: &Arc<Cluster>,
     link: &Arc<Link>,
-    stream: Stream,
-    outlet: &mut Outlet,
+    stream: StreamKind,
+    outbox_rx: &mut OutboxReceiver,
 ) -> Result<(), LinkError> {
     let direct = socket.duplicate()?.map(Arc::new);
     let (reader, mut writer) = tokio::io::split(socket);
     let origin = Instant::now();
-    let heard = Arc::new(AtomicU64::new(0));
-    let pongs = read_pongs(reader, Arc::clone(link), stream, origin, Arc::clone(&heard));
-    let mut answers = AnswerReader(tokio::spawn(pongs));
-    let mut pings = interval(PING);
+    let last_pong = Arc::new(AtomicU64::new(0));
+    let pongs = read_pongs(reader, Arc::clone(link), stream, origin, Arc::clone(&last_pong));
+    let mut pong_reader = PongReader(tokio::spawn(pongs));
+    let mut pings = interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut bytes = Vec::new();
     loop {
         bytes.clear();
-        bytes.shrink_to(KEPT_BYTES);
+        bytes.shrink_to(RETAINED_BUFFER_BYTES);
         if let Some(socket) = &direct {
-            outlet.lend(socket);
+            outbox_rx.enable_direct_writes(socket);
         }
         let mut ping = None;
         tokio::select! {
-            outgoing = outlet.recv() => match outgoing {
+            outgoing = outbox_rx.recv() => match outgoing {
                 Some(outgoing) => put(&mut bytes, link, &outgoing),
                 None => return Ok(()),
             },
             _ = pings.tick() => {
                 let now = micros(origin.elapsed());
-                if now.saturating_sub(heard.load(Ordering::Relaxed)) > micros(SILENCE) {
-                    return Err(LinkError::Silent);
+                if now.saturating_sub(last_pong.load(Ordering::Relaxed)) > micros(PONG_TIMEOUT) {
+                    return Err(LinkError::Timeout);
                 }
                 ping = Some(now);
                 pings.reset_after(until_next_ping(wall_ms()));
             }
-            ended = &mut answers.0 => {
-                return Err(ended.map_or(LinkError::Silent, LinkError::Frame));
+            joined = &mut pong_reader.0 => {
+                return Err(joined.map_or(LinkError::Timeout, LinkError::Frame));
             }
         }
-        outlet.take_back();
+        outbox_rx.disable_direct_writes();
         while bytes.len() < BATCH_BYTES
-            && let Some(outgoing) = outlet.try_recv()
+            && let Some(outgoing) = outbox_rx.try_recv()
         {
             put(&mut bytes, link, &outgoing);
         }
         // Behind what waits, which may be the remainder of a frame.
         if let Some(now) = ping {
-            let number = cluster.room.get().mark(now);
-            frame::put(&mut bytes, Kind::Ping, &number.to_be_bytes());
+            let number = cluster.log_space.get().to_ping(now);
+            frame::put(&mut bytes, FrameKind::Ping, &number.to_be_bytes());
         }
-        match timeout(WRITE_TIME, wire::send(&mut writer, &bytes)).await {
+        match timeout(WRITE_TIMEOUT, wire::send(&mut writer, &bytes)).await {
             Ok(written) => written?,
-            Err(_) => return Err(LinkError::Silent),
+            Err(_) => return Err(LinkError::Timeout),
         }
-        link.sent(bytes.len());
+        link.record_sent(bytes.len());
         tracing::trace!(
             member = %format_args!("{:x}", link.id),
             cluster = cluster.identity.cluster,
@@ -306,22 +316,22 @@ pub(super) async fn feed(
 
 /// All members ping at the same moments of the wall clock, so an idle one wakes once for all of its connections.
 fn until_next_ping(wall_ms: i64) -> Duration {
-    let (now, period) = (u128::from(wall_ms.unsigned_abs()), PING.as_millis());
+    let (now, period) = (u128::from(wall_ms.unsigned_abs()), PING_INTERVAL.as_millis());
     let passed = Duration::from_millis(u64::try_from(now % period).unwrap_or(0));
-    PING.saturating_sub(passed).max(PING / 10)
+    PING_INTERVAL.saturating_sub(passed).max(PING_INTERVAL / 10)
 }
 
 fn put(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
     match outgoing {
         Outgoing::Message(message, size) => {
-            frame::put(bytes, Kind::Message, &encode_message(message));
-            link.waiting.fetch_sub(*size, Ordering::Relaxed);
+            frame::put(bytes, FrameKind::Message, &encode_message(message));
+            link.queued_bytes.fetch_sub(*size, Ordering::Relaxed);
         }
         Outgoing::Remainder(rest, size) => {
             bytes.extend_from_slice(rest);
-            link.waiting.fetch_sub(*size, Ordering::Relaxed);
+            link.queued_bytes.fetch_sub(*size, Ordering::Relaxed);
         }
-        Outgoing::Removed => frame::put(bytes, Kind::Removed, &[]),
+        Outgoing::Removed => frame::put(bytes, FrameKind::Removed, &[]),
     }
 }
 
@@ -329,20 +339,20 @@ fn put(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
 async fn read_pongs(
     reader: ReadHalf<PeerStream>,
     link: Arc<Link>,
-    stream: Stream,
+    stream: StreamKind,
     origin: Instant,
-    heard: Arc<AtomicU64>,
+    last_pong: Arc<AtomicU64>,
 ) -> FrameError {
     let mut reader = BufReader::new(reader);
     let mut payload = Vec::new();
     loop {
         match frame::read(&mut reader, &mut payload).await {
-            Ok(Kind::Pong) => {
+            Ok(FrameKind::Pong) => {
                 let now = micros(origin.elapsed());
-                heard.store(now, Ordering::Relaxed);
-                if let (Stream::Control, Ok(sent)) = (stream, payload.as_slice().try_into()) {
-                    let took = now.saturating_sub(room::time(u64::from_be_bytes(sent)));
-                    locked(&link.figures).took(Duration::from_micros(took));
+                last_pong.store(now, Ordering::Relaxed);
+                if let (StreamKind::Control, Ok(sent)) = (stream, payload.as_slice().try_into()) {
+                    let took = now.saturating_sub(log_space::ping_timestamp(u64::from_be_bytes(sent)));
+                    locked(&link.stats).record_round_trip(Duration::from_micros(took));
                 }
             }
             Ok(other) => return FrameError::Unexpected(other),

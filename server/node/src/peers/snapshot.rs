@@ -1,7 +1,7 @@
 //! Snapshots on their way to members that are too far behind: each on a connection of its own, in checked pieces.
 
-use crate::peers::frame::{self, FrameError, Kind, Stream};
-use crate::peers::listener::{self, CallError};
+use crate::peers::frame::{self, FrameError, FrameKind, StreamKind};
+use crate::peers::listener::{self, InboundError};
 use crate::peers::sender::{self, LinkError};
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, Link};
@@ -14,13 +14,13 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// How long a snapshot waits for others that are on their way; then it counts as not delivered, and Raft asks again.
-const QUEUE_TIME: Duration = Duration::from_secs(30);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A batch of pieces has to leave in this time.
-const WRITE_TIME: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// And a piece has to come in this one.
-const PIECE_TIME: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The receiver has to put the last pieces together in this time.
-const DONE_TIME: Duration = Duration::from_secs(30);
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pieces that are written together.
 const BATCH_BYTES: usize = 256 << 10;
 /// The largest snapshot that is taken: the state and its copy have to fit in memory.
@@ -31,7 +31,7 @@ struct SnapshotInFlight<'a>(&'a Link);
 
 impl Drop for SnapshotInFlight<'_> {
     fn drop(&mut self) {
-        self.0.imaging.store(false, Ordering::Release);
+        self.0.sending_snapshot.store(false, Ordering::Release);
     }
 }
 
@@ -63,45 +63,45 @@ async fn transfer(
     message: &Message,
     store: &Store,
 ) -> Result<u64, LinkError> {
-    if link.imaging.swap(true, Ordering::AcqRel) {
+    if link.sending_snapshot.swap(true, Ordering::AcqRel) {
         return Err(LinkError::Busy);
     }
-    let _imaging = SnapshotInFlight(link);
-    let permit = timeout(QUEUE_TIME, cluster.snapshots.acquire()).await;
+    let _in_flight = SnapshotInFlight(link);
+    let permit = timeout(QUEUE_TIMEOUT, cluster.snapshots.acquire()).await;
     let Ok(Ok(_permit)) = permit else {
         return Err(LinkError::Busy);
     };
-    let mut socket = sender::connect(cluster, link, Stream::Snapshot).await?;
+    let mut socket = sender::connect(cluster, link, StreamKind::Snapshot).await?;
     let mut bytes = Vec::new();
-    frame::put(&mut bytes, Kind::Snapshot, &encode_message(message));
+    frame::put(&mut bytes, FrameKind::Snapshot, &encode_message(message));
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
-    let mut piece = Vec::new();
+    let mut payload = Vec::new();
     for (number, chunk) in store.chunks() {
-        piece.clear();
-        piece.extend_from_slice(&number);
-        piece.extend_from_slice(&chunk);
-        sum = crc32c::crc32c_append(sum, &piece);
+        payload.clear();
+        payload.extend_from_slice(&number);
+        payload.extend_from_slice(&chunk);
+        sum = crc32c::crc32c_append(sum, &payload);
         count += 1;
         total += chunk.len() as u64;
-        frame::put(&mut bytes, Kind::Chunk, &piece);
+        frame::put(&mut bytes, FrameKind::Chunk, &payload);
         if bytes.len() >= BATCH_BYTES {
             write(&mut socket, &bytes).await?;
-            link.sent(bytes.len());
+            link.record_sent(bytes.len());
             bytes.clear();
         }
     }
-    piece.clear();
-    piece.extend_from_slice(&count.to_be_bytes());
-    piece.extend_from_slice(&sum.to_be_bytes());
-    frame::put(&mut bytes, Kind::End, &piece);
+    payload.clear();
+    payload.extend_from_slice(&count.to_be_bytes());
+    payload.extend_from_slice(&sum.to_be_bytes());
+    frame::put(&mut bytes, FrameKind::End, &payload);
     write(&mut socket, &bytes).await?;
-    let kind = match timeout(DONE_TIME, frame::read(&mut socket, &mut bytes)).await {
+    let kind = match timeout(ACK_TIMEOUT, frame::read(&mut socket, &mut bytes)).await {
         Ok(read) => read?,
-        Err(_) => return Err(LinkError::Silent),
+        Err(_) => return Err(LinkError::Timeout),
     };
-    if kind == Kind::Done {
+    if kind == FrameKind::Done {
         Ok(total)
-    } else if kind == Kind::Failed {
+    } else if kind == FrameKind::Failed {
         Err(LinkError::Snapshot(String::from_utf8_lossy(&bytes).into_owned()))
     } else {
         Err(FrameError::Unexpected(kind).into())
@@ -109,9 +109,9 @@ async fn transfer(
 }
 
 async fn write(socket: &mut PeerStream, bytes: &[u8]) -> Result<(), LinkError> {
-    match timeout(WRITE_TIME, wire::send(socket, bytes)).await {
+    match timeout(WRITE_TIMEOUT, wire::send(socket, bytes)).await {
         Ok(written) => Ok(written?),
-        Err(_) => Err(LinkError::Silent),
+        Err(_) => Err(LinkError::Timeout),
     }
 }
 
@@ -121,20 +121,20 @@ pub(crate) async fn receive(
     cluster: &Cluster,
     snapshots: &Semaphore,
     from: u64,
-) -> Result<(), CallError> {
+) -> Result<(), InboundError> {
     let mut bytes = Vec::new();
     let Ok(_permit) = snapshots.try_acquire() else {
         return fail(&mut socket, "another snapshot is being received").await;
     };
-    let kind = listener::next(&mut socket, &mut bytes, PIECE_TIME).await?;
-    if kind != Kind::Snapshot {
+    let kind = listener::read_frame(&mut socket, &mut bytes, CHUNK_TIMEOUT).await?;
+    if kind != FrameKind::Snapshot {
         return Err(FrameError::Unexpected(kind).into());
     }
     let message = listener::message(cluster, from, &bytes)?;
     if message.get_msg_type() != MessageType::MsgSnapshot {
-        return Err(CallError::Foreign);
+        return Err(InboundError::WrongMember);
     }
-    match pieces(&mut socket, &mut bytes).await? {
+    match receive_chunks(&mut socket, &mut bytes).await? {
         Ok(store) => {
             let message = Box::new(message);
             tracing::info!(member = %format_args!("{from:x}"), index = store.index(), "snapshot received");
@@ -147,23 +147,26 @@ pub(crate) async fn receive(
                 None,
             );
             bytes.clear();
-            frame::put(&mut bytes, Kind::Done, &[]);
-            listener::answer(&mut socket, &bytes).await
+            frame::put(&mut bytes, FrameKind::Done, &[]);
+            listener::write_response(&mut socket, &bytes).await
         }
         Err(reason) => fail(&mut socket, &reason).await,
     }
 }
 
 /// The pieces, put together; or what is wrong with them.
-async fn pieces(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<Result<Store, String>, CallError> {
+async fn receive_chunks(
+    socket: &mut PeerStream,
+    bytes: &mut Vec<u8>,
+) -> Result<Result<Store, String>, InboundError> {
     let mut restorer = Restorer::new();
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
     loop {
-        let kind = listener::next(socket, bytes, PIECE_TIME).await?;
-        if kind == Kind::End {
+        let kind = listener::read_frame(socket, bytes, CHUNK_TIMEOUT).await?;
+        if kind == FrameKind::End {
             break;
         }
-        if kind != Kind::Chunk {
+        if kind != FrameKind::Chunk {
             return Err(FrameError::Unexpected(kind).into());
         }
         sum = crc32c::crc32c_append(sum, bytes);
@@ -187,9 +190,9 @@ async fn pieces(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<Result<S
     Ok(restorer.finish().map_err(|error| error.to_string()))
 }
 
-async fn fail(socket: &mut PeerStream, reason: &str) -> Result<(), CallError> {
+async fn fail(socket: &mut PeerStream, reason: &str) -> Result<(), InboundError> {
     tracing::warn!(reason, "snapshot refused");
     let mut bytes = Vec::new();
-    frame::put(&mut bytes, Kind::Failed, reason.as_bytes());
-    listener::answer(socket, &bytes).await
+    frame::put(&mut bytes, FrameKind::Failed, reason.as_bytes());
+    listener::write_response(socket, &bytes).await
 }

@@ -7,7 +7,7 @@ const ROUND_TRIP_BUCKETS: usize = 15;
 
 /// The times that messages take there and back, and what became of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct PeerStats {
     /// Milliseconds.
     pub(crate) current: f64,
     pub(crate) minimum: f64,
@@ -15,9 +15,9 @@ pub(crate) struct Figures {
     pub(crate) average: f64,
     squares: f64,
     /// By how long they took, each in one bucket.
-    pub(crate) by_time: [u64; ROUND_TRIP_BUCKETS],
+    pub(crate) histogram: [u64; ROUND_TRIP_BUCKETS],
     /// Microseconds, of all together.
-    pub(crate) all_us: u64,
+    pub(crate) total_us: u64,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
     pub(crate) samples: u64,
@@ -25,15 +25,15 @@ pub(crate) struct Figures {
     pub(crate) failed: u64,
 }
 
-impl Figures {
-    pub(super) fn took(&mut self, time: Duration) {
+impl PeerStats {
+    pub(super) fn record_round_trip(&mut self, time: Duration) {
         let millis = time.as_secs_f64() * 1_000.0;
         self.samples += 1;
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        self.all_us = self.all_us.saturating_add(micros);
+        self.total_us = self.total_us.saturating_add(micros);
         let doublings = micros.div_ceil(100).max(1).next_power_of_two().trailing_zeros();
         let bucket = usize::try_from(doublings).unwrap_or(usize::MAX);
-        self.by_time[bucket.min(ROUND_TRIP_BUCKETS - 1)] += 1;
+        self.histogram[bucket.min(ROUND_TRIP_BUCKETS - 1)] += 1;
         self.current = millis;
         self.minimum = if self.samples == 1 {
             millis

@@ -1,12 +1,12 @@
 //! What is known about members, who is let in, and what a queue drops.
 
-use super::frame::{self, Hello, Kind, MemberAttributes, Reason, Stream};
+use super::frame::{self, FrameKind, Hello, MemberAttributes, RejectReason, StreamKind};
 use super::sender::{self, LinkError};
 use super::wire::PeerStream;
 use super::{Cluster, Link, Peers, Timeouts, outbox};
 use crate::clock::Clock;
 use crate::disk::{Disk, Identity, NewMember};
-use berth_replica::{Entry, Member, Message, MessageType, Roster, decode_message};
+use berth_replica::{Entry, Member, Membership, Message, MessageType, decode_message};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
@@ -31,7 +31,7 @@ fn cluster(dir: &TempDir) -> Arc<Cluster> {
             member: 1,
             cluster: 7,
         }),
-        founders: vec![member(1, "a", &[]), member(2, "b", &[]), member(3, "c", &[])],
+        initial_members: vec![member(1, "a", &[]), member(2, "b", &[]), member(3, "c", &[])],
         ..NewMember::default()
     };
     let opened = Disk::open(dir.path(), &new_member).expect("a data directory");
@@ -45,12 +45,14 @@ fn cluster(dir: &TempDir) -> Arc<Cluster> {
         opened.origin,
         own,
         opened.known_peers,
-        opened.claim_note,
+        opened.claim_marker,
         wake,
         Clock::new(),
         timeouts,
     );
-    cluster.roster.store(Arc::new(Roster::founding(&[1, 2, 3])));
+    cluster
+        .membership
+        .store(Arc::new(Membership::bootstrap(&[1, 2, 3])));
     Arc::new(cluster)
 }
 
@@ -62,7 +64,7 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Hello {
         from: 2,
         to: 1,
         birth: 5,
-        stream: Stream::Control,
+        stream: StreamKind::Control,
         about: MemberAttributes::of(&member(2, "b", &["http://c2"])),
         led: false,
     };
@@ -71,50 +73,56 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Hello {
 }
 
 #[test]
-fn calls_are_judged_and_a_member_without_its_data_is_not_let_in_again() {
+fn handshake_rejects_mismatches_and_replaced_data_dir() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
-    let judge = |change: fn(&mut Hello)| cluster.judge(hello(change));
-    assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
-    assert_eq!(judge(|hello| hello.to = 3), Err(Reason::Address));
-    assert_eq!(judge(|hello| hello.from = 1), Err(Reason::Address));
-    assert_eq!(judge(|hello| hello.versions = (90, 99)), Err(Reason::Version));
-    assert_eq!(judge(|hello| hello.protocol.clear()), Err(Reason::Version));
-    assert_eq!(judge(|_| ()), Ok(4));
-    assert_eq!(judge(|hello| hello.birth = 6), Err(Reason::OtherData));
-    assert_eq!(judge(|_| ()), Ok(4));
+    let validate = |change: fn(&mut Hello)| cluster.validate_hello(hello(change));
+    assert_eq!(validate(|hello| hello.cluster = 8), Err(RejectReason::Cluster));
+    assert_eq!(validate(|hello| hello.to = 3), Err(RejectReason::Address));
+    assert_eq!(validate(|hello| hello.from = 1), Err(RejectReason::Address));
+    assert_eq!(
+        validate(|hello| hello.versions = (90, 99)),
+        Err(RejectReason::Version)
+    );
+    assert_eq!(
+        validate(|hello| hello.protocol.clear()),
+        Err(RejectReason::Version)
+    );
+    assert_eq!(validate(|_| ()), Ok(4));
+    assert_eq!(validate(|hello| hello.birth = 6), Err(RejectReason::OtherData));
+    assert_eq!(validate(|_| ()), Ok(4));
     drop(cluster);
     // That is known after a restart too, and the founders are.
     let opened = Disk::open(dir.path(), &NewMember::default()).expect("a data directory");
-    assert_eq!(opened.known_peers.meet(2, 6).ok(), Some(false));
+    assert_eq!(opened.known_peers.verify_member(2, 6).ok(), Some(false));
     assert_eq!(opened.origin.identity.member, 1);
-    assert_eq!(opened.origin.founders[2].name, "c");
+    assert_eq!(opened.origin.initial_members[2].name, "c");
 }
 
 /// As a member that was restored from a backup, while the others go on without it.
 #[test]
-fn a_living_cluster_that_misses_this_member_is_told_from_a_dead_one() {
+fn only_foreign_cluster_with_leader_can_claim_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
-    let judge = |change: fn(&mut Hello)| cluster.judge(hello(change));
-    assert_eq!(judge(|hello| hello.led = true), Ok(4));
-    assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
+    let validate = |change: fn(&mut Hello)| cluster.validate_hello(hello(change));
+    assert_eq!(validate(|hello| hello.led = true), Ok(4));
+    assert_eq!(validate(|hello| hello.cluster = 8), Err(RejectReason::Cluster));
     assert!(!cluster.is_claimed());
     assert_eq!(
-        judge(|hello| (hello.cluster, hello.led) = (8, true)),
-        Err(Reason::Cluster)
+        validate(|hello| (hello.cluster, hello.led) = (8, true)),
+        Err(RejectReason::Cluster)
     );
     assert!(cluster.is_claimed() && !cluster.serves_clients());
     // It has a majority of its own: whoever calls has the wrong URL.
-    cluster.led(true);
+    cluster.on_leader_change(true);
     assert!(cluster.serves_clients());
-    judge(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
+    validate(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
     assert!(cluster.serves_clients());
-    assert!(cluster.hello(2, Stream::Bulk).led);
+    assert!(cluster.hello(2, StreamKind::Bulk).led);
 }
 
 #[test]
-fn what_members_say_about_themselves_is_to_be_published() {
+fn self_reported_attributes_are_published() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
     let names = |cluster: &Cluster| {
@@ -125,38 +133,38 @@ fn what_members_say_about_themselves_is_to_be_published() {
     };
     let known = |name: &str, urls| (name.to_owned(), urls);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 0), known("c", 0)]);
-    cluster.judge(hello(|_| ())).expect("let in");
-    let listed = cluster.listed().into_iter();
+    cluster.validate_hello(hello(|_| ())).expect("let in");
+    let listed = cluster.members_for_clients().into_iter();
     let urls: Vec<usize> = listed.map(|member| member.client_urls.len()).collect();
     assert_eq!(urls, [1, 1, 0], "clients hear of them before they are published");
-    let mut roster = Roster::founding(&[1, 2, 3]);
+    let mut membership = Membership::bootstrap(&[1, 2, 3]);
     for id in [1, 2] {
         let next = cluster.unpublished().expect("not published");
         assert_eq!(next.id, id);
-        roster.members.insert(id, next);
-        cluster.roster.store(Arc::new(roster.clone()));
+        membership.members.insert(id, next);
+        cluster.membership.store(Arc::new(membership.clone()));
     }
     assert_eq!(cluster.unpublished(), None);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 1), known("c", 0)]);
 }
 
 #[test]
-fn members_that_may_move_are_called_where_they_say() {
+fn dynamic_addresses_use_reported_peer_urls() {
     let dir = tempfile::tempdir().expect("a directory");
     let before = member(2, "b", &["http://c2"]);
     for moves in [false, true] {
         let cluster = Arc::into_inner(cluster(&dir))
             .expect("nobody else has it")
-            .with_moves(moves);
-        let mut roster = Roster::founding(&[1, 2, 3]);
-        roster
+            .with_dynamic_addresses(moves);
+        let mut membership = Membership::bootstrap(&[1, 2, 3]);
+        membership
             .members
             .insert(1, cluster.unpublished().expect("not published"));
-        roster.members.insert(2, before.clone());
-        cluster.roster.store(Arc::new(roster.clone()));
+        membership.members.insert(2, before.clone());
+        cluster.membership.store(Arc::new(membership.clone()));
         let moved = ["http://127.0.0.1:22".to_owned()];
-        let said = hello(|hello| hello.about.peer_urls = moved.to_vec());
-        cluster.judge(said).expect("let in");
+        let moved_hello = hello(|hello| hello.about.peer_urls = moved.to_vec());
+        cluster.validate_hello(moved_hello).expect("let in");
         let both = [moved[0].clone(), before.peer_urls[0].clone()];
         let wanted = if moves { &both[..] } else { &before.peer_urls };
         assert_eq!(cluster.peer_urls(2), wanted);
@@ -169,38 +177,38 @@ fn members_that_may_move_are_called_where_they_say() {
             peer_urls: moved.to_vec(),
             ..member(3, "c", &[])
         };
-        roster.members.insert(3, other);
-        cluster.roster.store(Arc::new(roster));
+        membership.members.insert(3, other);
+        cluster.membership.store(Arc::new(membership));
         assert_eq!(cluster.unpublished(), None);
     }
 }
 
 #[test]
-fn a_member_whose_address_this_one_has_is_also_called_at_the_old_address_of_this_one() {
+fn peer_is_dialed_at_our_old_address_after_swap() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Arc::into_inner(cluster(&dir))
         .expect("the only reference")
-        .with_moves(true);
+        .with_dynamic_addresses(true);
     let (old, new) = ("http://127.0.0.1:21", "http://127.0.0.1:22");
-    cluster.own.peer_urls = vec![new.to_owned()];
-    let mut roster = Roster::founding(&[1, 2]);
+    cluster.local_member.peer_urls = vec![new.to_owned()];
+    let mut membership = Membership::bootstrap(&[1, 2]);
     for (id, name, url) in [(1, "a", old), (2, "b", new)] {
         let recorded = Member {
             peer_urls: vec![url.to_owned()],
             ..member(id, name, &[])
         };
-        roster.members.insert(id, recorded);
+        membership.members.insert(id, recorded);
     }
-    cluster.roster.store(Arc::new(roster));
+    cluster.membership.store(Arc::new(membership));
     assert_eq!(cluster.peer_urls(2), [new, old]);
 }
 
 #[test]
-fn what_cannot_be_sent_is_dropped_and_told_once_a_tick() {
+fn undeliverable_messages_are_dropped_and_peer_reported_unreachable() {
     let dir = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut peers = Peers::new(cluster(&dir), runtime.handle().clone());
-    peers.follow(&Roster::founding(&[1, 2, 3]));
+    peers.sync_membership(&Membership::bootstrap(&[1, 2, 3]));
     let append = || {
         let mut message = Message {
             from: 1,
@@ -216,15 +224,15 @@ fn what_cannot_be_sent_is_dropped_and_told_once_a_tick() {
         peers.send(append());
     }
     assert!(peers.take_unreachable().contains(&2));
-    assert!(!peers.reaches(2));
+    assert!(!peers.is_reachable(2));
     let link = peers.cluster().links()[&2].clone();
-    assert!(link.figures().failed >= 10_000);
-    assert_eq!(link.waiting.load(Ordering::Relaxed), 0);
+    assert!(link.stats().failed >= 10_000);
+    assert_eq!(link.queued_bytes.load(Ordering::Relaxed), 0);
 }
 
 /// The socket is full again and again, so that frames leave in all ways: at once, in two parts, and by the queue.
 #[test]
-fn messages_to_a_slow_member_come_whole_and_in_order() {
+fn messages_to_slow_peer_arrive_intact_and_in_order() {
     const MESSAGES: u64 = 3_000;
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
@@ -236,12 +244,12 @@ fn messages_to_a_slow_member_come_whole_and_in_order() {
         (sender, listener.accept().await.expect("the other end").0)
     });
     let link = Arc::new(Link::new(2));
-    let (outbox, mut outlet) = outbox::new(64);
+    let (outbox, mut outbox_rx) = outbox::new(64);
     let task = {
         let link = Arc::clone(&link);
         runtime.spawn(async move {
             let socket = PeerStream::Plain(sender);
-            sender::feed(socket, &cluster, &link, Stream::Bulk, &mut outlet).await
+            sender::write_loop(socket, &cluster, &link, StreamKind::Bulk, &mut outbox_rx).await
         })
     };
     let reader = runtime.spawn(async move {
@@ -250,20 +258,20 @@ fn messages_to_a_slow_member_come_whole_and_in_order() {
         let mut next = 0;
         while next < MESSAGES {
             let kind = frame::read(&mut socket, &mut payload).await.expect("a frame");
-            if kind == Kind::Ping {
+            if kind == FrameKind::Ping {
                 pong.clear();
-                frame::put(&mut pong, Kind::Pong, &payload);
+                frame::put(&mut pong, FrameKind::Pong, &payload);
                 socket.write_all(&pong).await.expect("an answer");
                 continue;
             }
-            assert_eq!(kind, Kind::Message);
+            assert_eq!(kind, FrameKind::Message);
             assert_eq!(decode_message(&payload).expect("a message").index, next);
             next += 1;
         }
     });
     for index in 0..MESSAGES {
         let data = vec![7; usize::try_from(index % 40).expect("small") * 500];
-        link.waiting.fetch_add(data.len(), Ordering::Relaxed);
+        link.queued_bytes.fetch_add(data.len(), Ordering::Relaxed);
         let message = || Message {
             index,
             entries: vec![Entry {
@@ -278,39 +286,39 @@ fn messages_to_a_slow_member_come_whole_and_in_order() {
         }
     }
     runtime.block_on(reader).expect("all were read");
-    assert_eq!(link.waiting.load(Ordering::Relaxed), 0);
+    assert_eq!(link.queued_bytes.load(Ordering::Relaxed), 0);
     drop(outbox);
-    let fed = runtime.block_on(task).expect("it ended");
+    let result = runtime.block_on(task).expect("it ended");
     // The reader left first.
-    assert!(matches!(fed, Ok(()) | Err(LinkError::Frame(_))), "{fed:?}");
+    assert!(matches!(result, Ok(()) | Err(LinkError::Frame(_))), "{result:?}");
 }
 
 #[test]
-fn commands_wait_until_all_members_are_known_to_understand_them() {
+fn feature_level_requires_support_from_all_members() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
-    let missing = || cluster.without_level(2, 1);
+    let missing = || cluster.member_lacking_level(2, 1);
     assert_eq!(missing().as_deref(), Some("b"), "nobody was met yet");
-    assert_eq!(cluster.without_level(2, 2), None, "the log proves it");
+    assert_eq!(cluster.member_lacking_level(2, 2), None, "the log proves it");
     assert_eq!(
-        cluster.without_level(3, 2).as_deref(),
+        cluster.member_lacking_level(3, 2).as_deref(),
         Some("b"),
         "not of a later level"
     );
-    cluster.judge(hello(|_| ())).expect("let in");
+    cluster.validate_hello(hello(|_| ())).expect("let in");
     assert_eq!(missing().as_deref(), Some("c"));
     let third = |highest| hello(|hello| (hello.from, hello.birth, hello.versions) = (3, 9, (1, highest)));
-    assert_eq!(cluster.judge(third(1)), Ok(1));
+    assert_eq!(cluster.validate_hello(third(1)), Ok(1));
     assert_eq!(missing().as_deref(), Some("c"), "of an early version");
-    cluster.judge(third(2)).expect("upgraded");
+    cluster.validate_hello(third(2)).expect("upgraded");
     assert_eq!(missing(), None);
-    cluster.judge(third(1)).expect("let in");
+    cluster.validate_hello(third(1)).expect("let in");
     assert_eq!(
         missing().as_deref(),
         Some("c"),
         "it went back to the early version"
     );
-    let proved = cluster.without_level(2, 2);
+    let proved = cluster.member_lacking_level(2, 2);
     assert_eq!(
         proved.as_deref(),
         Some("c"),
@@ -320,12 +328,12 @@ fn commands_wait_until_all_members_are_known_to_understand_them() {
 
 /// Members of other versions read them.
 #[test]
-fn kinds_of_connections_keep_their_names() {
+fn stream_kind_wire_names_are_stable() {
     let all = [
-        Stream::Control,
-        Stream::Bulk,
-        Stream::Snapshot,
-        Stream::MembershipChange,
+        StreamKind::Control,
+        StreamKind::Bulk,
+        StreamKind::Snapshot,
+        StreamKind::MembershipChange,
     ];
     let names = serde_json::to_string(&all).unwrap();
     assert_eq!(names, r#"["control","bulk","image","wish"]"#);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
 /// A member that can be reached at all takes a connection in this time.
-const CONNECT_TIME: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to another member.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum PeerStream {
 }
 
 /// Whether a member's URL is https, and its host with port.
-pub(crate) fn place(url: &str) -> Option<(bool, &str)> {
+pub(crate) fn split_url(url: &str) -> Option<(bool, &str)> {
     let plain = url.strip_prefix("http://").map(|rest| (false, rest));
     let found = plain.or_else(|| url.strip_prefix("https://").map(|rest| (true, rest)));
     found.map(|(secure, rest)| (secure, rest.trim_end_matches('/')))
@@ -35,11 +35,11 @@ pub(crate) fn place(url: &str) -> Option<(bool, &str)> {
 impl PeerStream {
     /// Connects to a URL, in limited time.
     pub(crate) async fn connect(url: &str, tls: Option<&Arc<Tls>>) -> Result<PeerStream, LinkError> {
-        let (secure, place) = place(url).ok_or(LinkError::NoUrl)?;
+        let (secure, address) = split_url(url).ok_or(LinkError::NoUrl)?;
         let secure = secure || tls.is_some_and(|tls| tls.is_mandatory());
-        let socket = timeout(CONNECT_TIME, TcpStream::connect(place)).await;
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let socket = socket
-            .map_err(|_| LinkError::Silent)?
+            .map_err(|_| LinkError::Timeout)?
             .map_err(|source| LinkError::Connect {
                 url: url.to_owned(),
                 source,
@@ -49,7 +49,7 @@ impl PeerStream {
             return Ok(PeerStream::Plain(socket));
         }
         let tls = tls.ok_or(LinkError::NoTls)?;
-        let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let stream = tls.connect(socket, host).await?;
         Ok(PeerStream::Secure(Box::new(stream)))
     }
@@ -58,7 +58,7 @@ impl PeerStream {
     pub(crate) async fn accept(
         socket: TcpStream,
         tls: Option<&Arc<Tls>>,
-    ) -> Result<PeerStream, crate::tls::Refused> {
+    ) -> Result<PeerStream, crate::tls::HandshakeError> {
         socket.set_nodelay(true)?;
         Ok(match tls {
             None => PeerStream::Plain(socket),
@@ -145,12 +145,12 @@ impl AsyncWrite for PeerStream {
 
 #[cfg(test)]
 mod tests {
-    use super::place;
+    use super::split_url;
 
     #[test]
-    fn urls_say_whether_there_is_tls() {
-        assert_eq!(place("http://h:1/"), Some((false, "h:1")));
-        assert_eq!(place("https://[::1]:1"), Some((true, "[::1]:1")));
-        assert_eq!(place("ftp://h:1"), None);
+    fn url_scheme_selects_tls() {
+        assert_eq!(split_url("http://h:1/"), Some((false, "h:1")));
+        assert_eq!(split_url("https://[::1]:1"), Some((true, "[::1]:1")));
+        assert_eq!(split_url("ftp://h:1"), None);
     }
 }

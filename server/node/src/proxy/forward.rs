@@ -3,7 +3,7 @@
 use crate::budget::{Account, Budget, Shares, memory_limit};
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
-use crate::proxy::health::UntilAbandoned;
+use crate::proxy::health::EjectableBody;
 use crate::proxy::members::Members;
 use crate::v2::body::{self, FormError, MAX_FORM_BYTES};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Where a gateway tells of itself.
-const OWN_PATH: &str = "/v2/config/local/proxy";
+const STATUS_PATH: &str = "/v2/config/local/proxy";
 
 /// Headers that belong to one connection (RFC 9110, 7.6.1, and what etcd's proxy drops).
 const HOP_BY_HOP: [&str; 9] = [
@@ -37,10 +37,10 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The body of an answer.
 type Body = BoxBody<Bytes, std::io::Error>;
 
-fn unread(error: &FormError) -> Response<Body> {
+fn body_error_response(error: &FormError) -> Response<Body> {
     match error {
         FormError::TooLarge => message(StatusCode::PAYLOAD_TOO_LARGE, "proxy: request body too large"),
-        FormError::Cut => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
+        FormError::Truncated => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
         FormError::Stalled => message(
             StatusCode::REQUEST_TIMEOUT,
             "proxy: the body did not come in time",
@@ -70,25 +70,25 @@ impl Gateway {
     /// Hands a connection of gRPC to a member. What it would write cannot be seen, so a gateway that only reads closes it.
     pub(super) async fn tunnel(&self, client: impl AsyncRead + AsyncWrite + Unpin) {
         if !self.read_only {
-            super::tunnel::pass(client, &self.members).await;
+            super::tunnel::relay(client, &self.members).await;
         }
     }
 
     /// The answer of the first member that gives one.
-    pub(super) async fn answer(&self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
-        if request.uri().path() == OWN_PATH {
-            return self.own(request.method());
+    pub(super) async fn respond(&self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
+        if request.uri().path() == STATUS_PATH {
+            return self.status_response(request.method());
         }
         if self.read_only && request.method() != Method::GET {
-            return whole(StatusCode::NOT_IMPLEMENTED, "");
+            return text_response(StatusCode::NOT_IMPLEMENTED, "");
         }
         if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
-            return whole(StatusCode::BAD_REQUEST, "");
+            return text_response(StatusCode::BAD_REQUEST, "");
         }
         let account = self.budget.open_account();
         tokio::select! {
             response = self.read_and_forward(request, client, &account) => response,
-            () = std::future::poll_fn(|context| account.poll_closed(context)) => closing(unanswered(1)),
+            () = std::future::poll_fn(|context| account.poll_closed(context)) => with_connection_close(bad_gateway(1)),
         }
     }
 
@@ -102,9 +102,9 @@ impl Gateway {
         let expects_continue = head.headers.contains_key(header::EXPECT);
         let (body, _upload) = match body::read(body, expects_continue, MAX_FORM_BYTES, account).await {
             Ok(read) => read,
-            Err(error) => return closing(unread(&error)),
+            Err(error) => return with_connection_close(body_error_response(&error)),
         };
-        pass_on(&mut head.headers);
+        strip_hop_by_hop(&mut head.headers);
         forwarded_for(&mut head.headers, client);
         self.forward(&head, body).await
     }
@@ -123,89 +123,89 @@ impl Gateway {
             *request.uri_mut() = origin_form(&head.uri);
             *request.headers_mut() = head.headers.clone();
             if !head.headers.contains_key(header::HOST)
-                && let Some((_, place)) = wire::place(url)
-                && let Ok(host) = HeaderValue::from_str(place)
+                && let Some((_, address)) = wire::split_url(url)
+                && let Ok(host) = HeaderValue::from_str(address)
             {
                 request.headers_mut().insert(header::HOST, host);
             }
             let sent = tokio::select! {
                 sent = self.members.upstream.send(url, request) => sent,
-                () = self.members.until_abandoned(url) => if head.method.is_safe() { continue } else { return unanswered(1) },
+                () = self.members.until_ejected(url) => if head.method.is_safe() { continue } else { return bad_gateway(1) },
             };
             match sent {
-                Ok(answer) => {
-                    if !self.members.takes_answer(url, answer.headers()).await {
+                Ok(response) => {
+                    if !self.members.accepts_response(url, response.headers()).await {
                         continue;
                     }
-                    let (mut head, body) = answer.into_parts();
-                    pass_on(&mut head.headers);
-                    let abandoned = Box::pin(self.members.until_abandoned(url));
+                    let (mut head, body) = response.into_parts();
+                    strip_hop_by_hop(&mut head.headers);
+                    let ejected = Box::pin(self.members.until_ejected(url));
                     return Response::from_parts(
                         head,
-                        UntilAbandoned {
+                        EjectableBody {
                             body,
-                            abandoned,
-                            has_begun: false,
+                            ejected,
+                            has_started: false,
                         }
                         .boxed(),
                     );
                 }
-                Err(lost) => {
-                    let error = &lost as &dyn std::error::Error;
+                Err(failure) => {
+                    let error = &failure as &dyn std::error::Error;
                     tracing::warn!(member = url, error, "a member did not answer");
-                    self.members.failed(url);
+                    self.members.mark_failed(url);
                     // Of a write that left nobody knows whether it was done: a second one could do it twice.
-                    if !lost.is_unsent() && !head.method.is_safe() {
-                        return unanswered(1);
+                    if !failure.is_unsent() && !head.method.is_safe() {
+                        return bad_gateway(1);
                     }
                 }
             }
         }
-        unanswered(urls.len())
+        bad_gateway(urls.len())
     }
 
     /// Who requests go to.
-    fn own(&self, method: &Method) -> Response<Body> {
+    fn status_response(&self, method: &Method) -> Response<Body> {
         if method != Method::GET {
-            let mut answer = whole(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-            answer
+            let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+            response
                 .headers_mut()
                 .insert(header::ALLOW, HeaderValue::from_static("GET"));
-            return answer;
+            return response;
         }
         let text = serde_json::json!({ "endpoints": self.members.urls() }).to_string() + "\n";
-        let mut answer = whole(StatusCode::OK, text);
+        let mut response = text_response(StatusCode::OK, text);
         let json = HeaderValue::from_static("application/json");
-        answer.headers_mut().insert(header::CONTENT_TYPE, json);
-        answer
+        response.headers_mut().insert(header::CONTENT_TYPE, json);
+        response
     }
 }
 
-fn unanswered(count: usize) -> Response<Body> {
+fn bad_gateway(count: usize) -> Response<Body> {
     let text = format!("proxy: unable to get response from {count} endpoint(s)");
     message(StatusCode::BAD_GATEWAY, &text)
 }
 
-fn whole(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     let body = Full::new(text.into()).map_err(|never| match never {});
-    let mut answer = Response::new(body.boxed());
-    *answer.status_mut() = status;
-    answer
+    let mut response = Response::new(body.boxed());
+    *response.status_mut() = status;
+    response
 }
 
 fn message(status: StatusCode, text: &str) -> Response<Body> {
     let document = serde_json::json!({ "message": text }).to_string();
-    let mut answer = whole(status, document);
+    let mut response = text_response(status, document);
     let json = HeaderValue::from_static("application/json");
-    answer.headers_mut().insert(header::CONTENT_TYPE, json);
-    answer
+    response.headers_mut().insert(header::CONTENT_TYPE, json);
+    response
 }
 
 /// The rest of the body was not read.
-fn closing(mut answer: Response<Body>) -> Response<Body> {
+fn with_connection_close(mut response: Response<Body>) -> Response<Body> {
     let close = HeaderValue::from_static("close");
-    answer.headers_mut().insert(header::CONNECTION, close);
-    answer
+    response.headers_mut().insert(header::CONNECTION, close);
+    response
 }
 
 /// A target without scheme and host, as servers want it.
@@ -215,15 +215,15 @@ fn origin_form(uri: &http::Uri) -> http::Uri {
 }
 
 /// Drops what belongs to one connection only, also by its own words.
-fn pass_on(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
+fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    let listed: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in named {
+    for name in listed {
         // What a message is about is not for the connection to drop.
         if name != header::CONTENT_LENGTH && name != header::HOST {
             headers.remove(name);
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_one_connection_stay_behind() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("connection", "x-own, Keep-Alive, content-length"),
@@ -272,7 +272,7 @@ mod tests {
         ] {
             headers.append(name, HeaderValue::from_static(value));
         }
-        pass_on(&mut headers);
+        strip_hop_by_hop(&mut headers);
         forwarded_for(&mut headers, SocketAddr::from(([127, 0, 0, 1], 9)));
         let mut left: Vec<String> = headers
             .iter()

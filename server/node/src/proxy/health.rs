@@ -22,7 +22,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
-/// Keeps [`Members::abandoned`] current. One failed probe may be an election; two in a row count.
+/// Keeps [`Members::ejected`] current. One failed probe may be an election; two in a row count.
 pub(super) async fn monitor(members: Arc<Members>) {
     let mut suspected = BTreeSet::new();
     loop {
@@ -38,13 +38,13 @@ pub(super) async fn monitor(members: Arc<Members>) {
         if failed.len() == urls.len() {
             failed.clear();
         }
-        let abandoned: BTreeSet<String> = failed.intersection(&suspected).cloned().collect();
-        for url in abandoned.difference(&members.abandoned.borrow()) {
+        let ejected: BTreeSet<String> = failed.intersection(&suspected).cloned().collect();
+        for url in ejected.difference(&members.ejected.borrow()) {
             tracing::warn!(member = url, "a member is unhealthy: its connections are closed");
         }
         members
-            .abandoned
-            .send_if_modified(|known| std::mem::replace(known, abandoned.clone()) != abandoned);
+            .ejected
+            .send_if_modified(|known| std::mem::replace(known, ejected.clone()) != ejected);
         suspected = failed;
     }
 }
@@ -53,7 +53,7 @@ pub(super) async fn monitor(members: Arc<Members>) {
 async fn probe(members: &Members, url: &str) -> Option<()> {
     let request = Request::builder()
         .uri("/health")
-        .header(header::HOST, wire::place(url)?.1);
+        .header(header::HOST, wire::split_url(url)?.1);
     let response = members
         .upstream
         .send(url, request.body(Full::default()).ok()?)
@@ -70,13 +70,13 @@ async fn probe(members: &Members, url: &str) -> Option<()> {
 
 /// The body of a member's response, which ends when that member is abandoned. Clients repeat a watch that ends without an event.
 /// A body that has begun ends with an error, so that no client takes it for complete.
-pub(super) struct UntilAbandoned<B> {
+pub(super) struct EjectableBody<B> {
     pub(super) body: B,
-    pub(super) has_begun: bool,
-    pub(super) abandoned: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+    pub(super) has_started: bool,
+    pub(super) ejected: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
-impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for UntilAbandoned<B> {
+impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for EjectableBody<B> {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -85,12 +85,12 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for UntilAbandone
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending => self.abandoned.as_mut().poll(context).map(|()| {
-                self.has_begun
+            Poll::Pending => self.ejected.as_mut().poll(context).map(|()| {
+                self.has_started
                     .then(|| Err(io::ErrorKind::ConnectionAborted.into()))
             }),
             Poll::Ready(frame) => {
-                self.has_begun = true;
+                self.has_started = true;
                 Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
             }
         }

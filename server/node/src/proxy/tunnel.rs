@@ -23,11 +23,11 @@ pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, 
 }
 
 /// Passes bytes both ways until one side ends.
-pub(super) async fn pass(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
+pub(super) async fn relay(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
     for url in members.available() {
         let serves = tokio::select! {
             serves = members.serves_cluster(&url) => serves,
-            () = members.until_abandoned(&url) => false,
+            () = members.until_ejected(&url) => false,
         };
         if !serves {
             continue;
@@ -36,13 +36,13 @@ pub(super) async fn pass(mut client: impl AsyncRead + AsyncWrite + Unpin, member
             Ok(mut member) => {
                 return tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut client, &mut member) => {}
-                    () = members.until_abandoned(&url) => {}
+                    () = members.until_ejected(&url) => {}
                 };
             }
-            Err(lost) => {
-                let error = &lost as &dyn std::error::Error;
+            Err(failure) => {
+                let error = &failure as &dyn std::error::Error;
                 tracing::warn!(member = url, error, "a member did not answer");
-                members.failed(&url);
+                members.mark_failed(&url);
             }
         }
     }

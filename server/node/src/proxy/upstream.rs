@@ -1,7 +1,7 @@
 //! Connections to members: one request each at a time, kept for the next one.
 
 use crate::peers::wire::{self, PeerStream};
-use crate::proxy::watch_over;
+use crate::proxy::configure_socket;
 use crate::tls::ClientTls;
 use bytes::Bytes;
 use http::{Request, Response};
@@ -19,9 +19,9 @@ use tokio::time::{Instant, timeout};
 const MAX_IDLE: usize = 64;
 /// An idle connection is not used after this time: members close theirs after a minute, and one that is being closed
 /// would lose a write.
-const IDLE_TIME: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A member of which nothing is heard for so long is asked whether it is still there: a watch may be silent for days.
-const SILENCE: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 
 type Sender = SendRequest<Full<Bytes>>;
 
@@ -36,7 +36,7 @@ pub(super) enum UpstreamError {
     Broken(#[source] hyper::Error),
     /// No answer in time; what became of it is not known.
     #[error("no answer in time")]
-    Slow,
+    Timeout,
 }
 
 impl UpstreamError {
@@ -51,9 +51,9 @@ impl UpstreamError {
 pub(super) struct Upstream {
     /// By URL.
     idle: Mutex<HashMap<String, Vec<(Instant, Sender)>>>,
-    dial: Duration,
+    dial_timeout: Duration,
     write_ms: Option<u32>,
-    read: Option<Duration>,
+    read_timeout: Option<Duration>,
     tls: Arc<ClientTls>,
 }
 
@@ -67,9 +67,9 @@ impl Upstream {
         let write_ms = write.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         Upstream {
             idle: Mutex::default(),
-            dial,
+            dial_timeout: dial,
             write_ms,
-            read,
+            read_timeout: read,
             tls: Arc::new(tls),
         }
     }
@@ -82,38 +82,38 @@ impl Upstream {
     ) -> Result<Response<Incoming>, UpstreamError> {
         while let Some(mut sender) = self.take(url) {
             // One that was closed meanwhile takes no request, and gives it back.
-            let Some(sent) = self.limited(sender.try_send_request(request)).await else {
-                return Err(UpstreamError::Slow);
+            let Some(sent) = self.with_read_timeout(sender.try_send_request(request)).await else {
+                return Err(UpstreamError::Timeout);
             };
             match sent {
                 Ok(response) => {
-                    self.keep(url, sender);
+                    self.return_to_pool(url, sender);
                     return Ok(response);
                 }
-                Err(mut refused) => match refused.take_message() {
-                    Some(back) => request = back,
-                    None => return Err(UpstreamError::Broken(refused.into_error())),
+                Err(mut error) => match error.take_message() {
+                    Some(unsent) => request = unsent,
+                    None => return Err(UpstreamError::Broken(error.into_error())),
                 },
             }
         }
         let mut sender = self.connect(url).await?;
-        let Some(sent) = self.limited(sender.try_send_request(request)).await else {
-            return Err(UpstreamError::Slow);
+        let Some(sent) = self.with_read_timeout(sender.try_send_request(request)).await else {
+            return Err(UpstreamError::Timeout);
         };
         match sent {
             Ok(response) => {
-                self.keep(url, sender);
+                self.return_to_pool(url, sender);
                 Ok(response)
             }
-            Err(mut refused) => match refused.take_message() {
+            Err(mut error) => match error.take_message() {
                 Some(_) => Err(UpstreamError::Unsent(std::io::ErrorKind::NotConnected.into())),
-                None => Err(UpstreamError::Broken(refused.into_error())),
+                None => Err(UpstreamError::Broken(error.into_error())),
             },
         }
     }
 
-    async fn limited<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        match self.read {
+    async fn with_read_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        match self.read_timeout {
             Some(limit) => timeout(limit, work).await.ok(),
             None => Some(work.await),
         }
@@ -121,17 +121,17 @@ impl Upstream {
 
     /// A new connection to a member.
     pub(super) async fn dial(&self, url: &str) -> Result<PeerStream, UpstreamError> {
-        let wrong = || UpstreamError::Unsent(std::io::ErrorKind::InvalidInput.into());
-        let (secure, place) = wire::place(url).ok_or_else(wrong)?;
-        let connected = timeout(self.dial, TcpStream::connect(place)).await;
+        let invalid = || UpstreamError::Unsent(std::io::ErrorKind::InvalidInput.into());
+        let (secure, address) = wire::split_url(url).ok_or_else(invalid)?;
+        let connected = timeout(self.dial_timeout, TcpStream::connect(address)).await;
         let socket = connected
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
-            .and_then(|socket| watch_over(&socket, SILENCE, self.write_ms).map(|()| socket))
+            .and_then(|socket| configure_socket(&socket, KEEPALIVE_IDLE, self.write_ms).map(|()| socket))
             .map_err(UpstreamError::Unsent)?;
         Ok(if secure {
-            let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let stream = self.tls.connect(socket, host).await;
-            let stream = stream.map_err(|refused| UpstreamError::Unsent(std::io::Error::other(refused)))?;
+            let stream = stream.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
             PeerStream::Secure(Box::new(stream))
         } else {
             PeerStream::Plain(socket)
@@ -140,12 +140,12 @@ impl Upstream {
 
     async fn connect(&self, url: &str) -> Result<Sender, UpstreamError> {
         let socket = self.dial(url).await?;
-        let shaken = http1::Builder::new()
+        let handshake = http1::Builder::new()
             .title_case_headers(true)
             .handshake(TokioIo::new(socket))
             .await;
         let (sender, connection) =
-            shaken.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
+            handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
         // It ends with the sender and the last answer.
         tokio::spawn(connection);
         Ok(sender)
@@ -153,9 +153,9 @@ impl Upstream {
 
     fn take(&self, url: &str) -> Option<Sender> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = idle.get_mut(url)?;
-        while let Some((since, sender)) = kept.pop() {
-            if since.elapsed() < IDLE_TIME && sender.is_ready() {
+        let pooled = idle.get_mut(url)?;
+        while let Some((since, sender)) = pooled.pop() {
+            if since.elapsed() < IDLE_TIMEOUT && sender.is_ready() {
                 return Some(sender);
             }
         }
@@ -163,17 +163,17 @@ impl Upstream {
     }
 
     /// Keeps a connection once its answer has been read to the end.
-    fn keep(self: &Arc<Self>, url: &str, mut sender: Sender) {
+    fn return_to_pool(self: &Arc<Self>, url: &str, mut sender: Sender) {
         let (upstream, url) = (Arc::clone(self), url.to_owned());
         tokio::spawn(async move {
             if sender.ready().await.is_err() {
                 return;
             }
             let mut idle = upstream.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            let kept = idle.entry(url).or_default();
-            kept.retain(|(since, sender)| since.elapsed() < IDLE_TIME && !sender.is_closed());
-            if kept.len() < MAX_IDLE {
-                kept.push((Instant::now(), sender));
+            let pooled = idle.entry(url).or_default();
+            pooled.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
+            if pooled.len() < MAX_IDLE {
+                pooled.push((Instant::now(), sender));
             }
         });
     }

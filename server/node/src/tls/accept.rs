@@ -2,7 +2,7 @@
 
 use crate::tls::verify::NameNotAllowed;
 use crate::tls::{Port, Setting, TlsError, TlsSettings, material, names, verify};
-use berth_tls::{NoTls, Reload, await_hello, common_name, shake};
+use berth_tls::{Reload, TlsAcceptError, accept_tls, await_hello, common_name};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::{CertificateError, ClientConfig, OtherError, ServerConfig};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 /// From the connection to the end of the handshake. Whoever needs longer is cut off.
-pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Handshakes of a port that go on at a time: each costs some 50 KiB and signatures. Further connections wait for their turn,
 /// and lose their time with it.
 const MAX_HANDSHAKES: usize = 1_024;
@@ -27,53 +27,53 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a connection has no TLS.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum HandshakeError {
     /// The handshake failed.
     #[error("handshake failed")]
     Handshake(#[source] io::Error),
     /// The certificate is one of an authority, but of nobody who is let in.
     #[error(transparent)]
-    Stranger(#[from] NameNotAllowed),
+    NameNotAllowed(#[from] NameNotAllowed),
     /// It took too long.
     #[error("no handshake in time")]
-    Slow,
+    Timeout,
     /// The client left, or the socket broke.
     #[error("connection broke")]
     Io(#[from] io::Error),
     /// The client speaks HTTP and no TLS; it was told.
     #[error("an HTTP request without TLS")]
-    Plain,
+    PlaintextHttp,
     /// The member calls from where its certificate does not say it is.
     #[error("its certificate is not for {0}, where it calls from")]
-    Elsewhere(IpAddr),
+    AddressMismatch(IpAddr),
     /// There is nothing to tell right members by.
     #[error("its URL is https, but there is no --peer-trusted-ca-file to know it by")]
-    NoAuthority,
+    NoPeerCa,
     /// There is nothing to tell right servers by.
     #[error("this system has no list of trusted authorities, and no file was named")]
-    NoSystem,
+    NoSystemCas,
     /// A URL's host is none.
     #[error("{0:?} is no name that a certificate could be for")]
-    Name(String),
+    InvalidServerName(String),
 }
 
-impl Refused {
-    fn of(refused: NoTls) -> Refused {
-        match refused {
-            NoTls::Handshake(error) => Refused::failed(error),
-            NoTls::Plain => Refused::Plain,
-            NoTls::Io(error) => Refused::Io(error),
+impl HandshakeError {
+    fn of(failure: TlsAcceptError) -> HandshakeError {
+        match failure {
+            TlsAcceptError::Handshake(error) => HandshakeError::failed(error),
+            TlsAcceptError::Plain => HandshakeError::PlaintextHttp,
+            TlsAcceptError::Io(error) => HandshakeError::Io(error),
         }
     }
 
-    fn failed(error: io::Error) -> Refused {
+    fn failed(error: io::Error) -> HandshakeError {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
         if let Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(other)))) = inner
-            && let Some(stranger) = other.downcast_ref::<NameNotAllowed>()
+            && let Some(not_allowed) = other.downcast_ref::<NameNotAllowed>()
         {
-            return Refused::Stranger(stranger.clone());
+            return HandshakeError::NameNotAllowed(not_allowed.clone());
         }
-        Refused::Handshake(error)
+        HandshakeError::Handshake(error)
     }
 }
 
@@ -86,7 +86,7 @@ struct Configs {
 
 /// Refusals that were logged lately.
 #[derive(Debug)]
-struct LoggedRefusals {
+struct LogRateLimit {
     since: Instant,
     count: u32,
 }
@@ -97,8 +97,8 @@ pub(crate) struct Tls {
     port: Port,
     settings: TlsSettings,
     configs: Reload<Configs>,
-    logged: Mutex<LoggedRefusals>,
-    places: Semaphore,
+    logged: Mutex<LogRateLimit>,
+    handshake_slots: Semaphore,
 }
 
 impl Tls {
@@ -107,18 +107,18 @@ impl Tls {
         Ok(Tls {
             port,
             configs: Reload::new(settings.files(), || configs(port, &settings))?,
-            logged: Mutex::new(LoggedRefusals {
+            logged: Mutex::new(LogRateLimit {
                 since: Instant::now(),
                 count: 0,
             }),
-            places: Semaphore::new(MAX_HANDSHAKES),
+            handshake_slots: Semaphore::new(MAX_HANDSHAKES),
             settings,
         })
     }
 
     /// Whether all members have certificates of one authority, as hosts do. Then none is ever called without TLS.
     pub(crate) fn is_mandatory(&self) -> bool {
-        self.settings.name_of_members.is_some()
+        self.settings.peer_server_name.is_some()
     }
 
     /// The files as they are now, or were a moment ago.
@@ -126,15 +126,18 @@ impl Tls {
         if self.configs.is_due() {
             let tls = Arc::clone(self);
             // A task that is gone is a process that ends.
-            drop(tokio::task::spawn_blocking(move || tls.look()).await);
+            drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         self.configs.get()
     }
 
     /// Reads the files again if they changed. What cannot be used is told once and leaves everything as it was.
-    fn look(&self) {
+    fn reload_if_changed(&self) {
         let certificate = self.port.flag(Setting::Cert);
-        match self.configs.look(|| configs(self.port, &self.settings)) {
+        match self
+            .configs
+            .reload_if_changed(|| configs(self.port, &self.settings))
+        {
             None => {}
             Some(Ok(())) => tracing::info!(flag = certificate, "certificates read again"),
             Some(Err(error)) => tracing::error!(
@@ -148,42 +151,42 @@ impl Tls {
     pub(crate) async fn accept(
         self: &Arc<Self>,
         socket: TcpStream,
-    ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, Refused> {
+    ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, HandshakeError> {
         let client = socket.peer_addr().ok();
-        let accepted = timeout(HANDSHAKE_TIME, self.shake(socket)).await;
-        let accepted = accepted.unwrap_or(Err(Refused::Slow));
-        if let Err(refused) = &accepted {
-            self.log_refusal(client, refused);
+        let accepted = timeout(HANDSHAKE_TIMEOUT, self.handshake(socket)).await;
+        let accepted = accepted.unwrap_or(Err(HandshakeError::Timeout));
+        if let Err(failure) = &accepted {
+            self.log_failure(client, failure);
         }
         accepted
     }
 
-    async fn shake(
+    async fn handshake(
         self: &Arc<Self>,
         socket: TcpStream,
-    ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, Refused> {
-        let socket = await_hello(socket).await.map_err(Refused::of)?;
+    ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, HandshakeError> {
+        let socket = await_hello(socket).await.map_err(HandshakeError::of)?;
         // It is never closed.
-        let _place = self.places.acquire().await.ok();
+        let _permit = self.handshake_slots.acquire().await.ok();
         let config = Arc::clone(&self.configs().await.server);
-        shake(socket, config).await.map_err(Refused::of)
+        accept_tls(socket, config).await.map_err(HandshakeError::of)
     }
 
     /// The same for a member that calls, which has to be where its certificate says.
     pub(crate) async fn accept_member(
         self: &Arc<Self>,
         socket: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, Refused> {
+    ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let client = socket.peer_addr()?;
         let address = client.ip();
         let stream = self.accept(socket).await?;
-        if !self.settings.any_address
-            && let Some(certificate) = shown(&stream)
-            && !names::may_be_at(certificate, address).await
+        if !self.settings.skip_san_verification
+            && let Some(certificate) = client_certificate(&stream)
+            && !names::covers_address(certificate, address).await
         {
-            let refused = Refused::Elsewhere(address);
-            self.log_refusal(Some(client), &refused);
-            return Err(refused);
+            let failure = HandshakeError::AddressMismatch(address);
+            self.log_failure(Some(client), &failure);
+            return Err(failure);
         }
         Ok(TlsStream::Server(stream))
     }
@@ -193,27 +196,28 @@ impl Tls {
         self: &Arc<Self>,
         socket: TcpStream,
         host: &str,
-    ) -> Result<TlsStream<TcpStream>, Refused> {
-        let host = self.settings.name_of_members.as_deref().unwrap_or(host);
+    ) -> Result<TlsStream<TcpStream>, HandshakeError> {
+        let host = self.settings.peer_server_name.as_deref().unwrap_or(host);
         let plain = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(plain.to_owned()).map_err(|_| Refused::Name(host.to_owned()))?;
+        let name = ServerName::try_from(plain.to_owned())
+            .map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
         let config = self.configs().await.client.clone();
-        let connector = TlsConnector::from(config.ok_or(Refused::NoAuthority)?);
-        match timeout(HANDSHAKE_TIME, connector.connect(name, socket)).await {
+        let connector = TlsConnector::from(config.ok_or(HandshakeError::NoPeerCa)?);
+        match timeout(HANDSHAKE_TIMEOUT, connector.connect(name, socket)).await {
             Ok(Ok(stream)) => Ok(TlsStream::Client(stream)),
-            Ok(Err(error)) => Err(Refused::failed(error)),
-            Err(_) => Err(Refused::Slow),
+            Ok(Err(error)) => Err(HandshakeError::failed(error)),
+            Err(_) => Err(HandshakeError::Timeout),
         }
     }
 
-    fn log_refusal(&self, client: Option<SocketAddr>, refused: &Refused) {
+    fn log_failure(&self, client: Option<SocketAddr>, failure: &HandshakeError) {
         let (port, client) = (self.port, client.map(tracing::field::display));
-        let error = refused as &dyn std::error::Error;
+        let error = failure as &dyn std::error::Error;
         // Who only looks whether the port is open is no news.
-        let news = !matches!(refused, Refused::Io(_)) && {
+        let should_warn = !matches!(failure, HandshakeError::Io(_)) && {
             let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
             if logged.since.elapsed() >= LOG_INTERVAL {
-                *logged = LoggedRefusals {
+                *logged = LogRateLimit {
                     since: Instant::now(),
                     count: 0,
                 };
@@ -221,7 +225,7 @@ impl Tls {
             logged.count = logged.count.saturating_add(1);
             logged.count <= MAX_LOGGED
         };
-        if news {
+        if should_warn {
             tracing::warn!(?port, client, error, "a TLS connection was refused");
         } else {
             tracing::debug!(?port, client, error, "a TLS connection was refused");
@@ -231,11 +235,13 @@ impl Tls {
 
 /// The common name of the certificate that the client had to show.
 pub(crate) fn client_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<str>> {
-    common_name(shown(stream)?)
+    common_name(client_certificate(stream)?)
 }
 
 /// None are asked for that are not verified.
-fn shown(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
+fn client_certificate(
+    stream: &tokio_rustls::server::TlsStream<TcpStream>,
+) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }
 
@@ -244,17 +250,17 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
     let provider = Arc::new(settings.protocol.provider());
     let versions = settings.protocol.versions();
     let material = material::read(port, settings, &provider)?;
-    let algorithm = material.shown.algorithm();
+    let algorithm = material.identity.algorithm();
     settings.protocol.check_key(port.flag(Setting::Cert), algorithm)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions)
         .map_err(TlsError::Setup)?;
-    let builder = match verify::callers(settings, &material) {
-        Some(callers) => builder.with_client_cert_verifier(callers),
+    let builder = match verify::client_verifier(settings, &material) {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
-    let mut server = builder.with_cert_resolver(material.shown.to_all());
-    if settings.demand {
+    let mut server = builder.with_cert_resolver(material.identity.resolver());
+    if settings.require_client_cert {
         // A session that is taken up again shows no certificate, so that one which was revoked would still do.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -268,7 +274,7 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
         });
     }
     // How other members are called: the certificate of the port is shown to them.
-    let client = match verify::called(settings, &material, &provider) {
+    let client = match verify::server_verifier(settings, &material, &provider) {
         None => None,
         Some(called) => {
             let mut client = ClientConfig::builder_with_provider(provider)
@@ -276,7 +282,7 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
                 .map_err(TlsError::Setup)?
                 .dangerous()
                 .with_custom_certificate_verifier(called)
-                .with_client_cert_resolver(material.shown.to_all());
+                .with_client_cert_resolver(material.identity.resolver());
             client.resumption = Resumption::disabled();
             Some(Arc::new(client))
         }

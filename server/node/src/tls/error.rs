@@ -15,7 +15,7 @@ pub enum TlsError {
     },
     /// There is a certificate, but nothing is served over TLS.
     #[error("{flag}: given, but none of {listen} is https")]
-    Idle {
+    UnusedCertificate {
         /// The flag that has no effect.
         flag: &'static str,
         /// What is listened on.
@@ -23,7 +23,7 @@ pub enum TlsError {
     },
     /// One half of a pair is missing.
     #[error("{given}: {missing} is needed with it")]
-    Half {
+    IncompleteKeyPair {
         /// What was given.
         given: &'static str,
         /// What is missing.
@@ -31,13 +31,13 @@ pub enum TlsError {
     },
     /// A certificate without its key, or a key without its certificate.
     #[error("{given}: a certificate and its key are needed together")]
-    Alone {
+    IncompleteClientKeyPair {
         /// What was given.
         given: &'static str,
     },
     /// A setting has no effect without another one.
     #[error("{given}: it has no effect without {needed}")]
-    Needs {
+    RequiresFlag {
         /// What was given.
         given: &'static str,
         /// What is missing.
@@ -45,7 +45,7 @@ pub enum TlsError {
     },
     /// Two settings exclude each other.
     #[error("{one}: not together with {other}")]
-    Both {
+    ConflictingFlags {
         /// One of them.
         one: &'static str,
         /// The other one.
@@ -53,7 +53,7 @@ pub enum TlsError {
     },
     /// A suite that nobody knows.
     #[error("{flag}: {name:?} is no cipher suite that is known here; the names are those of IANA")]
-    Suite {
+    UnknownSuite {
         /// The flag.
         flag: &'static str,
         /// The name.
@@ -91,7 +91,7 @@ pub enum TlsError {
     },
     /// No version is left.
     #[error("{min}: it is above {max}")]
-    Versions {
+    EmptyVersionRange {
         /// The flag of the least one.
         min: &'static str,
         /// The flag of the highest one.
@@ -99,7 +99,7 @@ pub enum TlsError {
     },
     /// Another member can only be reached over TLS.
     #[error("--initial-cluster: {url} is https, which needs {flag}")]
-    OtherUrl {
+    PeerRequiresTls {
         /// Its URL.
         url: String,
         /// The flag that is missing.
@@ -107,7 +107,7 @@ pub enum TlsError {
     },
     /// The others are told one thing, and the member does another.
     #[error("--initial-cluster: this member's {url} and what it listens on are not both https, or both http")]
-    OwnUrl {
+    SchemeMismatch {
         /// The URL that they are told.
         url: String,
     },

@@ -1,15 +1,15 @@
 //! What the files of a port hold.
 
 use crate::tls::{Port, Setting, TlsError, TlsSettings};
-use berth_tls::{Authorities, FileError, Pem, Shown, ShownError};
+use berth_tls::{FileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas};
 use rustls::crypto::CryptoProvider;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// What the files hold.
 pub(crate) struct Material {
-    pub(crate) shown: Shown,
-    pub(crate) authorities: Option<Arc<Authorities>>,
+    pub(crate) identity: TlsIdentity,
+    pub(crate) trusted_cas: Option<Arc<TrustedCas>>,
 }
 
 impl TlsSettings {
@@ -33,47 +33,54 @@ pub(crate) fn read(
         });
     };
     let flag = |setting| port.flag(setting);
-    let shown = shown((flag(Setting::Cert), cert), (flag(Setting::Key), key), provider)?;
-    let authorities = match &settings.trusted_ca {
-        Some(path) => Some(authorities(port, path, settings.crl.as_deref(), provider)?),
+    let identity = identity((flag(Setting::Cert), cert), (flag(Setting::Key), key), provider)?;
+    let trusted_cas = match &settings.trusted_ca {
+        Some(path) => Some(load_trusted_cas(port, path, settings.crl.as_deref(), provider)?),
         None => None,
     };
-    Ok(Material { shown, authorities })
+    Ok(Material {
+        identity,
+        trusted_cas,
+    })
 }
 
 /// A certificate and its key, each after the flag that names its file.
-pub(super) fn shown(
+pub(super) fn identity(
     (cert_flag, cert): (&'static str, &Path),
     (key_flag, key): (&'static str, &Path),
     provider: &CryptoProvider,
-) -> Result<Shown, TlsError> {
+) -> Result<TlsIdentity, TlsError> {
     let cert = Pem::read(cert).map_err(|error| error.named(cert_flag))?;
     let key = Pem::read(key).map_err(|error| error.named(key_flag))?;
-    let shown = Shown::new(&cert, &key, provider).map_err(|wrong| match wrong {
-        ShownError::Cert(error) => error.named(cert_flag),
-        ShownError::Key(error) => error.named(key_flag),
+    let identity = TlsIdentity::new(&cert, &key, provider).map_err(|wrong| match wrong {
+        TlsIdentityError::Cert(error) => error.named(cert_flag),
+        TlsIdentityError::Key(error) => error.named(key_flag),
     })?;
-    Ok(shown)
+    Ok(identity)
 }
 
-fn authorities(
+fn load_trusted_cas(
     port: Port,
     path: &Path,
     crl: Option<&Path>,
     provider: &Arc<CryptoProvider>,
-) -> Result<Arc<Authorities>, TlsError> {
+) -> Result<Arc<TrustedCas>, TlsError> {
     let flag = port.flag(Setting::TrustedCa);
-    let named = |error: FileError| error.named(flag);
-    let pem = Pem::read(path).map_err(named)?;
-    let certificates = pem.certificates().map_err(named)?;
-    let known = Authorities::new(certificates, Arc::clone(provider));
-    let known = known.map_err(|source| pem.unusable(source)).map_err(named)?;
+    let with_flag = |error: FileError| error.named(flag);
+    let pem = Pem::read(path).map_err(with_flag)?;
+    let certificates = pem.certificates().map_err(with_flag)?;
+    let trusted = TrustedCas::new(certificates, Arc::clone(provider));
+    let trusted = trusted
+        .map_err(|source| pem.unusable(source))
+        .map_err(with_flag)?;
     let Some(path) = crl else {
-        return Ok(Arc::new(known));
+        return Ok(Arc::new(trusted));
     };
-    let named = |error: FileError| error.named(port.flag(Setting::Crl));
-    let pem = Pem::read(path).map_err(named)?;
-    let known = known.without(pem.revoked().map_err(named)?);
-    let known = known.map_err(|source| pem.unusable(source)).map_err(named)?;
-    Ok(Arc::new(known))
+    let with_flag = |error: FileError| error.named(port.flag(Setting::Crl));
+    let pem = Pem::read(path).map_err(with_flag)?;
+    let trusted = trusted.with_crls(pem.revoked().map_err(with_flag)?);
+    let trusted = trusted
+        .map_err(|source| pem.unusable(source))
+        .map_err(with_flag)?;
+    Ok(Arc::new(trusted))
 }

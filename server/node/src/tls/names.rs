@@ -1,6 +1,6 @@
 //! Where the bearer of a certificate may be.
 
-use berth_tls::{Alternatives, alternatives};
+use berth_tls::{SubjectAltNames, subject_alt_names};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::ResolveHosts;
 use hickory_resolver::proto::rr::RData;
@@ -12,13 +12,13 @@ use tokio::time::timeout;
 /// DNS names of a certificate that are looked up to find the address of its bearer; further ones do not count.
 const MAX_LOOKUPS: usize = 8;
 /// All lookups together take no longer; an address that is not found by then is not covered.
-const LOOKUP_TIME: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether its bearer may be at this address: it names the address, or a DNS name with this address, or neither kind.
 /// This is etcd's rule for members. What a wildcard stands for are the names that the address has.
-pub(crate) async fn may_be_at(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
+pub(crate) async fn covers_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
     let address = address.to_canonical();
-    let Some(Alternatives { dns, addresses }) = alternatives(certificate) else {
+    let Some(SubjectAltNames { dns, addresses }) = subject_alt_names(certificate) else {
         return false;
     };
     if (dns.is_empty() && addresses.is_empty()) || addresses.contains(&address) {
@@ -36,21 +36,21 @@ pub(crate) async fn may_be_at(certificate: &CertificateDer<'_>, address: IpAddr)
                 return true;
             }
         }
-        let own = if wildcards.is_empty() {
+        let reverse_names = if wildcards.is_empty() {
             Vec::new()
         } else {
-            names_of(address).await
+            reverse_lookup(address).await
         };
         let covers = |wildcard: &String, name: &String| name.ends_with(&wildcard[1..].to_lowercase());
         wildcards
             .iter()
-            .any(|wildcard| own.iter().any(|name| covers(wildcard, name)))
+            .any(|wildcard| reverse_names.iter().any(|name| covers(wildcard, name)))
     };
-    timeout(LOOKUP_TIME, found).await.unwrap_or(false)
+    timeout(LOOKUP_TIMEOUT, found).await.unwrap_or(false)
 }
 
 /// The names of an address in `/etc/hosts` and in DNS.
-async fn names_of(address: IpAddr) -> Vec<String> {
+async fn reverse_lookup(address: IpAddr) -> Vec<String> {
     let Ok(mut builder) = TokioResolver::builder_tokio() else {
         return Vec::new();
     };
@@ -58,11 +58,11 @@ async fn names_of(address: IpAddr) -> Vec<String> {
     let Ok(resolver) = builder.build() else {
         return Vec::new();
     };
-    let Ok(answer) = resolver.reverse_lookup(address).await else {
+    let Ok(response) = resolver.reverse_lookup(address).await else {
         return Vec::new();
     };
     let mut names = Vec::new();
-    for record in answer.answers() {
+    for record in response.answers() {
         if let RData::PTR(name) = &record.data {
             names.push(name.0.to_utf8().trim_end_matches('.').to_lowercase());
         }

@@ -7,16 +7,16 @@ use rustls::{
     CipherSuite, ProtocolVersion, SignatureAlgorithm, SupportedCipherSuite, SupportedProtocolVersion,
 };
 
-const SUITES: &str = "--cipher-suites";
-const MIN: &str = "--tls-min-version";
-const MAX: &str = "--tls-max-version";
+const SUITES_FLAG: &str = "--cipher-suites";
+const MIN_VERSION_FLAG: &str = "--tls-min-version";
+const MAX_VERSION_FLAG: &str = "--tls-max-version";
 
 /// Names that a list may have. As many as there are would be a list of everything, many times over.
 const MAX_NAMES: usize = 128;
 
 /// Suites that etcd's flag knows and nobody should use any more: without forward secrecy, with RC4, 3DES or CBC. They are not
 /// spoken here, so that a list which holds them beside others works without them.
-const UNSPOKEN: [&str; 16] = [
+const INSECURE_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -41,7 +41,7 @@ pub struct TlsProtocol {
     /// Those that were named; empty: all.
     suites: Vec<CipherSuite>,
     /// Those of them that are not spoken here.
-    unspoken: Vec<String>,
+    ignored_suites: Vec<String>,
     no_tls12: bool,
     no_tls13: bool,
 }
@@ -57,11 +57,14 @@ impl TlsProtocol {
     /// A name or a version that is unknown, or when nothing of the list is left. Each names its flag.
     pub fn new(suites: &str, min: &str, max: &str) -> Result<TlsProtocol, TlsError> {
         let (min_is_13, max_is_12) = (
-            version(MIN, min)? == Some(ProtocolVersion::TLSv1_3),
-            version(MAX, max)? == Some(ProtocolVersion::TLSv1_2),
+            version(MIN_VERSION_FLAG, min)? == Some(ProtocolVersion::TLSv1_3),
+            version(MAX_VERSION_FLAG, max)? == Some(ProtocolVersion::TLSv1_2),
         );
         if min_is_13 && max_is_12 {
-            return Err(TlsError::Versions { min: MIN, max: MAX });
+            return Err(TlsError::EmptyVersionRange {
+                min: MIN_VERSION_FLAG,
+                max: MAX_VERSION_FLAG,
+            });
         }
         let mut protocol = TlsProtocol {
             no_tls12: min_is_13,
@@ -72,14 +75,17 @@ impl TlsProtocol {
         for (count, name) in names.enumerate() {
             if count == MAX_NAMES {
                 let limit = MAX_NAMES;
-                return Err(TlsError::TooManySuites { flag: SUITES, limit });
+                return Err(TlsError::TooManySuites {
+                    flag: SUITES_FLAG,
+                    limit,
+                });
             }
-            match spoken(name) {
+            match find_suite(name) {
                 Some(suite) => protocol.suites.push(suite),
-                None if UNSPOKEN.contains(&name) => protocol.unspoken.push(name.to_owned()),
+                None if INSECURE_SUITES.contains(&name) => protocol.ignored_suites.push(name.to_owned()),
                 None => {
-                    return Err(TlsError::Suite {
-                        flag: SUITES,
+                    return Err(TlsError::UnknownSuite {
+                        flag: SUITES_FLAG,
                         name: name.to_owned(),
                     });
                 }
@@ -90,26 +96,26 @@ impl TlsProtocol {
     }
 
     /// Whether everything is spoken that is safe.
-    pub(crate) fn is_usual(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         *self == TlsProtocol::default()
     }
 
     /// Suites that were named, and are not spoken.
-    pub(crate) fn unspoken(&self) -> &[String] {
-        &self.unspoken
+    pub(crate) fn ignored_suites(&self) -> &[String] {
+        &self.ignored_suites
     }
 
     /// Refuses a list of which nothing has an effect.
     fn check(&self) -> Result<(), TlsError> {
-        let is_listed = !self.suites.is_empty() || !self.unspoken.is_empty();
+        let is_listed = !self.suites.is_empty() || !self.ignored_suites.is_empty();
         let used = self.provider().cipher_suites;
         if is_listed && !used.iter().any(|suite| self.suites.contains(&suite.suite())) {
-            return Err(TlsError::NoSuite { flag: SUITES });
+            return Err(TlsError::NoSuite { flag: SUITES_FLAG });
         }
         Ok(())
     }
 
-    fn speaks(&self, version: ProtocolVersion) -> bool {
+    fn allows_version(&self, version: ProtocolVersion) -> bool {
         if version == ProtocolVersion::TLSv1_3 {
             !self.no_tls13
         } else {
@@ -120,15 +126,16 @@ impl TlsProtocol {
     /// The library with the suites that are spoken.
     pub(super) fn provider(&self) -> CryptoProvider {
         let mut provider = berth_tls::provider();
-        let of_13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
-        let names_13 = provider
+        let is_tls13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
+        let lists_tls13 = provider
             .cipher_suites
             .iter()
-            .any(|suite| of_13(suite) && self.suites.contains(&suite.suite()));
+            .any(|suite| is_tls13(suite) && self.suites.contains(&suite.suite()));
         provider.cipher_suites.retain(|suite| {
-            let wanted =
-                self.suites.is_empty() || self.suites.contains(&suite.suite()) || of_13(suite) && !names_13;
-            wanted && self.speaks(suite.version().version)
+            let wanted = self.suites.is_empty()
+                || self.suites.contains(&suite.suite())
+                || is_tls13(suite) && !lists_tls13;
+            wanted && self.allows_version(suite.version().version)
         });
         provider
     }
@@ -150,7 +157,10 @@ impl TlsProtocol {
         {
             return Ok(());
         }
-        Err(TlsError::NoSuiteForKey { suites: SUITES, flag })
+        Err(TlsError::NoSuiteForKey {
+            suites: SUITES_FLAG,
+            flag,
+        })
     }
 }
 
@@ -167,7 +177,7 @@ fn version(flag: &'static str, text: &str) -> Result<Option<ProtocolVersion>, Tl
 }
 
 /// The suite of a name, if it is spoken here.
-fn spoken(name: &str) -> Option<CipherSuite> {
+fn find_suite(name: &str) -> Option<CipherSuite> {
     let suites = berth_tls::provider().cipher_suites;
     let mut all = suites.iter().map(SupportedCipherSuite::suite);
     all.find(|suite| {
@@ -213,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_versions_say_what_is_spoken() {
+    fn flags_select_versions_and_suites() {
         const GCM: &str = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         const AES13: &str = "TLS_AES_256_GCM_SHA384";
-        for (suites, min, max, wanted) in [
+        for (suites, min, max, expected) in [
             ("", "", "", "TLSv1_3 TLSv1_2 9".to_owned()),
             ("", "TLS1.2", "TLS1.3", "TLSv1_3 TLSv1_2 9".to_owned()),
             ("", "TLS1.3", "", "TLSv1_3 3".to_owned()),
@@ -231,11 +241,11 @@ mod tests {
                 "TLSv1_2 TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256".to_owned(),
             ),
         ] {
-            assert_eq!(check(suites, min, max), wanted, "{suites} {min} {max}");
+            assert_eq!(check(suites, min, max), expected, "{suites} {min} {max}");
         }
         let both = format!("{AES13}, {GCM},TLS_RSA_WITH_AES_128_CBC_SHA,");
         assert_eq!(check(&both, "", ""), format!("TLSv1_3 TLSv1_2 {AES13} {GCM}"));
-        for (suites, min, max, wanted) in [
+        for (suites, min, max, expected) in [
             (
                 "nonsense",
                 "",
@@ -269,15 +279,15 @@ mod tests {
                 "--tls-min-version: it is above --tls-max-version",
             ),
         ] {
-            let said = check(suites, min, max);
-            assert!(said.starts_with(wanted), "{suites} {min} {max}: {said}");
+            let message = check(suites, min, max);
+            assert!(message.starts_with(expected), "{suites} {min} {max}: {message}");
         }
         let many = vec![GCM; 129].join(",");
         assert!(check(&many, "", "").contains("more than 128"));
     }
 
     #[test]
-    fn a_key_needs_a_suite_that_goes_with_it() {
+    fn key_type_requires_compatible_suite() {
         let of = |suites, max| TlsProtocol::new(suites, "", max).expect("sound settings");
         let rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         for (protocol, works) in [

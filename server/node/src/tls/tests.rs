@@ -2,7 +2,7 @@
 
 use super::{Port, Tls, TlsSettings, names};
 use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
-use berth_tls::{common_name, is_for};
+use berth_tls::{common_name, matches_host};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use rustls_pki_types::CertificateDer;
 use std::fs;
@@ -19,19 +19,19 @@ fn certificate(name: &str, hosts: &[&str]) -> (CertificateDer<'static>, String, 
     (signed.der().clone(), signed.pem(), key.serialize_pem())
 }
 
-fn may_be_at(certificate: &CertificateDer<'_>, address: &str) -> bool {
+fn covers_address(certificate: &CertificateDer<'_>, address: &str) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let address: IpAddr = address.parse().expect("an address");
     runtime
         .expect("a runtime")
-        .block_on(names::may_be_at(certificate, address))
+        .block_on(names::covers_address(certificate, address))
 }
 
 #[test]
-fn names_are_those_of_the_certificate() {
+fn extracts_common_name_and_matches_sans() {
     let (own, ..) = certificate("alice", &["127.0.0.1", "a.example.com", "*.b.example.com"]);
     assert_eq!(common_name(&own).as_deref(), Some("alice"));
-    for (host, wanted) in [
+    for (host, expected) in [
         ("127.0.0.1", true),
         ("127.0.0.2", false),
         ("a.example.com", true),
@@ -39,42 +39,42 @@ fn names_are_those_of_the_certificate() {
         ("alice", false),
         ("", false),
     ] {
-        assert_eq!(is_for(&own, host), wanted, "{host}");
+        assert_eq!(matches_host(&own, host), expected, "{host}");
     }
     let (nameless, ..) = certificate("", &[]);
     assert_eq!(common_name(&nameless), None);
 }
 
 #[test]
-fn members_are_where_their_certificates_say() {
+fn peer_address_must_match_certificate_sans() {
     let (by_address, ..) = certificate("m", &["10.1.1.1"]);
-    assert!(may_be_at(&by_address, "10.1.1.1"));
-    assert!(may_be_at(&by_address, "::ffff:10.1.1.1"));
-    assert!(!may_be_at(&by_address, "10.1.1.2"));
+    assert!(covers_address(&by_address, "10.1.1.1"));
+    assert!(covers_address(&by_address, "::ffff:10.1.1.1"));
+    assert!(!covers_address(&by_address, "10.1.1.2"));
     let (by_name, ..) = certificate("m", &["localhost"]);
-    assert!(may_be_at(&by_name, "127.0.0.1"));
-    assert!(!may_be_at(&by_name, "10.1.1.1"));
+    assert!(covers_address(&by_name, "127.0.0.1"));
+    assert!(!covers_address(&by_name, "10.1.1.1"));
     let (anywhere, ..) = certificate("m", &[]);
-    assert!(may_be_at(&anywhere, "10.1.1.1"));
-    assert!(!may_be_at(&CertificateDer::from(vec![0x30, 0]), "10.1.1.1"));
+    assert!(covers_address(&anywhere, "10.1.1.1"));
+    assert!(!covers_address(&CertificateDer::from(vec![0x30, 0]), "10.1.1.1"));
 }
 
 #[test]
-fn mutilated_certificates_have_no_name_or_another_one_and_do_no_harm() {
-    let words: [&[u8]; 4] = [b"\x55\x04\x03", b"\x55\x1d\x11", b"\x87\x04", b"a.example.com"];
-    let mut mutator = Mutator::new("certificate", Vec::new(), &words, 2_000);
+fn mutated_certificates_are_parsed_safely() {
+    let dictionary: [&[u8]; 4] = [b"\x55\x04\x03", b"\x55\x1d\x11", b"\x87\x04", b"a.example.com"];
+    let mut mutator = Mutator::new("certificate", Vec::new(), &dictionary, 2_000);
     for round in 0..rounds(ROUNDS) {
         let input = mutator.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let bytes = CertificateDer::from(input.as_slice());
         let named = common_name(&bytes);
         assert!(named.is_none_or(|name| !name.is_empty() && name.len() <= 256));
-        assert!(!is_for(&bytes, "b.example.com"), "no word makes that name");
+        assert!(!matches_host(&bytes, "b.example.com"), "no word makes that name");
     }
 }
 
 #[test]
-fn files_that_are_none_are_refused_by_flag() {
+fn invalid_file_errors_name_the_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: &[u8]| {
         let path = dir.path().join(name);
@@ -84,7 +84,7 @@ fn files_that_are_none_are_refused_by_flag() {
     let (_, cert, key) = certificate("m", &["127.0.0.1"]);
     let (cert, key) = (write("cert", cert.as_bytes()), write("key", key.as_bytes()));
     let other = write("other", certificate("o", &[]).2.as_bytes());
-    let odd = write(
+    let malformed = write(
         "odd",
         b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
     );
@@ -93,7 +93,7 @@ fn files_that_are_none_are_refused_by_flag() {
         key: Some(key.to_owned()),
         trusted_ca: ca.map(Path::to_owned),
         crl: crl.map(Path::to_owned),
-        demand: ca.is_some(),
+        require_client_cert: ca.is_some(),
         ..TlsSettings::default()
     };
     let opened = |settings| {
@@ -102,12 +102,12 @@ fn files_that_are_none_are_refused_by_flag() {
             .map_err(|error| error.to_string())
     };
     assert_eq!(opened(settings(&cert, &key, Some(&cert), None)), Ok(()));
-    for (wrong, flag) in [
+    for (invalid, flag) in [
         (settings(&key, &key, None, None), "--cert-file"),
         (settings(&cert, &cert, None, None), "--key-file"),
         (settings(&cert, &other, None, None), "--key-file"),
-        (settings(&odd, &key, None, None), "--cert-file"),
-        (settings(&cert, &key, Some(&odd), None), "--trusted-ca-file"),
+        (settings(&malformed, &key, None, None), "--cert-file"),
+        (settings(&cert, &key, Some(&malformed), None), "--trusted-ca-file"),
         (
             settings(&cert, &key, Some(&cert), Some(&cert)),
             "--client-crl-file",
@@ -117,7 +117,7 @@ fn files_that_are_none_are_refused_by_flag() {
             "--client-crl-file",
         ),
     ] {
-        let error = opened(wrong.clone()).expect_err("refused");
-        assert!(error.starts_with(&format!("{flag}: ")), "{wrong:?}: {error}");
+        let error = opened(invalid.clone()).expect_err("refused");
+        assert!(error.starts_with(&format!("{flag}: ")), "{invalid:?}: {error}");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::tls::TlsSettings;
 use crate::tls::material::Material;
-use berth_tls::{Anybody, Clients, Servers, common_name, is_for};
+use berth_tls::{CaClientVerifier, CaServerVerifier, InsecureVerifier, common_name, matches_host};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -42,33 +42,39 @@ impl AllowedNames {
         let has_name = common_name
             .as_ref()
             .is_some_and(|own| self.common_names.iter().any(|name| **name == **own));
-        if has_name || self.hosts.iter().any(|host| is_for(certificate, host)) {
+        if has_name || self.hosts.iter().any(|host| matches_host(certificate, host)) {
             return Ok(());
         }
-        let refused = OtherError(Arc::new(NameNotAllowed { common_name }));
-        Err(Error::InvalidCertificate(CertificateError::Other(refused)))
+        let error = OtherError(Arc::new(NameNotAllowed { common_name }));
+        Err(Error::InvalidCertificate(CertificateError::Other(error)))
     }
 }
 
 /// Looks at those who call.
 #[derive(Debug)]
 struct ClientVerifier {
-    known: Clients,
+    inner: CaClientVerifier,
     allowed: AllowedNames,
 }
 
 /// What looks at those who call a port; `None` where nobody is asked for a certificate.
-pub(crate) fn callers(settings: &TlsSettings, material: &Material) -> Option<Arc<dyn ClientCertVerifier>> {
-    let authorities = material.authorities.as_ref().filter(|_| settings.demand)?;
+pub(crate) fn client_verifier(
+    settings: &TlsSettings,
+    material: &Material,
+) -> Option<Arc<dyn ClientCertVerifier>> {
+    let trusted_cas = material
+        .trusted_cas
+        .as_ref()
+        .filter(|_| settings.require_client_cert)?;
     Some(Arc::new(ClientVerifier {
-        known: Clients::new(Arc::clone(authorities)),
+        inner: CaClientVerifier::new(Arc::clone(trusted_cas)),
         allowed: AllowedNames::of(settings),
     }))
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.known.root_hint_subjects()
+        self.inner.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -77,7 +83,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.known.verify_client_cert(end_entity, intermediates, now)?;
+        let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
         self.allowed.check(end_entity)?;
         Ok(verified)
     }
@@ -88,7 +94,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.known.verify_tls12_signature(message, certificate, signed)
+        self.inner.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -97,34 +103,34 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.known.verify_tls13_signature(message, certificate, signed)
+        self.inner.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.known.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
 
 /// Looks at those who are called.
 #[derive(Debug)]
 struct ServerVerifier {
-    known: Servers,
+    inner: CaServerVerifier,
     allowed: AllowedNames,
 }
 
 /// What looks at the members that are called; `None` without authorities and without certificates of their own making.
 ///
 /// Members that make their own certificates hide what they say from others, and do not know each other by it.
-pub(crate) fn called(
+pub(crate) fn server_verifier(
     settings: &TlsSettings,
     material: &Material,
     provider: &Arc<CryptoProvider>,
 ) -> Option<Arc<dyn ServerCertVerifier>> {
-    match &material.authorities {
-        None if settings.self_made => Some(Arc::new(Anybody(Arc::clone(provider)))),
+    match &material.trusted_cas {
+        None if settings.self_signed => Some(Arc::new(InsecureVerifier(Arc::clone(provider)))),
         None => None,
-        Some(authorities) => Some(Arc::new(ServerVerifier {
-            known: Servers::new(Arc::clone(authorities)),
+        Some(trusted_cas) => Some(Arc::new(ServerVerifier {
+            inner: CaServerVerifier::new(Arc::clone(trusted_cas)),
             allowed: AllowedNames::of(settings),
         })),
     }
@@ -140,7 +146,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified =
-            self.known
+            self.inner
                 .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.allowed.check(end_entity)?;
         Ok(verified)
@@ -152,7 +158,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.known.verify_tls12_signature(message, certificate, signed)
+        self.inner.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -161,10 +167,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.known.verify_tls13_signature(message, certificate, signed)
+        self.inner.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.known.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

@@ -1,6 +1,6 @@
 //! The bodies of answers, and how the bodies of requests are read.
 
-use crate::budget::{Account, SHORT_REQUEST_BYTES, Upload};
+use crate::budget::{Account, SMALL_REQUEST_BYTES, Upload};
 use crate::v2::watch::WatchBody;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame, SizeHint};
@@ -79,7 +79,7 @@ pub(crate) enum FormError {
     /// Larger than the limit.
     TooLarge,
     /// It ended too early.
-    Cut,
+    Truncated,
     /// It came too slowly.
     Stalled,
     /// There was no memory for it in time.
@@ -87,25 +87,25 @@ pub(crate) enum FormError {
 }
 
 /// Whether a body may have to wait for memory, so that it matters who sends it.
-pub(crate) fn may_be_long(incoming: &Incoming) -> bool {
+pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
     incoming
         .size_hint()
         .upper()
-        .is_none_or(|bytes| bytes > SHORT_REQUEST_BYTES as u64)
+        .is_none_or(|bytes| bytes > SMALL_REQUEST_BYTES as u64)
 }
 
 /// Reads a body of at most `most` bytes, and returns it with its charge. One that comes in one piece is not copied.
 pub(crate) async fn read(
     mut incoming: Incoming,
     expects_continue: bool,
-    most: usize,
+    limit: usize,
     account: &Arc<Account>,
 ) -> Result<(Bytes, Upload), FormError> {
     let announced = incoming.size_hint().upper();
-    if announced.is_some_and(|bytes| bytes > most as u64) {
+    if announced.is_some_and(|bytes| bytes > limit as u64) {
         // A sender that waits for leave to send needs no body taken off its hands.
         if !expects_continue {
-            throw_away(incoming);
+            drain_in_background(incoming);
         }
         return Err(FormError::TooLarge);
     }
@@ -113,7 +113,7 @@ pub(crate) async fn read(
     let mut all = BytesMut::new();
     let expected = announced
         .and_then(|bytes| usize::try_from(bytes).ok())
-        .unwrap_or(most);
+        .unwrap_or(limit);
     let mut upload = Upload::new(account, expected);
     while let Some(data) = upload
         .receive(next(&mut incoming))
@@ -121,11 +121,14 @@ pub(crate) async fn read(
         .map_err(|_| FormError::Stalled)??
     {
         let length = first.len().max(all.len()) + data.len();
-        if length > most {
-            throw_away(incoming);
+        if length > limit {
+            drain_in_background(incoming);
             return Err(FormError::TooLarge);
         }
-        upload.arrived(length).await.map_err(|_| FormError::Overloaded)?;
+        upload
+            .record_received(length)
+            .await
+            .map_err(|_| FormError::Overloaded)?;
         if first.is_empty() {
             first = data;
         } else {
@@ -139,7 +142,7 @@ pub(crate) async fn read(
 }
 
 /// Reads the rest of a body while its sender gets the answer.
-fn throw_away(mut incoming: Incoming) {
+fn drain_in_background(mut incoming: Incoming) {
     tokio::spawn(async move { discard(&mut incoming, MAX_DISCARDED_BYTES).await });
 }
 
@@ -151,11 +154,11 @@ pub(crate) async fn ignore(mut incoming: Incoming, expects_continue: bool) {
     }
 }
 
-async fn discard(incoming: &mut Incoming, most: u64) {
-    let mut seen = 0;
-    while seen <= most {
+async fn discard(incoming: &mut Incoming, limit: u64) {
+    let mut discarded = 0;
+    while discarded <= limit {
         match next(incoming).await {
-            Ok(Some(data)) => seen += data.len() as u64,
+            Ok(Some(data)) => discarded += data.len() as u64,
             Ok(None) | Err(_) => return,
         }
     }
@@ -167,7 +170,7 @@ async fn next(incoming: &mut Incoming) -> Result<Option<Bytes>, FormError> {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *incoming).poll_frame(context)).await;
         match frame {
             None => return Ok(None),
-            Some(Err(_)) => return Err(FormError::Cut),
+            Some(Err(_)) => return Err(FormError::Truncated),
             Some(Ok(frame)) => {
                 if let Ok(data) = frame.into_data() {
                     return Ok(Some(data));

@@ -1,17 +1,17 @@
 //! `/v2/keys`: parse, ask, render.
 
-use crate::budget::{Account, Class, Permit, Reservation, Upload};
-use crate::handle::{Handle, Refusal};
+use crate::budget::{Account, ConnectionClass, Permit, Reservation, Upload};
+use crate::handle::{AdmissionError, Handle};
 use crate::http::form;
-use crate::http::pace::Pace;
+use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::metrics::Metrics;
 use crate::requests::{Published, WatchRequest};
 use crate::v2::auth::{self, AuthorizedRequest, RequestCredentials};
 use crate::v2::body::{self, Body};
-use crate::v2::error::{self, Failure};
-use crate::v2::keys_parse::{self, KeysRequest, bad};
-use crate::v2::{Answer, App, watch};
+use crate::v2::error::{self, KeysError};
+use crate::v2::keys_parse::{self, KeysRequest, request_error};
+use crate::v2::{ApiResponse, App, watch};
 use berth_store::{Key, Kind, NodeView, StoreError, code};
 use bytes::Bytes;
 use http::request::Parts;
@@ -27,23 +27,28 @@ const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
 /// Nodes of a listing that is read at once, which takes less than a millisecond; a longer one is read beside.
-const SHORT_LISTING: usize = 256;
+const MAX_INLINE_LISTING_NODES: usize = 256;
 
 /// Long listings that are made at a time. Each may take as much memory as all keys, and the time of a processor.
-pub(crate) const LONG_LISTINGS: usize = 1;
+pub(crate) const MAX_LONG_LISTINGS: usize = 1;
 
 const ALLOW: &str = "HEAD,GET,PUT,POST,DELETE";
 
 /// Answers a request to a key, which is the decoded path after `/v2/keys`.
-pub(crate) async fn answer(app: &App, pace: &Arc<Pace>, key: &[u8], request: Request<Incoming>) -> Answer {
-    let (head, incoming) = request.into_parts();
-    match head.method {
+pub(crate) async fn respond(
+    app: &App,
+    state: &Arc<ConnectionState>,
+    key: &[u8],
+    request: Request<Incoming>,
+) -> ApiResponse {
+    let (parts, incoming) = request.into_parts();
+    match parts.method {
         Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => {}
         _ => return error::method_not_allowed(ALLOW),
     }
-    match attempt(app, pace, key, head, incoming).await {
-        Ok(success) => success.into_answer(app),
-        Err(failure) => failure.answer(&app.cluster_id),
+    match try_respond(app, state, key, parts, incoming).await {
+        Ok(success) => success.into_api_response(app),
+        Err(failure) => failure.into_api_response(&app.cluster_id),
     }
 }
 
@@ -58,30 +63,30 @@ pub(crate) struct Success {
     pub(crate) body: Body,
 }
 
-async fn attempt(
+async fn try_respond(
     app: &App,
-    pace: &Arc<Pace>,
+    state: &Arc<ConnectionState>,
     key: &[u8],
-    head: Parts,
+    parts: Parts,
     incoming: Incoming,
-) -> Result<Success, Failure> {
+) -> Result<Success, KeysError> {
     let mut reserved = None;
     let mut form = None;
-    let content_type = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-    if has_form(&head.method, content_type)? {
-        let (body, upload) = read_body(app, pace, &head, incoming).await?;
+    let content_type = parts.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    if has_form(&parts.method, content_type)? {
+        let (body, upload) = read_body(app, state, &parts, incoming).await?;
         (form, reserved) = (Some(body), Some(upload));
     } else if !incoming.is_end_stream() {
-        pace.body();
-        body::ignore(incoming, head.headers.contains_key(header::EXPECT)).await;
-        pace.work();
+        state.set_reading_body();
+        body::ignore(incoming, parts.headers.contains_key(header::EXPECT)).await;
+        state.set_processing();
     }
-    let query = head.uri.query().unwrap_or_default().as_bytes();
-    let wanted = keys_parse::parse(&head.method, key, query, form.as_deref())?;
+    let query = parts.uri.query().unwrap_or_default().as_bytes();
+    let request = keys_parse::parse(&parts.method, key, query, form.as_deref())?;
     drop(form);
-    let credentials = RequestCredentials::new(&head.headers, &head.extensions);
-    let permitted = auth::permit(app, credentials, key, wanted).await?;
-    let success = carry_out(app, pace, permitted).await;
+    let credentials = RequestCredentials::new(&parts.headers, &parts.extensions);
+    let authorized = auth::authorize(app, credentials, key, request).await?;
+    let success = execute(app, state, authorized).await;
     drop(reserved);
     success
 }
@@ -89,33 +94,33 @@ async fn attempt(
 /// Reads a form or a document.
 pub(crate) async fn read_body(
     app: &App,
-    pace: &Pace,
-    head: &Parts,
+    state: &ConnectionState,
+    parts: &Parts,
     incoming: Incoming,
-) -> Result<(Bytes, Upload), Failure> {
-    if body::may_be_long(&incoming) {
-        auth::classify(app, RequestCredentials::new(&head.headers, &head.extensions)).await;
+) -> Result<(Bytes, Upload), KeysError> {
+    if body::may_be_large(&incoming) {
+        auth::classify(app, RequestCredentials::new(&parts.headers, &parts.extensions)).await;
     }
-    let expects_continue = head.headers.contains_key(header::EXPECT);
-    body::read(incoming, expects_continue, body::MAX_FORM_BYTES, &pace.account)
+    let expects_continue = parts.headers.contains_key(header::EXPECT);
+    body::read(incoming, expects_continue, body::MAX_FORM_BYTES, &state.account)
         .await
-        .map_err(Failure::Form)
+        .map_err(KeysError::Form)
 }
 
 /// Does what a request asks for.
-pub(crate) async fn carry_out(
+pub(crate) async fn execute(
     app: &App,
-    pace: &Arc<Pace>,
-    permitted: AuthorizedRequest,
-) -> Result<Success, Failure> {
-    let AuthorizedRequest { wanted, guard } = permitted;
-    match wanted {
+    state: &Arc<ConnectionState>,
+    authorized: AuthorizedRequest,
+) -> Result<Success, KeysError> {
+    let AuthorizedRequest { request, guard } = authorized;
+    match request {
         KeysRequest::Get {
             key,
             recursive,
             quorum,
-        } => get(app, &pace.account, &key, recursive, quorum).await,
-        KeysRequest::Write { kind, brief } => write(app, &pace.account, kind, brief).await,
+        } => get(app, &state.account, &key, recursive, quorum).await,
+        KeysRequest::Write { kind, brief } => write(app, &state.account, kind, brief).await,
         KeysRequest::Watch {
             key,
             recursive,
@@ -130,17 +135,17 @@ pub(crate) async fn carry_out(
                 since,
                 progress,
             };
-            watch::answer(app, pace, watch, guard).await
+            watch::open(app, state, watch, guard).await
         }
     }
 }
 
 /// Whether the body counts: that of a PUT or POST, if it says that it is a form.
-pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<bool, Failure> {
+pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<bool, KeysError> {
     if *method != Method::PUT && *method != Method::POST {
         return Ok(false);
     }
-    form::is_form(content_type).map_err(|cause| bad(code::INVALID_FORM, cause).into())
+    form::is_form(content_type).map_err(|cause| request_error(code::INVALID_FORM, cause).into())
 }
 
 async fn get(
@@ -149,7 +154,7 @@ async fn get(
     key: &Key,
     recursive: bool,
     quorum: bool,
-) -> Result<Success, Failure> {
+) -> Result<Success, KeysError> {
     if quorum {
         app.handle.quorum_read().await??;
     }
@@ -172,8 +177,8 @@ async fn read(
     account: &Arc<Account>,
     key: &Key,
     recursive: bool,
-) -> Result<Result<Success, StoreError>, Failure> {
-    let mut room = Room {
+) -> Result<Result<Success, StoreError>, KeysError> {
+    let mut memory = ResponseMemory {
         account: Arc::clone(account),
         reserved: None,
     };
@@ -182,59 +187,59 @@ async fn read(
             let published = app.handle.shared.published.load();
             let node = published
                 .view
-                .get_short(key, recursive, SHORT_LISTING)
+                .get_limited(key, recursive, MAX_INLINE_LISTING_NODES)
                 .transpose();
-            node.map(|node| Ok(room.render(&app.handle, &published, &node?)))
+            node.map(|node| Ok(memory.render(&app.handle, &published, &node?)))
         };
         let rendered = match short {
             Some(rendered) => rendered,
-            None => Box::pin(long_listing(app, room, key.clone(), recursive)).await?,
+            None => Box::pin(long_listing(app, memory, key.clone(), recursive)).await?,
         };
         let bytes = match rendered {
             Err(error) => return Ok(Err(error)),
             Ok(Rendered::Done(success)) => return Ok(Ok(success)),
-            Ok(Rendered::TooLarge) => return Err(Failure::ResponseTooLarge),
+            Ok(Rendered::TooLarge) => return Err(KeysError::ResponseTooLarge),
             // It may grow meanwhile.
-            Ok(Rendered::Needs(bytes)) => bytes + bytes / 8,
+            Ok(Rendered::NeedsMemory(bytes)) => bytes + bytes / 8,
         };
-        room = Room {
+        memory = ResponseMemory {
             account: Arc::clone(account),
-            reserved: Some((bytes, account.reserve_unread(bytes).await)),
+            reserved: Some((bytes, account.reserve_before_read(bytes).await)),
         };
     }
 }
 
 /// The memory for the response to a get.
-struct Room {
+struct ResponseMemory {
     account: Arc<Account>,
     reserved: Option<(usize, Reservation)>,
 }
 
 enum Rendered {
     Done(Success),
-    Needs(usize),
+    NeedsMemory(usize),
     TooLarge,
 }
 
-impl Room {
+impl ResponseMemory {
     fn render(&mut self, handle: &Handle, published: &Published, node: &NodeView) -> Rendered {
-        let bytes = keys_render::got_len(node);
-        if bytes > handle.shared.budget.shares.max_response && self.account.class() != Class::Host {
+        let bytes = keys_render::get_response_len(node);
+        if bytes > handle.shared.budget.shares.max_response && self.account.class() != ConnectionClass::Host {
             return Rendered::TooLarge;
         }
         let reserved = self
             .reserved
             .take()
-            .and_then(|(room, reservation)| (room >= bytes).then_some(reservation));
+            .and_then(|(capacity, reservation)| (capacity >= bytes).then_some(reservation));
         let Some(reservation) = reserved.or_else(|| self.account.try_reserve(bytes)) else {
-            return Rendered::Needs(bytes);
+            return Rendered::NeedsMemory(bytes);
         };
         let now = published.times.cluster_now(&published.view, handle.clock.now());
         Rendered::Done(Success {
             status: StatusCode::OK,
             index: published.view.index(),
             raft: (published.status.applied, published.status.term),
-            body: Body::Full(reservation.attach(keys_render::got(node, published.times, now))),
+            body: Body::Full(reservation.attach(keys_render::get_response(node, published.times, now))),
         })
     }
 }
@@ -242,22 +247,22 @@ impl Room {
 /// Reads and renders a listing beside the thread that serves all clients. The state as published stands still meanwhile.
 async fn long_listing(
     app: &App,
-    mut room: Room,
+    mut memory: ResponseMemory,
     key: Key,
     recursive: bool,
-) -> Result<Result<Rendered, StoreError>, Failure> {
+) -> Result<Result<Rendered, StoreError>, KeysError> {
     // It is never closed.
-    let turn = Arc::clone(&app.long_listings).acquire_owned().await;
+    let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();
     let read = spawn_blocking(move || {
-        let (_turn, published) = (turn, handle.published());
-        Ok(room.render(&handle, &published, &published.view.get(&key, recursive)?))
+        let (_permit, published) = (permit, handle.published());
+        Ok(memory.render(&handle, &published, &published.view.get(&key, recursive)?))
     });
     // Only a runtime that ends gives up such work.
-    read.await.map_err(|_| Refusal::Stopped.into())
+    read.await.map_err(|_| AdmissionError::Stopped.into())
 }
 
-async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Result<Success, Failure> {
+async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Result<Success, KeysError> {
     let reply = app
         .handle
         .propose_as(account.class(), kind, Permit::default())
@@ -266,7 +271,7 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
     let times = app.handle.shared.published.load().times;
     // A write of a client makes one event.
     let Some(event) = applied.event() else {
-        return Err(bad(code::RAFT_INTERNAL, "no event").into());
+        return Err(request_error(code::RAFT_INTERNAL, "no event").into());
     };
     let status = if event.is_new() {
         StatusCode::CREATED
@@ -274,7 +279,7 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
         StatusCode::OK
     };
     let body = if brief {
-        keys_render::brief(event.action).into()
+        keys_render::action_only(event.action).into()
     } else {
         account
             .reserve(keys_render::events_len(&applied.events))
@@ -291,15 +296,15 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
 
 impl Success {
     /// The answer, with the headers of a success.
-    pub(crate) fn into_answer(self, app: &App) -> Answer {
-        let mut answer = Answer::new(self.body);
-        *answer.status_mut() = self.status;
-        let headers = answer.headers_mut();
+    pub(crate) fn into_api_response(self, app: &App) -> ApiResponse {
+        let mut response = ApiResponse::new(self.body);
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(X_ETCD_CLUSTER_ID, app.cluster_id.clone());
         headers.insert(X_ETCD_INDEX, HeaderValue::from(self.index));
         headers.insert(X_RAFT_INDEX, HeaderValue::from(self.raft.0));
         headers.insert(X_RAFT_TERM, HeaderValue::from(self.raft.1));
-        answer
+        response
     }
 }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::num::NonZeroU64;
 
 /// The length of the name that a POST makes.
-const IN_ORDER_NAME: usize = 20;
+const IN_ORDER_NAME_LEN: usize = 20;
 
 /// What a request asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,15 +49,15 @@ pub(crate) fn parse(
             quorum: false,
         });
     }
-    let form = form::read(body, query).map_err(|cause| bad(code::INVALID_FORM, cause))?;
+    let form = form::parse(body, query).map_err(|cause| request_error(code::INVALID_FORM, cause))?;
     let given = Parameters::check(method, form)?;
     let key = Key::parse(path).map_err(|error| bad_key(&error))?;
     if *method == Method::POST {
         // The key that is made, whose name is not known yet, must be one that can be asked for.
-        let child = [key.as_bytes(), b"/", &[b'0'; IN_ORDER_NAME]].concat();
+        let child = [key.as_bytes(), b"/", &[b'0'; IN_ORDER_NAME_LEN]].concat();
         Key::parse(child).map_err(|error| bad_key(&error))?;
     }
-    Ok(given.wanted(method, key))
+    Ok(given.into_request(method, key))
 }
 
 /// The parameters, checked.
@@ -90,36 +90,42 @@ impl<'a> Parameters<'a> {
         let progress = form.progress.as_deref().filter(|_| wait);
         let progress = number(progress, code::INVALID_FIELD, "progress")?.and_then(NonZeroU64::new);
         if wait && *method != Method::GET {
-            return Err(bad(
+            return Err(request_error(
                 code::INVALID_FIELD,
                 "\"wait\" can only be used with GET requests",
             ));
         }
         if form.prev_value.as_deref().is_some_and(<[u8]>::is_empty) {
-            return Err(bad(code::PREV_VALUE_REQUIRED, "\"prevValue\" cannot be empty"));
+            return Err(request_error(
+                code::PREV_VALUE_REQUIRED,
+                "\"prevValue\" cannot be empty",
+            ));
         }
         let brief = quoted_bool(form.no_value_on_success.as_deref(), "noValueOnSuccess")?;
         let ttl = form.ttl.as_deref().filter(|ttl| !ttl.is_empty());
         let ttl = number(ttl, code::TTL_NOT_A_NUMBER, "ttl")?;
         // etcd wraps around into the past.
         if ttl.is_some_and(|ttl| ttl > MAX_TTL_SECONDS) {
-            return Err(bad(code::TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
+            return Err(request_error(code::TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
         }
         let prev_exist = form
             .prev_exist
             .as_deref()
-            .map(|word| boolean(word, || "invalid value for prevExist".to_owned()))
+            .map(|raw| boolean(raw, || "invalid value for prevExist".to_owned()))
             .transpose()?;
         let refresh = match form.refresh.as_deref() {
-            Some(word) => boolean(word, || "invalid value for refresh".to_owned())?,
+            Some(raw) => boolean(raw, || "invalid value for refresh".to_owned())?,
             None => false,
         };
         let value = form.value.unwrap_or_default();
         if refresh && !value.is_empty() {
-            return Err(bad(code::REFRESH_WITH_VALUE, "A value was provided on a refresh"));
+            return Err(request_error(
+                code::REFRESH_WITH_VALUE,
+                "A value was provided on a refresh",
+            ));
         }
         if refresh && ttl.is_none() {
-            return Err(bad(code::REFRESH_WITHOUT_TTL, "No TTL value set"));
+            return Err(request_error(code::REFRESH_WITHOUT_TTL, "No TTL value set"));
         }
         Ok(Parameters {
             value,
@@ -141,7 +147,7 @@ impl<'a> Parameters<'a> {
         })
     }
 
-    fn wanted(self, method: &Method, key: Key) -> KeysRequest {
+    fn into_request(self, method: &Method, key: Key) -> KeysRequest {
         let Parameters {
             recursive, stream, ..
         } = self;
@@ -149,11 +155,11 @@ impl<'a> Parameters<'a> {
         match *method {
             Method::PUT => {
                 let (prev_exist, condition) = (self.prev_exist, self.condition.clone());
-                let kind = put(self.written(key), prev_exist, condition);
+                let kind = put(self.into_put(key), prev_exist, condition);
                 KeysRequest::Write { kind, brief }
             }
             Method::POST => KeysRequest::Write {
-                kind: Kind::CreateInOrder(self.written(key)),
+                kind: Kind::CreateInOrder(self.into_put(key)),
                 brief,
             },
             Method::DELETE => KeysRequest::Write {
@@ -175,7 +181,7 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    fn written(self, key: Key) -> Put {
+    fn into_put(self, key: Key) -> Put {
         Put {
             key,
             value: (&*self.value).into(),
@@ -214,31 +220,31 @@ fn number(text: Option<&[u8]>, code: u16, name: &str) -> Result<Option<u64>, Sto
     digits
         .and_then(|digits| str::from_utf8(digits).ok()?.parse().ok())
         .map(Some)
-        .ok_or_else(|| bad(code, format_args!("invalid value for \"{name}\"")))
+        .ok_or_else(|| request_error(code, format_args!("invalid value for \"{name}\"")))
 }
 
-fn quoted_bool(word: Option<&[u8]>, name: &str) -> Result<bool, StoreError> {
-    match word {
-        Some(word) => boolean(word, || format!("invalid value for \"{name}\"")),
+fn quoted_bool(raw: Option<&[u8]>, name: &str) -> Result<bool, StoreError> {
+    match raw {
+        Some(raw) => boolean(raw, || format!("invalid value for \"{name}\"")),
         None => Ok(false),
     }
 }
 
 /// Go's words for true and false.
-fn boolean(word: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreError> {
-    match word {
+fn boolean(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreError> {
+    match raw {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Ok(true),
         b"0" | b"f" | b"F" | b"FALSE" | b"false" | b"False" => Ok(false),
-        _ => Err(bad(code::INVALID_FIELD, cause())),
+        _ => Err(request_error(code::INVALID_FIELD, cause())),
     }
 }
 
 fn bad_key(error: &KeyError) -> StoreError {
-    bad(code::INVALID_FIELD, error)
+    request_error(code::INVALID_FIELD, error)
 }
 
 /// An error of a parameter; these have no index.
-pub(crate) fn bad(code: u16, cause: impl std::fmt::Display) -> StoreError {
+pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
     StoreError::new(code, cause, 0)
 }
 

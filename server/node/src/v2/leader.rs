@@ -2,9 +2,9 @@
 
 use crate::v2::App;
 use crate::v2::auth::RequestCredentials;
-use crate::v2::error::{Denied, allow};
-use crate::v2::lock::queue::{Queue, QueuePlace};
-use crate::v2::lock::{Parameters, acquire, name_of, parameter, permit, text};
+use crate::v2::error::{LockError, allow};
+use crate::v2::lock::queue::{EntrySelector, Queue};
+use crate::v2::lock::{Parameters, acquire, authorize, name_of, parameter_error, text};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::Method;
@@ -16,26 +16,26 @@ const PREFIX: &[u8] = b"/mod/v2/leader/";
 const NAME_REQUIRED: u16 = 206;
 
 /// PUT waits until the name leads, GET tells the leader's name, DELETE lets another one lead.
-pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Result<Response, Denied> {
+pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
     allow(request.method(), "GET,PUT,DELETE")?;
     let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
-    permit(&app, &queue, credentials, request.method()).await?;
+    authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
-    let words = Parameters::read(request).await?;
-    let name = |cause: &str| match words.get("name") {
+    let params = Parameters::read(request).await?;
+    let name = |cause: &str| match params.get("name") {
         Some(name) if !name.is_empty() => Ok(name.into()),
-        Some(_) | None => Err(parameter(NAME_REQUIRED, cause)),
+        Some(_) | None => Err(parameter_error(NAME_REQUIRED, cause)),
     };
     match method {
-        Method::PUT => acquire(&queue, &words, name("Set")?).await,
+        Method::PUT => acquire(&queue, &params, name("Set")?).await,
         Method::DELETE => {
-            let place = queue.find(QueuePlace::Value(name("Delete")?)).await?;
-            queue.release(place).await?;
+            let entry = queue.find(EntrySelector::Value(name("Delete")?)).await?;
+            queue.release(entry).await?;
             Ok(text(String::new()))
         }
         _ => Ok(text(
-            queue.holder().await?.map_or(String::new(), |place| place.value()),
+            queue.holder().await?.map_or(String::new(), |entry| entry.value()),
         )),
     }
 }

@@ -5,12 +5,12 @@ pub(crate) mod queue;
 use crate::http::{form, path};
 use crate::v2::App;
 use crate::v2::auth::{self, RequestCredentials};
-use crate::v2::error::{Denied, allow};
+use crate::v2::error::{LockError, allow};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use berth_store::{StoreError, Value, code};
 use http::{HeaderValue, Method, Uri, header};
-use queue::{LockRequest, Queue, QueueEntry, QueuePlace};
+use queue::{EntrySelector, LockRequest, Queue, QueueEntry};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ const PREFIX: &[u8] = b"/mod/v2/lock/";
 const MAX_FORM_BYTES: usize = 64 << 10;
 
 /// For the body of a request; a slower one is refused.
-const FORM_TIME: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest time-out that is told from waiting for ever, in seconds.
-const MAX_TIMEOUT: u64 = 365 * 24 * 3_600;
+const MAX_TIMEOUT_SECS: u64 = 365 * 24 * 3_600;
 
 /// `timeout` is not a number.
 const TIMEOUT_NOT_A_NUMBER: u16 = 205;
@@ -33,92 +33,96 @@ const INDEX_OR_VALUE: u16 = 207;
 const INDEX_AND_VALUE: u16 = 208;
 
 /// POST waits for the lock, PUT keeps it, DELETE lets it go, GET tells who has it.
-pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Result<Response, Denied> {
+pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
     allow(request.method(), "GET,POST,PUT,DELETE")?;
     let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
-    permit(&app, &queue, credentials, request.method()).await?;
+    authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
-    let words = Parameters::read(request).await?;
+    let params = Parameters::read(request).await?;
     match method {
-        Method::POST => acquire(&queue, &words, words.get("value").unwrap_or_default().into()).await,
+        Method::POST => acquire(&queue, &params, params.get("value").unwrap_or_default().into()).await,
         Method::PUT => {
             // Clients that remember both send both.
-            let which = match words.get("index").filter(|index| !index.is_empty()) {
-                Some(index) => QueuePlace::Index(index.to_vec()),
-                None => which(&words, "Renew")?,
+            let selector = match params.get("index").filter(|index| !index.is_empty()) {
+                Some(index) => EntrySelector::Index(index.to_vec()),
+                None => parse_selector(&params, "Renew")?,
             };
-            let ttl = ttl(&words, "Renew")?;
-            queue.renew(&queue.find(which).await?, ttl).await?;
+            let ttl = ttl(&params, "Renew")?;
+            queue.renew(&queue.find(selector).await?, ttl).await?;
             Ok(text(String::new()))
         }
         Method::DELETE => {
-            let which = which(&words, "Release")?;
-            queue.release(queue.find(which).await?).await?;
+            let selector = parse_selector(&params, "Release")?;
+            queue.release(queue.find(selector).await?).await?;
             Ok(text(String::new()))
         }
         _ => {
-            let shown: fn(QueueEntry) -> String = match words.get("field") {
-                None | Some(b"" | b"value") => |place| place.value(),
-                Some(b"index") => |place| place.index().to_string(),
-                Some(_) => return Err(parameter(code::INVALID_FIELD, "Get")),
+            let render: fn(QueueEntry) -> String = match params.get("field") {
+                None | Some(b"" | b"value") => |entry| entry.value(),
+                Some(b"index") => |entry| entry.index().to_string(),
+                Some(_) => return Err(parameter_error(code::INVALID_FIELD, "Get")),
             };
-            Ok(text(queue.holder().await?.map_or(String::new(), shown)))
+            Ok(text(queue.holder().await?.map_or(String::new(), render)))
         }
     }
 }
 
 /// Lets those pass whose rights on the key of the queue suffice.
-pub(crate) async fn permit(
+pub(crate) async fn authorize(
     app: &App,
     queue: &Queue<'_>,
     credentials: RequestCredentials<'_>,
     method: &Method,
-) -> Result<(), Denied> {
-    let permitted = auth::permit_lock(app, credentials, queue.path(), method).await;
-    permitted.map_err(Denied::NotPermitted)
+) -> Result<(), LockError> {
+    let authorized = auth::authorize_lock(app, credentials, queue.path(), method).await;
+    authorized.map_err(LockError::NotPermitted)
 }
 
 /// Waits for the lock under a value, which may be empty.
-pub(crate) async fn acquire(queue: &Queue<'_>, words: &Parameters, value: Value) -> Result<Response, Denied> {
-    let timeout = match words.get("timeout") {
+pub(crate) async fn acquire(
+    queue: &Queue<'_>,
+    params: &Parameters,
+    value: Value,
+) -> Result<Response, LockError> {
+    let timeout = match params.get("timeout") {
         None | Some(b"") => None,
-        Some(word) => {
-            let seconds = number(word).ok_or_else(|| parameter(TIMEOUT_NOT_A_NUMBER, "Acquire"))?;
-            Some(Duration::from_secs(seconds.min(MAX_TIMEOUT)))
+        Some(raw) => {
+            let seconds = number(raw).ok_or_else(|| parameter_error(TIMEOUT_NOT_A_NUMBER, "Acquire"))?;
+            Some(Duration::from_secs(seconds.min(MAX_TIMEOUT_SECS)))
         }
     };
-    let ttl = ttl(words, "Acquire")?;
+    let ttl = ttl(params, "Acquire")?;
     let index = queue.acquire(LockRequest { value, ttl, timeout }).await?;
     Ok(text(index.to_string()))
 }
 
 /// Seconds; 0 is for ever.
-fn ttl(words: &Parameters, cause: &str) -> Result<u64, Denied> {
-    words
+fn ttl(params: &Parameters, cause: &str) -> Result<u64, LockError> {
+    params
         .get("ttl")
         .and_then(number)
-        .ok_or_else(|| parameter(code::TTL_NOT_A_NUMBER, cause))
+        .ok_or_else(|| parameter_error(code::TTL_NOT_A_NUMBER, cause))
 }
 
-fn which(words: &Parameters, cause: &str) -> Result<QueuePlace, Denied> {
-    let given = |name| words.get(name).filter(|word| !word.is_empty());
+fn parse_selector(params: &Parameters, cause: &str) -> Result<EntrySelector, LockError> {
+    let given = |name| params.get(name).filter(|raw| !raw.is_empty());
     match (given("index"), given("value")) {
-        (Some(index), None) => Ok(QueuePlace::Index(index.to_vec())),
-        (None, Some(value)) => Ok(QueuePlace::Value(value.into())),
-        (None, None) => Err(parameter(INDEX_OR_VALUE, cause)),
-        (Some(_), Some(_)) => Err(parameter(INDEX_AND_VALUE, cause)),
+        (Some(index), None) => Ok(EntrySelector::Index(index.to_vec())),
+        (None, Some(value)) => Ok(EntrySelector::Value(value.into())),
+        (None, None) => Err(parameter_error(INDEX_OR_VALUE, cause)),
+        (Some(_), Some(_)) => Err(parameter_error(INDEX_AND_VALUE, cause)),
     }
 }
 
-fn number(word: &[u8]) -> Option<u64> {
-    let digits = Some(word).filter(|word| !word.is_empty() && word.iter().all(u8::is_ascii_digit));
+fn number(raw: &[u8]) -> Option<u64> {
+    let digits = Some(raw).filter(|raw| !raw.is_empty() && raw.iter().all(u8::is_ascii_digit));
     str::from_utf8(digits?).ok()?.parse().ok()
 }
 
 /// A refusal of a parameter.
-pub(crate) fn parameter(code: u16, cause: &str) -> Denied {
-    Denied::Parameter(StoreError::new(code, cause, 0))
+pub(crate) fn parameter_error(code: u16, cause: &str) -> LockError {
+    LockError::Parameter(StoreError::new(code, cause, 0))
 }
 
 /// An answer in plain text.
@@ -128,13 +132,13 @@ pub(crate) fn text(text: String) -> Response {
 }
 
 /// The decoded rest of the path, which may have slashes in it.
-pub(crate) fn name_of(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, Denied> {
-    let path::Path::Clean(path) = path::read(uri.path()) else {
-        return Err(Denied::NoRoute);
+pub(crate) fn name_of(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, LockError> {
+    let path::ParsedPath::Clean(path) = path::parse(uri.path()) else {
+        return Err(LockError::NoRoute);
     };
     match path.strip_prefix(prefix) {
         Some(name) if !name.is_empty() => Ok(name.to_vec()),
-        Some(_) | None => Err(Denied::NoRoute),
+        Some(_) | None => Err(LockError::NoRoute),
     }
 }
 
@@ -143,25 +147,25 @@ pub(crate) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Parameters {
     /// Reads them. The body counts if it is a form.
-    pub(crate) async fn read(request: Request) -> Result<Parameters, Denied> {
+    pub(crate) async fn read(request: Request) -> Result<Parameters, LockError> {
         let (head, body) = request.into_parts();
-        let unreadable = |cause: &str| parameter(code::INVALID_FORM, cause);
+        let unreadable = |cause: &str| parameter_error(code::INVALID_FORM, cause);
         let has_form = (head.method == Method::PUT || head.method == Method::POST)
             && form::is_form(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes))
                 .map_err(unreadable)?;
         let mut form = None;
         if has_form {
-            let read = tokio::time::timeout(FORM_TIME, axum::body::to_bytes(body, MAX_FORM_BYTES)).await;
+            let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_FORM_BYTES)).await;
             let read = read.map_err(|_| unreadable("unexpected EOF"))?;
-            form = Some(read.map_err(|_| Denied::Unreadable)?);
+            form = Some(read.map_err(|_| LockError::Unreadable)?);
         }
-        let mut words = Vec::new();
+        let mut params = Vec::new();
         let query = head.uri.query().unwrap_or_default().as_bytes();
-        form::pairs(form.as_deref(), query, |name, value| {
-            words.push((name.to_vec(), value.into_owned()));
+        form::for_each_pair(form.as_deref(), query, |name, value| {
+            params.push((name.to_vec(), value.into_owned()));
         })
         .map_err(|cause| unreadable(&cause))?;
-        Ok(Parameters(words))
+        Ok(Parameters(params))
     }
 
     /// The first value of a parameter.

@@ -3,12 +3,12 @@
 mod request;
 mod syntax;
 
-pub(crate) use request::{check_type, checked_urls};
+pub(crate) use request::{checked_urls, require_json};
 
 use crate::handle::Handle;
-use crate::membership::{MembershipChange, Verdict};
+use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::v2::App;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use crate::v2::keys::X_ETCD_CLUSTER_ID;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -25,7 +25,7 @@ const LEADER: &str = "leader";
 impl App {
     /// All members, by id.
     fn members(&self) -> Vec<Member> {
-        let members = self.handle.cluster.listed().into_iter();
+        let members = self.handle.cluster.members_for_clients().into_iter();
         members
             .map(|member| Member {
                 id: format!("{:x}", member.id),
@@ -44,16 +44,16 @@ impl App {
     }
 
     /// An answer that says no more than that it is done.
-    fn done(&self) -> Response {
+    fn no_content(&self) -> Response {
         let id = (X_ETCD_CLUSTER_ID, self.cluster_id.clone());
         (StatusCode::NO_CONTENT, [id]).into_response()
     }
 
     /// A refusal of this API, which names the cluster too, unless the method is at fault.
-    fn refuse(&self, refused: Refused) -> Response {
-        let named = !matches!(refused, Refused::Method(_));
-        let mut response = refused.into_response();
-        if named {
+    fn error_response(&self, error: RouteError) -> Response {
+        let with_cluster_id = !matches!(error, RouteError::Method(_));
+        let mut response = error.into_response();
+        if with_cluster_id {
             let id = self.cluster_id.clone();
             response.headers_mut().insert(X_ETCD_CLUSTER_ID, id);
         }
@@ -66,14 +66,14 @@ impl App {
         self.members().into_iter().find(|member| member.id == leader)
     }
 
-    async fn add(&self, request: Request) -> Result<Response, Refused> {
+    async fn add(&self, request: Request) -> Result<Response, RouteError> {
         let peer_urls = request::peer_urls(request).await?;
-        let id = crate::random::random().map_err(|_| Refused::Internal)?.max(1);
+        let id = crate::random::random().map_err(|_| RouteError::Internal)?.max(1);
         let change = MembershipChange::Add {
             id,
             peer_urls: peer_urls.clone(),
         };
-        made(self.handle.change(change).await, "")?;
+        check_outcome(self.handle.change(change).await, "")?;
         let member = Member {
             id: format!("{id:x}"),
             name: String::new(),
@@ -83,63 +83,65 @@ impl App {
         Ok(self.document(StatusCode::CREATED, &member))
     }
 
-    async fn remove(&self, text: &str) -> Result<Response, Refused> {
+    async fn remove(&self, text: &str) -> Result<Response, RouteError> {
         let change = MembershipChange::Remove { id: id(text)? };
-        let verdict = self.handle.change(change).await;
-        if verdict == Verdict::Gone {
-            return Err(Refused::GoneMember(text.to_owned()));
+        let outcome = self.handle.change(change).await;
+        if outcome == ChangeOutcome::Gone {
+            return Err(RouteError::MemberRemoved(text.to_owned()));
         }
-        made(verdict, text).map(|()| self.done())
+        check_outcome(outcome, text).map(|()| self.no_content())
     }
 
-    async fn update(&self, text: &str, request: Request) -> Result<Response, Refused> {
+    async fn update(&self, text: &str, request: Request) -> Result<Response, RouteError> {
         let id = id(text)?;
         let peer_urls = request::peer_urls(request).await?;
-        made(
+        check_outcome(
             self.handle.change(MembershipChange::Move { id, peer_urls }).await,
             text,
         )
-        .map(|()| self.done())
+        .map(|()| self.no_content())
     }
 
-    async fn lead(&self, request: Request) -> Result<Response, Refused> {
+    async fn transfer_leadership(&self, request: Request) -> Result<Response, RouteError> {
         let text = request::next_leader(request).await?;
         let id = text.as_deref().map(id).transpose()?;
-        let verdict = self.handle.change(MembershipChange::Lead { id }).await;
-        if let Verdict::Unsafe(why) = verdict {
-            return Err(Refused::Conflict(why));
+        let outcome = self.handle.change(MembershipChange::Lead { id }).await;
+        if let ChangeOutcome::Unsafe(reason) = outcome {
+            return Err(RouteError::Conflict(reason));
         }
-        made(verdict, &text.unwrap_or_default()).map(|()| self.done())
+        check_outcome(outcome, &text.unwrap_or_default()).map(|()| self.no_content())
     }
 }
 
 /// The number that a text stands for.
-fn id(text: &str) -> Result<u64, Refused> {
+fn id(text: &str) -> Result<u64, RouteError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u64::from_str_radix(text, 16).ok().filter(|_| digits);
-    id.ok_or_else(|| Refused::NoMember(text.to_owned()))
+    id.ok_or_else(|| RouteError::NoMember(text.to_owned()))
 }
 
 /// What is refused, but for what depends on the method. Why a change would be unsafe is said in the log, since etcd's clients
 /// know one answer to all of that.
-fn made(verdict: Verdict, text: &str) -> Result<(), Refused> {
-    match verdict {
-        Verdict::Made => Ok(()),
-        Verdict::Unknown => Err(Refused::NoMember(text.to_owned())),
-        Verdict::UrlTaken => Err(Refused::PeerUrlExists),
-        Verdict::IdTaken => Err(Refused::MemberExists),
-        Verdict::Unsafe(why) if why == Handle::PLAIN_URL_ERROR => Err(Refused::Conflict(why)),
-        Verdict::Unsafe(why) => {
-            tracing::warn!(why, "a change of the members was refused");
-            Err(Refused::Internal)
+fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
+    match outcome {
+        ChangeOutcome::Made => Ok(()),
+        ChangeOutcome::Unknown => Err(RouteError::NoMember(text.to_owned())),
+        ChangeOutcome::UrlTaken => Err(RouteError::PeerUrlExists),
+        ChangeOutcome::IdTaken => Err(RouteError::MemberExists),
+        ChangeOutcome::Unsafe(reason) if reason == Handle::PLAIN_URL_ERROR => {
+            Err(RouteError::Conflict(reason))
         }
-        Verdict::Again | Verdict::Gone | Verdict::Open => Err(Refused::Internal),
+        ChangeOutcome::Unsafe(reason) => {
+            tracing::warn!(reason, "a change of the members was refused");
+            Err(RouteError::Internal)
+        }
+        ChangeOutcome::Again | ChangeOutcome::Gone | ChangeOutcome::Open => Err(RouteError::Internal),
     }
 }
 
 /// The list, and additions to it.
 pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Response {
-    let answer = match *request.method() {
+    let response = match *request.method() {
         Method::GET => Ok(app.document(
             StatusCode::OK,
             &MembersBody {
@@ -148,10 +150,10 @@ pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Re
         )),
         Method::POST => app.add(request).await,
         // These need an id.
-        Method::DELETE | Method::PUT => Err(Refused::Method("")),
-        _ => Err(Refused::Method(ALLOW)),
+        Method::DELETE | Method::PUT => Err(RouteError::Method("")),
+        _ => Err(RouteError::Method(ALLOW)),
     };
-    answer.unwrap_or_else(|refused| app.refuse(refused))
+    response.unwrap_or_else(|error| app.error_response(error))
 }
 
 /// One member. It is asked for by `leader` and not by its id; PUT there makes another one lead, which etcd does not have.
@@ -160,27 +162,30 @@ pub(crate) async fn member(
     Path(rest): Path<String>,
     request: Request,
 ) -> Response {
-    let answer = match (request.method(), rest.as_str()) {
+    let response = match (request.method(), rest.as_str()) {
         (&Method::GET, LEADER) => match app.leader() {
             Some(leader) => Ok(app.document(StatusCode::OK, &leader)),
-            None => Err(Refused::DuringElection),
+            None => Err(RouteError::DuringElection),
         },
-        (&Method::GET, _) => Err(Refused::NotFound),
+        (&Method::GET, _) => Err(RouteError::NotFound),
         (&Method::POST, _) => app.add(request).await,
         (&Method::DELETE, id) => app.remove(id).await,
-        (&Method::PUT, LEADER) => app.lead(request).await,
+        (&Method::PUT, LEADER) => app.transfer_leadership(request).await,
         (&Method::PUT, id) => app.update(id, request).await,
-        _ => Err(Refused::Method(ALLOW)),
+        _ => Err(RouteError::Method(ALLOW)),
     };
-    answer.unwrap_or_else(|refused| app.refuse(refused))
+    response.unwrap_or_else(|error| app.error_response(error))
 }
 
 /// The members with what etcd's list does not tell of them: who leads, and who has no vote yet.
-pub(crate) async fn standings(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn member_roles(
+    State(app): State<Arc<App>>,
+    method: Method,
+) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
     let leader = app.leader().map(|leader| leader.id);
-    let roster = app.handle.cluster.roster();
-    let learners: Vec<String> = roster.learners.iter().map(|id| format!("{id:x}")).collect();
+    let membership = app.handle.cluster.membership();
+    let learners: Vec<String> = membership.learners.iter().map(|id| format!("{id:x}")).collect();
     let members = app.members().into_iter().map(|member| Standing {
         is_leader: leader.as_ref() == Some(&member.id),
         is_learner: learners.contains(&member.id),
@@ -193,9 +198,9 @@ pub(crate) async fn standings(State(app): State<Arc<App>>, method: Method) -> Re
 }
 
 /// The client URLs as text, sorted.
-pub(crate) async fn machines(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn machines(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
-    let members = app.handle.cluster.listed().into_iter();
+    let members = app.handle.cluster.members_for_clients().into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();
     urls.sort();
     let text = HeaderValue::from_static("text/plain; charset=utf-8");

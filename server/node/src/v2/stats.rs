@@ -1,9 +1,9 @@
 //! `/v2/stats`.
 
 use crate::metrics::Metrics;
-use crate::peers::Figures;
+use crate::peers::PeerStats;
 use crate::v2::App;
-use crate::v2::error::{Refused, allow};
+use crate::v2::error::{RouteError, allow};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_replica::Role;
@@ -17,7 +17,7 @@ use time::format_description::well_known::Rfc3339;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct OwnStats {
+struct SelfStats {
     name: String,
     id: String,
     state: &'static str,
@@ -36,22 +36,22 @@ struct LeaderInfo {
 }
 
 /// This member, and since when its leader leads as far as it knows.
-pub(crate) async fn own(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let status = app.handle.published().status;
     let cluster = &app.handle.cluster;
-    let led_since = Duration::from_millis(cluster.led_since());
-    let moment = |moment: time::OffsetDateTime| moment.format(&Rfc3339).unwrap_or_default();
+    let leader_changed_at = Duration::from_millis(cluster.leader_changed_at());
+    let timestamp = |timestamp: time::OffsetDateTime| timestamp.format(&Rfc3339).unwrap_or_default();
     let (sent, received) = cluster.appends();
-    Ok(document(&OwnStats {
+    Ok(document(&SelfStats {
         name: app.name.clone(),
         id: app.member_id.clone(),
         state: role_name(status.role),
-        start_time: moment(app.started),
+        start_time: timestamp(app.started),
         leader_info: LeaderInfo {
             leader: format!("{:x}", status.leader),
-            uptime: go_duration(app.handle.clock.uptime().saturating_sub(led_since)),
-            start_time: moment(app.started + led_since),
+            uptime: go_duration(app.handle.clock.uptime().saturating_sub(leader_changed_at)),
+            start_time: timestamp(app.started + leader_changed_at),
         },
         recv_append_request_cnt: received,
         send_append_request_cnt: sent,
@@ -100,40 +100,40 @@ struct Counts {
 /// The smallest latency before the first is measured, as etcd has it.
 const UNMEASURED: f64 = 9_223_372_036_854_775_807.0;
 
-impl From<Figures> for Follower {
-    fn from(figures: Figures) -> Follower {
+impl From<PeerStats> for Follower {
+    fn from(stats: PeerStats) -> Follower {
         Follower {
             latency: Latency {
-                current: figures.current,
-                average: figures.average,
-                standard_deviation: figures.deviation(),
-                minimum: if figures.samples == 0 {
+                current: stats.current,
+                average: stats.average,
+                standard_deviation: stats.deviation(),
+                minimum: if stats.samples == 0 {
                     UNMEASURED
                 } else {
-                    figures.minimum
+                    stats.minimum
                 },
-                maximum: figures.maximum,
+                maximum: stats.maximum,
             },
             counts: Counts {
-                fail: figures.failed,
-                success: figures.sent,
+                fail: stats.failed,
+                success: stats.sent,
             },
         }
     }
 }
 
 /// The followers: how long messages take there and back, and how many appends were sent.
-pub(crate) async fn leader(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn leader(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     if app.handle.published().status.role != Role::Leader {
-        return Err(Refused::NotLeader);
+        return Err(RouteError::NotLeader);
     }
     let links = app.handle.cluster.links();
     let followers = links.iter();
     Ok(document(&LeaderStats {
         leader: app.member_id.clone(),
         followers: followers
-            .map(|(id, link)| (format!("{id:x}"), link.figures().into()))
+            .map(|(id, link)| (format!("{id:x}"), link.stats().into()))
             .collect(),
     }))
 }
@@ -160,7 +160,7 @@ struct StoreStats {
 }
 
 /// The keyspace's counters, and this member's own of reads and watches.
-pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
+pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET")?;
     let stats = app.handle.published().view.stats();
     let metrics = &app.handle.shared.metrics;
@@ -231,7 +231,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn durations_are_written_as_by_go() {
+    fn duration_format_matches_go() {
         for (nanos, text) in [
             (0, "0s"),
             (999, "999ns"),

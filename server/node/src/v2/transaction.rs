@@ -1,14 +1,14 @@
 //! `/berth/transaction`: several writes in one step, or none of them.
 
 use crate::budget::Permit;
-use crate::http::pace::Pace;
+use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::v2::auth::{self, RequestCredentials};
 use crate::v2::body::{self, Body};
-use crate::v2::error::{Failure, allow};
+use crate::v2::error::{KeysError, allow};
 use crate::v2::keys::{Success, read_body};
-use crate::v2::keys_parse::{self, bad};
-use crate::v2::{Answer, App, members};
+use crate::v2::keys_parse::{self, request_error};
+use crate::v2::{ApiResponse, App, members};
 use axum::response::IntoResponse as _;
 use berth_store::{
     Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code,
@@ -24,36 +24,44 @@ const MAX_PARTS: usize = 100;
 pub(crate) const PATH: &[u8] = b"/berth/transaction";
 
 /// Answers a request to [`PATH`].
-pub(crate) async fn answer(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Answer {
-    let acceptable = allow(request.method(), "POST").and_then(|()| members::check_type(request.headers()));
-    if let Err(refused) = acceptable {
+pub(crate) async fn respond(
+    app: &App,
+    state: &Arc<ConnectionState>,
+    request: Request<Incoming>,
+) -> ApiResponse {
+    let acceptable = allow(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
+    if let Err(error) = acceptable {
         let expects_continue = request.headers().contains_key(header::EXPECT);
-        pace.body();
+        state.set_reading_body();
         body::ignore(request.into_body(), expects_continue).await;
-        pace.work();
-        return refused.into_response().map(Body::Routed);
+        state.set_processing();
+        return error.into_response().map(Body::Routed);
     }
-    match attempt(app, pace, request).await {
-        Ok(success) => success.into_answer(app),
-        Err(failure) => failure.answer(&app.cluster_id),
+    match try_respond(app, state, request).await {
+        Ok(success) => success.into_api_response(app),
+        Err(failure) => failure.into_api_response(&app.cluster_id),
     }
 }
 
-async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Result<Success, Failure> {
+async fn try_respond(
+    app: &App,
+    state: &Arc<ConnectionState>,
+    request: Request<Incoming>,
+) -> Result<Success, KeysError> {
     let (head, incoming) = request.into_parts();
-    let (document, upload) = read_body(app, pace, &head, incoming).await?;
+    let (document, upload) = read_body(app, state, &head, incoming).await?;
     let transaction = parse(&document)?;
     drop(document);
     let credentials = RequestCredentials::new(&head.headers, &head.extensions);
-    auth::permit_all(app, credentials, &rights(&transaction)).await?;
+    auth::authorize_all(app, credentials, &required_permissions(&transaction)).await?;
     let kind = Kind::Transaction(transaction);
-    if let Some(name) = app.handle.member_without(&kind) {
+    if let Some(name) = app.handle.incompatible_member(&kind) {
         let cause = format!("member {name} does not know transactions, or was not heard of yet");
-        return Err(bad(code::UNKNOWN_TO_MEMBER, cause).into());
+        return Err(request_error(code::UNSUPPORTED_BY_MEMBER, cause).into());
     }
     let reply = app
         .handle
-        .propose_as(pace.account.class(), kind, Permit::default())
+        .propose_as(state.account.class(), kind, Permit::default())
         .await?;
     drop(upload);
     let applied = reply.outcome?;
@@ -70,7 +78,7 @@ async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Res
                 .for_each(|node| node.value = None);
         }
     }
-    let reservation = pace.account.reserve(keys_render::events_len(&events)).await;
+    let reservation = state.account.reserve(keys_render::events_len(&events)).await;
     Ok(Success {
         status: StatusCode::OK,
         index,
@@ -80,7 +88,7 @@ async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Res
 }
 
 /// What somebody has to be permitted: the path of each key, how it is used, and whether all below it is too.
-fn rights(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
+fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
     let conditions = transaction.conditions.iter().map(|condition| &condition.key);
     let leases = transaction
         .writes
@@ -99,14 +107,14 @@ fn rights(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
 /// The transaction that a document asks for.
 pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
     let wire::Transaction { conditions, writes } =
-        serde_json::from_slice(document).map_err(|error| bad(code::INVALID_FORM, error))?;
+        serde_json::from_slice(document).map_err(|error| request_error(code::INVALID_FORM, error))?;
     let parts = conditions.len() + writes.len();
     if parts > MAX_PARTS {
         let cause = format!("{parts} conditions and writes are more than {MAX_PARTS}");
-        return Err(bad(code::INVALID_FORM, cause));
+        return Err(request_error(code::INVALID_FORM, cause));
     }
     if writes.is_empty() {
-        return Err(bad(code::INVALID_FORM, "there is no write"));
+        return Err(request_error(code::INVALID_FORM, "there is no write"));
     }
     Ok(Transaction {
         conditions: conditions
@@ -123,10 +131,11 @@ pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
     })
 }
 
-fn requirement(wanted: wire::Condition) -> Result<Requirement, StoreError> {
-    let invalid = |why: &str| bad(code::INVALID_FIELD, format_args!("{}: {why}", wanted.key));
-    let compares = wanted.prev_value.is_some() || wanted.prev_index.is_some();
-    match wanted.prev_exist {
+fn requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
+    let invalid =
+        |reason: &str| request_error(code::INVALID_FIELD, format_args!("{}: {reason}", requested.key));
+    let compares = requested.prev_value.is_some() || requested.prev_index.is_some();
+    match requested.prev_exist {
         None if !compares => return Err(invalid("a condition needs prevExist, prevValue or prevIndex")),
         Some(false) if compares => {
             return Err(invalid("a key that is not there has no prevValue or prevIndex"));
@@ -134,15 +143,19 @@ fn requirement(wanted: wire::Condition) -> Result<Requirement, StoreError> {
         None | Some(_) => {}
     }
     Ok(Requirement {
-        key: key(&wanted.key)?,
-        exists: wanted.prev_exist,
-        condition: condition(&wanted.key, wanted.prev_value.as_deref(), wanted.prev_index)?,
+        key: key(&requested.key)?,
+        exists: requested.prev_exist,
+        condition: condition(
+            &requested.key,
+            requested.prev_value.as_deref(),
+            requested.prev_index,
+        )?,
     })
 }
 
 fn set(write: SetWrite) -> Result<Kind, StoreError> {
     let name = &write.key;
-    let refuse = |code, why: &str| Err(bad(code, format_args!("{name}: {why}")));
+    let refuse = |code, reason: &str| Err(request_error(code, format_args!("{name}: {reason}")));
     if write.ttl.is_some() && write.lease.is_some() {
         return refuse(code::INVALID_FIELD, "either ttl or lease, not both");
     }
@@ -180,7 +193,7 @@ fn delete(write: DeleteWrite) -> Result<Kind, StoreError> {
     let condition = condition(&write.key, write.prev_value.as_deref(), write.prev_index)?;
     if condition != Condition::default() && (write.dir || write.recursive) {
         let cause = format!("{}: only a file is compared before it is deleted", write.key);
-        return Err(bad(code::INVALID_FIELD, cause));
+        return Err(request_error(code::INVALID_FIELD, cause));
     }
     let key = key(&write.key)?;
     Ok(keys_parse::delete(key, write.dir, write.recursive, condition))
@@ -189,11 +202,11 @@ fn delete(write: DeleteWrite) -> Result<Kind, StoreError> {
 fn condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condition, StoreError> {
     if value.is_some_and(str::is_empty) {
         let cause = format!("{key}: prevValue cannot be empty");
-        return Err(bad(code::PREV_VALUE_REQUIRED, cause));
+        return Err(request_error(code::PREV_VALUE_REQUIRED, cause));
     }
     if index == Some(0) {
         let cause = format!("{key}: prevIndex cannot be 0");
-        return Err(bad(code::INDEX_NOT_A_NUMBER, cause));
+        return Err(request_error(code::INDEX_NOT_A_NUMBER, cause));
     }
     Ok(Condition {
         prev_value: value.map(|value| value.as_bytes().into()),
@@ -204,9 +217,9 @@ fn condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condi
 fn key(text: &str) -> Result<Key, StoreError> {
     if !text.starts_with('/') {
         let cause = format!("key {text:?} does not begin with a slash");
-        return Err(bad(code::INVALID_FIELD, cause));
+        return Err(request_error(code::INVALID_FIELD, cause));
     }
-    Key::parse(text).map_err(|error| bad(code::INVALID_FIELD, error))
+    Key::parse(text).map_err(|error| request_error(code::INVALID_FIELD, error))
 }
 
 #[cfg(test)]

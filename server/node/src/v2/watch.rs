@@ -1,14 +1,14 @@
 //! Watches: the head of the answer goes out at once, each event as a line in a chunk of its own.
 
 use crate::budget::Charge;
-use crate::http::pace::Pace;
+use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::metrics::Metrics;
-use crate::requests::{Shared, WatchNews, WatchReceiver, WatchRequest, WatchResponse};
+use crate::requests::{Shared, WatchPayload, WatchReceiver, WatchRequest, WatchResponse};
 use crate::v2::App;
 use crate::v2::auth::WatchGuard;
 use crate::v2::body::Body;
-use crate::v2::error::Failure;
+use crate::v2::error::KeysError;
 use crate::v2::keys::Success;
 use berth_store::StoreError;
 use bytes::Bytes;
@@ -18,15 +18,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// Opens a watch. Errors come before the head; afterwards everything is 200.
-pub(crate) async fn answer(
+pub(crate) async fn open(
     app: &App,
-    pace: &Arc<Pace>,
+    state: &Arc<ConnectionState>,
     request: WatchRequest,
     guard: Option<Box<WatchGuard>>,
-) -> Result<Success, Failure> {
+) -> Result<Success, KeysError> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
     // The replica and the guard each keep the key.
-    let key = pace.account.charge(2 * request.key.as_bytes().len());
+    let key = state.account.charge(2 * request.key.as_bytes().len());
     match app.handle.watch(request).await? {
         WatchResponse::Open {
             index,
@@ -36,7 +36,7 @@ pub(crate) async fn answer(
         } => {
             let body = WatchBody {
                 receiver,
-                pace: Arc::clone(pace),
+                state: Arc::clone(state),
                 shared: Arc::clone(&app.handle.shared),
                 guard,
                 _key: key,
@@ -50,11 +50,15 @@ pub(crate) async fn answer(
                 body: Body::Watch(body),
             })
         }
-        WatchResponse::Cleared { oldest, asked, index } => {
-            Err(Failure::Store(StoreError::history_cleared(oldest, asked, index)))
-        }
-        WatchResponse::TooMany => Err(Failure::TooManyWatches),
-        WatchResponse::Ending => Err(Failure::Refused(crate::handle::Refusal::Stopped)),
+        WatchResponse::Cleared {
+            oldest,
+            requested,
+            index,
+        } => Err(KeysError::Store(StoreError::history_cleared(
+            oldest, requested, index,
+        ))),
+        WatchResponse::TooMany => Err(KeysError::TooManyWatches),
+        WatchResponse::ShuttingDown => Err(KeysError::Rejected(crate::handle::AdmissionError::Stopped)),
     }
 }
 
@@ -63,7 +67,7 @@ pub(crate) async fn answer(
 #[derive(Debug)]
 pub(crate) struct WatchBody {
     receiver: WatchReceiver,
-    pace: Arc<Pace>,
+    state: Arc<ConnectionState>,
     shared: Arc<Shared>,
     guard: Option<Box<WatchGuard>>,
     _key: Charge,
@@ -88,12 +92,12 @@ impl WatchBody {
             return Poll::Ready(None);
         }
         self.done = notice.last;
-        let text = match notice.news {
-            WatchNews::Event(rendered) => {
+        let text = match notice.payload {
+            WatchPayload::Event(rendered) => {
                 self.receivers = rendered.receivers();
                 rendered.text()
             }
-            WatchNews::Progress(index) => keys_render::progress(index).into(),
+            WatchPayload::Progress(index) => keys_render::progress(index).into(),
         };
         Poll::Ready(Some(Frame::data(text)))
     }
@@ -110,6 +114,6 @@ impl WatchBody {
 impl Drop for WatchBody {
     fn drop(&mut self) {
         // The connection waits for its next request from now on.
-        self.pace.idle();
+        self.state.set_idle();
     }
 }

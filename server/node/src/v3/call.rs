@@ -1,16 +1,16 @@
 //! One call: who makes it, and the ways to the state that all handlers share.
 
-use super::failure::Failure;
-use super::inbound::Wire;
+use super::failure::RpcFailure;
+use super::inbound::ApiMessage;
 use super::outbound::{Encoding, Reply};
 use super::token;
-use crate::budget::{Account, Charge, Class, Permit, Reservation, StatePin, Upload};
+use crate::budget::{Account, Charge, ConnectionClass, Permit, Reservation, StatePin, Upload};
 use crate::requests::{Published, Shared};
 use crate::v2::{App, auth};
-use crate::v3_shared::Condition;
+use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
-use berth_mvcc::{Keyspace, Outcome};
-use berth_store::{Caller, Kind, Rights, V3_LEVEL, V3Command, V3Write};
+use berth_mvcc::{Keyspace, TxnOutcome};
+use berth_store::{Caller, CallerPermissions, Kind, V3_LEVEL, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, header};
@@ -19,11 +19,11 @@ use std::time::Duration;
 
 /// How often, and how long each time, a call waits for members that have not said yet which version they are. Members that start
 /// together meet within that time.
-const MEETING_LOOKS: usize = 100;
-const MEETING_LOOK: Duration = Duration::from_millis(20);
+const MAX_VERSION_POLLS: usize = 100;
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a field of the metadata takes beside its name and value.
-const FIELD_BYTES: usize = 128;
+const METADATA_OVERHEAD_BYTES: usize = 128;
 
 /// A call of any method.
 #[derive(Debug)]
@@ -32,27 +32,27 @@ pub(super) struct Call {
     pub(super) encoding: Encoding,
     pub(super) headers: HeaderMap,
     /// The common name of the client's certificate.
-    certified: Option<Arc<str>>,
+    cert_name: Option<Arc<str>>,
     charge: Charge,
     upload: Mutex<Option<Upload>>,
 }
 
 /// Whether a read has to see every write that was answered before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Freshness {
+pub(super) enum ReadConsistency {
     Linearizable,
     /// What this member has will do.
     Serializable,
 }
 
 /// A write that was carried out.
-pub(super) struct Written {
+pub(super) struct WriteResult {
     pub(super) header: ResponseHeader,
     /// Of a transaction.
-    pub(super) outcome: Option<Outcome>,
+    pub(super) outcome: Option<TxnOutcome>,
 }
 
-impl Written {
+impl WriteResult {
     pub(super) fn done(self) -> Done {
         Done {
             header: Some(self.header),
@@ -61,12 +61,12 @@ impl Written {
 }
 
 /// Lets those pass who may do everything.
-pub(super) fn root(rights: &Rights<'_>, _: &Keyspace) -> Result<(), Error> {
-    rights.check_root()
+pub(super) fn root(permissions: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
+    permissions.check_root()
 }
 
 /// Lets all users pass, and everybody while credentials do not count.
-pub(super) fn any_user(_: &Rights<'_>, _: &Keyspace) -> Result<(), Error> {
+pub(super) fn any_user(_: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
     Ok(())
 }
 
@@ -76,17 +76,17 @@ impl Call {
         account: &Arc<Account>,
         encoding: Encoding,
         headers: HeaderMap,
-        certified: Option<Arc<str>>,
+        cert_name: Option<Arc<str>>,
     ) -> Call {
         let fields = headers
             .iter()
-            .map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+            .map(|(name, value)| METADATA_OVERHEAD_BYTES + name.as_str().len() + value.len());
         let charge = account.charge(fields.sum());
         Call {
             app: Arc::clone(app),
             encoding,
             headers,
-            certified,
+            cert_name,
             charge,
             upload: Mutex::default(),
         }
@@ -106,19 +106,19 @@ impl Call {
         if let Some(reservation) = self.account().try_reserve(bytes) {
             return reservation;
         }
-        self.leave_pools();
+        self.release_pools();
         self.account().reserve(bytes).await
     }
 
-    fn leave_pools(&self) {
-        self.upload().iter_mut().for_each(Upload::leave_pools);
+    fn release_pools(&self) {
+        self.upload().iter_mut().for_each(Upload::move_to_account);
     }
 
     /// Checks the credentials before a long request is read, so that it gets its sender's share of the memory.
     pub(super) async fn classify(&self) {
-        if self.account().class() == Class::Unauthenticated {
+        if self.account().class() == ConnectionClass::Unauthenticated {
             // Wrong ones are refused by the handler.
-            drop(Box::pin(self.judge(&any_user)).await);
+            drop(Box::pin(self.authorize_locally(&any_user)).await);
         }
     }
 
@@ -128,18 +128,18 @@ impl Call {
     }
 
     /// Whether all members know the commands of a level.
-    pub(super) fn all_know(&self, level: u16) -> bool {
+    pub(super) fn cluster_supports(&self, level: u16) -> bool {
         self.app
             .handle
             .cluster
-            .without_level(level, self.shared().published.load().level)
+            .member_lacking_level(level, self.shared().published.load().level)
             .is_none()
     }
 
     /// Waits for memory, and then encodes a response whose values are shared with the state.
-    pub(super) async fn respond(&self, message: &impl Wire) -> Reply {
+    pub(super) async fn respond(&self, message: &impl ApiMessage) -> Reply {
         let reservation = self.reserve(self.encoding.estimate(message.encoded_len())).await;
-        Reply::Whole(reservation.attach(self.encoding.whole(message)))
+        Reply::Complete(reservation.attach(self.encoding.encode_unary(message)))
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -172,197 +172,216 @@ impl Call {
     }
 
     /// Lets the call begin. With `uses_keyspace`, only if all members know v3: one that does not would end at its first entry.
-    pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), Failure> {
+    pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.admit()?;
         // Not during an election: the watches of a leader that has died come here just then, and Go's client gives them up
         // when it hears this. Kubernetes would list everything anew.
         if self.needs_leader() {
-            self.check_led()?;
+            self.check_has_leader()?;
         }
-        for _ in 0..MEETING_LOOKS {
-            let proved = self.shared().published.load().level;
+        for _ in 0..MAX_VERSION_POLLS {
+            let confirmed_level = self.shared().published.load().level;
             if !uses_keyspace
-                || proved >= V3_LEVEL
-                || handle.cluster.without_level(V3_LEVEL, proved).is_none()
+                || confirmed_level >= V3_LEVEL
+                || handle
+                    .cluster
+                    .member_lacking_level(V3_LEVEL, confirmed_level)
+                    .is_none()
             {
                 return Ok(());
             }
-            if handle.cluster.without_level(V3_LEVEL, V3_LEVEL).is_some() {
+            if handle.cluster.member_lacking_level(V3_LEVEL, V3_LEVEL).is_some() {
                 break;
             }
-            Box::pin(tokio::time::sleep(MEETING_LOOK)).await;
+            Box::pin(tokio::time::sleep(VERSION_POLL_INTERVAL)).await;
         }
         Err(Error::NotCapable.into())
     }
 
     /// A member that is cut off says so at once, so that its client goes on to another.
-    pub(super) fn check_led(&self) -> Result<(), Error> {
+    pub(super) fn check_has_leader(&self) -> Result<(), Error> {
         let is_lost = self.shared().published.load().status.leader == 0
-            && *self.shared().v3.condition.borrow() == Condition::Leaderless;
+            && *self.shared().v3.condition.borrow() == ServingState::Leaderless;
         if is_lost { Err(Error::NoLeader) } else { Ok(()) }
     }
 
     /// Waits until the published state has every write that was answered before.
-    pub(super) async fn catch_up(&self) -> Result<(), Failure> {
-        self.check_led()?;
+    pub(super) async fn catch_up(&self) -> Result<(), RpcFailure> {
+        self.check_has_leader()?;
         Ok(self.app.handle.quorum_read().await??)
     }
 
     /// Who calls, by the users of this state.
-    async fn caller(&self, published: &Published) -> Result<Caller, Failure> {
+    async fn caller(&self, published: &Published) -> Result<Caller, RpcFailure> {
         let users = published.view.auth();
         if self
             .app
             .hosts_key
             .as_ref()
-            .is_some_and(|key| key.is_shown(&self.headers))
+            .is_some_and(|key| key.authenticates(&self.headers))
         {
             return Ok(Caller::Cluster);
         }
-        let shown = self
+        let credential = self
             .headers
             .get("token")
             .or_else(|| self.headers.get(header::AUTHORIZATION));
-        match shown
-            .map(|shown| shown.as_bytes())
-            .filter(|shown| !shown.is_empty())
+        match credential
+            .map(|credential| credential.as_bytes())
+            .filter(|credential| !credential.is_empty())
         {
-            Some(shown)
-                if shown
+            Some(credential)
+                if credential
                     .get(..6)
                     .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic ")) =>
             {
                 let user = Box::pin(auth::by_password(&self.app, &self.headers)).await?;
                 Ok(user.map_or(Caller::Anonymous, |user| Caller::logged_in(&user)))
             }
-            Some(shown) => {
-                let token = shown.strip_prefix(b"Bearer ").unwrap_or(shown);
+            Some(credential) => {
+                let token = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
                 let user =
-                    token::Signer::of(self, &published.view).and_then(|signer| signer.owner(token, users));
+                    token::Signer::of(self, &published.view).and_then(|signer| signer.verify(token, users));
                 Ok(Caller::logged_in(user.ok_or(Error::InvalidAuthToken)?))
             }
             None => Ok(self
-                .certified
+                .cert_name
                 .as_deref()
                 .map_or(Caller::Anonymous, |name| Caller::Certified(name.to_owned()))),
         }
     }
 
-    async fn judge(&self, check: &impl Check) -> Result<(Caller, Arc<Published>), Failure> {
+    async fn authorize_locally(
+        &self,
+        check: &impl PermissionCheck,
+    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
         let published = self.app.handle.published();
         let caller = self.caller(&published).await?;
         match caller {
             Caller::Anonymous => {}
-            Caller::Cluster => self.account().promote(Class::Host),
-            Caller::Certified(_) | Caller::LoggedIn { .. } => self.account().promote(Class::User),
+            Caller::Cluster => self.account().promote(ConnectionClass::Host),
+            Caller::Certified(_) | Caller::LoggedIn { .. } => self.account().promote(ConnectionClass::User),
         }
-        check(&published.view.auth().rights(&caller)?, published.view.v3())?;
+        check(
+            &published.view.auth().caller_permissions(&caller)?,
+            published.view.v3(),
+        )?;
         Ok((caller, published))
     }
 
     /// Lets the caller pass by what this member knows of users. It may not have heard of a new right yet, so it catches up before
     /// it refuses.
-    pub(super) async fn permit(&self, check: impl Check) -> Result<(Caller, Arc<Published>), Failure> {
-        match self.judge(&check).await {
-            Err(refusal) => Box::pin(self.judge_again(&check, refusal)).await,
+    pub(super) async fn authorize(
+        &self,
+        check: impl PermissionCheck,
+    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+        match self.authorize_locally(&check).await {
+            Err(error) => Box::pin(self.authorize_after_catch_up(&check, error)).await,
             permitted => permitted,
         }
     }
 
-    async fn judge_again(
+    async fn authorize_after_catch_up(
         &self,
-        check: &impl Check,
-        refusal: Failure,
-    ) -> Result<(Caller, Arc<Published>), Failure> {
-        self.catch_up().await.map_err(|_| refusal)?;
-        self.judge(check).await
+        check: &impl PermissionCheck,
+        error: RpcFailure,
+    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+        self.catch_up().await.map_err(|_| error)?;
+        self.authorize_locally(check).await
     }
 
     /// The state for a read, and who may read it.
     pub(super) async fn read(
         &self,
-        freshness: Freshness,
-        check: impl Check,
-    ) -> Result<(Caller, Arc<Published>), Failure> {
-        if freshness == Freshness::Serializable {
-            return self.permit(check).await;
+        consistency: ReadConsistency,
+        check: impl PermissionCheck,
+    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+        if consistency == ReadConsistency::Serializable {
+            return self.authorize(check).await;
         }
         self.catch_up().await?;
-        self.judge(&check).await
+        self.authorize_locally(&check).await
     }
 
-    /// Carries out a write. Its rights are checked again where it is applied; the check of [`Call::permit`] only keeps strangers
+    /// Carries out a write. Its rights are checked again where it is applied; the check of [`Call::authorize`] only keeps strangers
     /// out of the log.
-    pub(super) async fn write(&self, caller: Caller, write: V3Write) -> Result<Written, Failure> {
-        self.write_in_turn(caller, write, Permit::default()).await
+    pub(super) async fn write(&self, caller: Caller, write: V3Write) -> Result<WriteResult, RpcFailure> {
+        self.write_with_permit(caller, write, Permit::default()).await
     }
 
     /// The same with a turn, which is held until the write is applied.
-    pub(super) async fn write_in_turn(
+    pub(super) async fn write_with_permit(
         &self,
         caller: Caller,
         write: V3Write,
-        turn: Permit,
-    ) -> Result<Written, Failure> {
-        self.check_led()?;
+        permit: Permit,
+    ) -> Result<WriteResult, RpcFailure> {
+        self.check_has_leader()?;
         let kind = Kind::V3(V3Command { caller, write });
         let reply = self
             .app
             .handle
-            .propose_as(self.account().class(), kind, turn)
+            .propose_as(self.account().class(), kind, permit)
             .await?;
         let applied = reply.outcome?.v3.ok_or(Error::Timeout)?;
-        Ok(Written {
+        Ok(WriteResult {
             outcome: applied.outcome?,
             header: self.header_at(applied.revision),
         })
     }
 
     /// Carries out a write that is for root alone.
-    pub(super) async fn administer(&self, write: V3Write) -> Result<Done, Failure> {
-        let caller = self.permit(root).await?.0;
+    pub(super) async fn admin_write(&self, write: V3Write) -> Result<Done, RpcFailure> {
+        let caller = self.authorize(root).await?.0;
         Ok(self.write(caller, write).await?.done())
     }
 
     /// Does work that would hold up other requests on a thread of its own, when it is its turn.
-    pub(super) async fn aside<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, RpcFailure> {
         let _state = self.pin_state();
-        let turn = Arc::clone(&self.app.long_listings).acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || (work(), turn)).await;
+        let permit = Arc::clone(&self.app.long_listings).acquire_owned().await;
+        let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
         Ok(done.map_err(|_| Error::Stopped)?.0)
     }
 
     /// Waits until a call that stays open has to end, and tells why.
-    pub(super) fn interrupted(&self) -> impl Future<Output = Failure> + use<> {
+    pub(super) fn interrupted(&self) -> impl Future<Output = RpcFailure> + use<> {
         let mut condition = self.shared().v3.condition.subscribe();
         let needs_leader = self.needs_leader();
         async move {
-            let ends =
-                |now: &Condition| *now == Condition::Ended || needs_leader && *now == Condition::Leaderless;
+            let ends = |now: &ServingState| {
+                *now == ServingState::Stopped || needs_leader && *now == ServingState::Leaderless
+            };
             match condition.wait_for(ends).await.as_deref() {
-                Ok(Condition::Leaderless) => Error::NoLeader.into(),
-                Ok(Condition::Serving | Condition::Ended) | Err(_) => Error::Stopped.into(),
+                Ok(ServingState::Leaderless) => Error::NoLeader.into(),
+                Ok(ServingState::Serving | ServingState::Stopped) | Err(_) => Error::Stopped.into(),
             }
         }
     }
 
     /// An answer that stays open until its stream ends, or until the member ends it.
-    pub(super) fn open(&self, pieces: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static) -> Reply {
-        self.leave_pools();
-        let (mut pieces, mut interrupted) = (pieces.boxed(), Box::pin(self.interrupted()));
+    pub(super) fn respond_streaming(
+        &self,
+        chunks: impl Stream<Item = Result<Bytes, RpcFailure>> + Send + 'static,
+    ) -> Reply {
+        self.release_pools();
+        let (mut chunks, mut interrupted) = (chunks.boxed(), Box::pin(self.interrupted()));
         let guarded = stream::poll_fn(move |context| match interrupted.as_mut().poll(context) {
             std::task::Poll::Ready(failure) => std::task::Poll::Ready(Some(Err(failure))),
-            std::task::Poll::Pending => pieces.poll_next_unpin(context),
+            std::task::Poll::Pending => chunks.poll_next_unpin(context),
         });
-        Reply::Pieces(guarded.boxed())
+        Reply::Streaming(guarded.boxed())
     }
 }
 
 /// Says whether some rights suffice for a call, at a state.
-pub(super) trait Check: Fn(&Rights<'_>, &Keyspace) -> Result<(), Error> + Sync {}
+pub(super) trait PermissionCheck:
+    Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync
+{
+}
 
-impl<F: Fn(&Rights<'_>, &Keyspace) -> Result<(), Error> + Sync> Check for F {}
+impl<F: Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync> PermissionCheck for F {}

@@ -8,21 +8,23 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// What is kept when nothing is said, and what is kept when the history takes half of the quota.
-const USUAL_MS: u64 = 3_600_000;
-const SHORT_MS: u64 = 300_000;
+const DEFAULT_RETENTION_MS: u64 = 3_600_000;
+const SHORT_RETENTION_MS: u64 = 300_000;
 
 /// Time between two looks: a tenth of what is kept, within these bounds.
-const LOOK_MS: (u64, u64) = (100, 10_000);
+const CHECK_INTERVAL_RANGE_MS: (u64, u64) = (100, 10_000);
 
 /// Notes within the time that is kept; they stand this part of it apart.
-const NOTES: u64 = 360;
+const SAMPLES_PER_RETENTION: u64 = 360;
 
 /// Compacts until its task is ended.
-pub(crate) async fn compact_by_itself(handle: Handle, policy: AutoCompaction) {
+pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) {
     let mut compactor = Compactor::new(policy, handle.shared.limits.v3.quota_bytes);
-    let look = Duration::from_millis((compactor.kept_ms() / 10).clamp(LOOK_MS.0, LOOK_MS.1));
+    let interval = Duration::from_millis(
+        (compactor.retention_ms() / 10).clamp(CHECK_INTERVAL_RANGE_MS.0, CHECK_INTERVAL_RANGE_MS.1),
+    );
     loop {
-        tokio::time::sleep(look).await;
+        tokio::time::sleep(interval).await;
         super::token::create_secret_if_due(&handle).await;
         compactor.quota = handle.shared.v3.quota();
         let due = {
@@ -44,7 +46,7 @@ struct Compactor {
     policy: AutoCompaction,
     quota: u64,
     /// Times and the newest revisions then, oldest first.
-    notes: VecDeque<(u64, i64)>,
+    samples: VecDeque<(u64, i64)>,
     /// The revision at the last look, if the store was full then.
     full_at: Option<i64>,
 }
@@ -54,68 +56,78 @@ impl Compactor {
         Compactor {
             policy,
             quota,
-            notes: VecDeque::new(),
+            samples: VecDeque::new(),
             full_at: None,
         }
     }
 
-    fn kept_ms(&self) -> u64 {
+    fn retention_ms(&self) -> u64 {
         match self.policy {
-            AutoCompaction::Periodic(kept) => u64::try_from(kept.as_millis()).unwrap_or(u64::MAX),
-            AutoCompaction::Usual | AutoCompaction::Revisions(_) | AutoCompaction::Never => USUAL_MS,
+            AutoCompaction::Periodic(retention) => u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
+            AutoCompaction::Adaptive | AutoCompaction::Revisions(_) | AutoCompaction::Never => {
+                DEFAULT_RETENTION_MS
+            }
         }
     }
 
     /// The revision to compact at now, if any.
     fn due(&mut self, now: u64, keyspace: &Keyspace, is_full: bool) -> Option<i64> {
-        let (revision, kept) = (keyspace.revision(), self.kept_ms());
-        if self.notes.back().is_none_or(|(at, _)| now - at >= kept / NOTES) {
-            self.notes.push_back((now, revision));
+        let (revision, retention) = (keyspace.revision(), self.retention_ms());
+        if self
+            .samples
+            .back()
+            .is_none_or(|(at, _)| now - at >= retention / SAMPLES_PER_RETENTION)
+        {
+            self.samples.push_back((now, revision));
         }
-        while self.notes.get(1).is_some_and(|(at, _)| now - at >= kept) {
-            self.notes.pop_front();
+        while self.samples.get(1).is_some_and(|(at, _)| now - at >= retention) {
+            self.samples.pop_front();
         }
         let was_full_at = std::mem::replace(&mut self.full_at, is_full.then_some(revision));
         let as_old_as = |age| {
-            self.notes
+            self.samples
                 .iter()
                 .rfind(|(at, _)| now - at >= age)
                 .map(|(_, then)| *then)
         };
         let history = keyspace.history_bytes();
-        let wanted = match self.policy {
+        let target = match self.policy {
             AutoCompaction::Never => None,
             AutoCompaction::Revisions(count) => Some(revision.saturating_sub_unsigned(count)),
-            AutoCompaction::Periodic(_) => as_old_as(kept),
-            AutoCompaction::Usual => {
-                let by_age = as_old_as(if history > self.quota / 2 { SHORT_MS } else { kept });
+            AutoCompaction::Periodic(_) => as_old_as(retention),
+            AutoCompaction::Adaptive => {
+                let by_age = as_old_as(if history > self.quota / 2 {
+                    SHORT_RETENTION_MS
+                } else {
+                    retention
+                });
                 // Young history goes only when nothing else makes room.
                 let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted());
                 if is_last_resort { was_full_at } else { by_age }
             }
         };
         // The first revision has no changes: a store that nobody uses v3 of gets no entry of v3.
-        wanted.filter(|wanted| *wanted > keyspace.compacted().max(1))
+        target.filter(|target| *target > keyspace.compacted().max(1))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Compactor, SHORT_MS, USUAL_MS};
+    use super::{Compactor, DEFAULT_RETENTION_MS, SHORT_RETENTION_MS};
     use crate::config::AutoCompaction;
     use berth_etcd3::kv::{PutRequest, TxnRequest};
     use berth_mvcc::Keyspace;
     use std::time::Duration;
 
     /// How many milliseconds of history are left after two hours, with one put in ten seconds.
-    fn kept(policy: AutoCompaction, quota: u64) -> u64 {
+    fn min_retained_ms(policy: AutoCompaction, quota: u64) -> u64 {
         let (mut compactor, mut keyspace) = (Compactor::new(policy, quota), Keyspace::default());
         let put = TxnRequest::only(PutRequest {
             key: "k".into(),
             ..PutRequest::default()
         });
         let mut least = u64::MAX;
-        for now in (0..2 * USUAL_MS).step_by(10_000) {
+        for now in (0..2 * DEFAULT_RETENTION_MS).step_by(10_000) {
             keyspace.txn(&put).unwrap();
             if let Some(revision) = compactor.due(now, &keyspace, keyspace.bytes() > quota) {
                 keyspace.compact(revision).unwrap();
@@ -126,28 +138,34 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_hour_gets_shorter_as_the_room_does() {
-        assert_eq!(kept(AutoCompaction::Usual, 1 << 30), USUAL_MS);
-        assert_eq!(kept(AutoCompaction::Usual, 30_000), SHORT_MS);
-        assert_eq!(kept(AutoCompaction::Usual, 2_000), 10_000);
+    fn default_retention_shrinks_under_quota_pressure() {
+        assert_eq!(
+            min_retained_ms(AutoCompaction::Adaptive, 1 << 30),
+            DEFAULT_RETENTION_MS
+        );
+        assert_eq!(
+            min_retained_ms(AutoCompaction::Adaptive, 30_000),
+            SHORT_RETENTION_MS
+        );
+        assert_eq!(min_retained_ms(AutoCompaction::Adaptive, 2_000), 10_000);
     }
 
     #[test]
-    fn what_was_asked_for_holds_whatever_the_room_is() {
+    fn explicit_policy_ignores_quota_pressure() {
         assert_eq!(
-            kept(AutoCompaction::Periodic(Duration::from_secs(600)), 2_000),
+            min_retained_ms(AutoCompaction::Periodic(Duration::from_secs(600)), 2_000),
             600_000
         );
-        assert_eq!(kept(AutoCompaction::Revisions(7), 2_000), 70_000);
-        assert_eq!(kept(AutoCompaction::Never, 2_000), u64::MAX);
+        assert_eq!(min_retained_ms(AutoCompaction::Revisions(7), 2_000), 70_000);
+        assert_eq!(min_retained_ms(AutoCompaction::Never, 2_000), u64::MAX);
     }
 
     #[test]
-    fn a_store_without_v3_gets_no_entry_of_it() {
-        let mut compactor = Compactor::new(AutoCompaction::Usual, 1);
+    fn unused_v3_keyspace_is_never_compacted() {
+        let mut compactor = Compactor::new(AutoCompaction::Adaptive, 1);
         assert!((0..3).all(|hour| {
             compactor
-                .due(hour * USUAL_MS, &Keyspace::default(), true)
+                .due(hour * DEFAULT_RETENTION_MS, &Keyspace::default(), true)
                 .is_none()
         }));
     }

@@ -1,13 +1,13 @@
 //! The services `Lock` and `Election`. They make the keys that clientv3's `concurrency` makes, `NAME/<lease in hex>`, and the
 //! oldest key wins. So clients of both kinds stand in one queue.
 
-use super::call::{Call, Freshness};
-use super::failure::Failure;
+use super::call::{Call, ReadConsistency};
+use super::failure::RpcFailure;
 use super::outbound::Reply;
 use super::{kv, lease};
 use crate::budget::Charge;
 use crate::requests::Shared;
-use crate::v3_shared::Bell;
+use crate::v3_shared::WatchNotifier;
 use berth_etcd3::Message as _;
 use berth_etcd3::concurrency::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest, LockResponse,
@@ -18,8 +18,8 @@ use berth_etcd3::kv::{
 };
 use berth_etcd3::lease::LeaseGrantRequest;
 use berth_etcd3::{Done, Error, ResponseHeader};
-use berth_mvcc::{Change, Interest, Keyspace, Span, Version, WatchSlot};
-use berth_store::{Access, Rights};
+use berth_mvcc::{Change, Keyspace, Span, Version, WatchSlot, WatchSpec};
+use berth_store::{Access, CallerPermissions};
 use bytes::Bytes;
 use futures_util::stream;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,26 +34,26 @@ const NAME_COPIES: usize = 4;
 /// Changes that they take at a time, unless one revision has more.
 const BATCH_BYTES: u64 = 4 << 10;
 
-pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, Failure> {
-    let (header, place) = wait_to_lead(call, request.name, request.lease, None).await?;
+pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, RpcFailure> {
+    let (header, entry) = acquire(call, request.name, request.lease, None).await?;
     Ok(LockResponse {
         header,
-        key: place.key,
+        key: entry.key,
     })
 }
 
-pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, Failure> {
+pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, RpcFailure> {
     let header = Some(kv::run(&call, TxnRequest::only(delete(request.key))).await?.0);
     Ok(Done { header })
 }
 
-pub(super) async fn campaign(call: Call, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
-    let (header, place) = wait_to_lead(call, request.name, request.lease, Some(request.value)).await?;
-    let leader = Some(place);
+pub(super) async fn campaign(call: Call, request: CampaignRequest) -> Result<CampaignResponse, RpcFailure> {
+    let (header, entry) = acquire(call, request.name, request.lease, Some(request.value)).await?;
+    let leader = Some(entry);
     Ok(CampaignResponse { header, leader })
 }
 
-pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Done, Failure> {
+pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
     let (header, outcome) = kv::run(&call, if_held(&leader, put(&leader, request.value))).await?;
     let header = Some(header);
@@ -63,7 +63,7 @@ pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Don
         .ok_or(Error::ElectionNotLeader)?)
 }
 
-pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, Failure> {
+pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
     let header = Some(
         kv::run(&call, if_held(&leader, delete(leader.key.clone())))
@@ -73,12 +73,12 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, F
     Ok(Done { header })
 }
 
-pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, Failure> {
+pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
     let queue = queue_of(&request.name);
-    let keyspace = read(&call, &queue, Freshness::Linearizable).await?;
+    let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
     let leader = keyspace
         .within(queue.span())
-        .min_by_key(|version| version.created());
+        .min_by_key(|version| version.create_revision());
     let response = LeaderResponse {
         header: Some(call.header_at(keyspace.revision())),
         kv: Some(leader.ok_or(Error::ElectionNoLeader)?.message()),
@@ -88,51 +88,53 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, 
 }
 
 /// Tells of the leader, of each of its values, and of each next leader.
-pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, Failure> {
+pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
     let queue = queue_of(&request.name);
-    let keyspace = read(&call, &queue, Freshness::Linearizable).await?;
+    let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
     let call = Arc::new(call);
     let candidates = keyspace.within(queue.span());
     let mut observer = Observer {
         candidates: candidates
             .map(|version| (version.key().to_vec(), version.clone()))
             .collect(),
-        changes: Changes::open(call.shared(), [queue.clone()], &keyspace),
+        changes: InternalWatches::open(call.shared(), [queue.clone()], &keyspace),
         call: Arc::clone(&call),
         queue,
-        told: None,
+        last_reported: None,
         unsent: VecDeque::new(),
         charge: call.account().charge(0),
     };
-    observer.tell(keyspace.revision());
-    Ok(call.open(stream::try_unfold(observer, async |mut observer| {
-        Ok(Some((observer.next().await?, observer)))
-    })))
+    observer.report_leader(keyspace.revision());
+    Ok(
+        call.respond_streaming(stream::try_unfold(observer, async |mut observer| {
+            Ok(Some((observer.next().await?, observer)))
+        })),
+    )
 }
 
 struct Observer {
     call: Arc<Call>,
-    queue: Interest,
-    changes: Changes,
+    queue: WatchSpec,
+    changes: InternalWatches,
     candidates: BTreeMap<Vec<u8>, Version>,
-    told: Option<Version>,
+    last_reported: Option<Version>,
     unsent: VecDeque<LeaderResponse>,
     charge: Charge,
 }
 
 impl Observer {
-    async fn next(&mut self) -> Result<Bytes, Failure> {
+    async fn next(&mut self) -> Result<Bytes, RpcFailure> {
         while self.unsent.is_empty() {
             let changes = self.changes.next().await?;
-            read(&self.call, &self.queue, Freshness::Serializable).await?;
-            for revision in changes.chunk_by(|a, b| a.version.modified() == b.version.modified()) {
+            read(&self.call, &self.queue, ReadConsistency::Serializable).await?;
+            for revision in changes.chunk_by(|a, b| a.version.mod_revision() == b.version.mod_revision()) {
                 for Change { version, .. } in revision {
                     self.candidates.remove(version.key());
                     if !version.is_tombstone() {
                         self.candidates.insert(version.key().to_vec(), version.clone());
                     }
                 }
-                self.tell(revision[0].version.modified());
+                self.report_leader(revision[0].version.mod_revision());
             }
         }
         let (response, encoding) = (self.unsent.pop_front().unwrap_or_default(), self.call.encoding);
@@ -141,18 +143,21 @@ impl Observer {
             .account()
             .reserve(encoding.estimate(response.encoded_len()))
             .await;
-        Ok(reservation.attach(encoding.streamed(&response).into()))
+        Ok(reservation.attach(encoding.encode_streamed(&response).into()))
     }
 
-    fn tell(&mut self, revision: i64) {
-        let leader = self.candidates.values().min_by_key(|version| version.created());
-        if leader.is_some() && leader != self.told.as_ref() {
-            self.told = leader.cloned();
-            let news = LeaderResponse {
+    fn report_leader(&mut self, revision: i64) {
+        let leader = self
+            .candidates
+            .values()
+            .min_by_key(|version| version.create_revision());
+        if leader.is_some() && leader != self.last_reported.as_ref() {
+            self.last_reported = leader.cloned();
+            let response = LeaderResponse {
                 header: Some(self.call.header_at(revision)),
                 kv: leader.map(Version::message),
             };
-            self.unsent.push_back(news);
+            self.unsent.push_back(response);
         }
         // It keeps the candidates' versions also when they have been compacted.
         let candidates =
@@ -162,18 +167,18 @@ impl Observer {
 }
 
 /// Takes a place in a queue, or finds the one that this lease has there, and waits until all before it are gone.
-async fn wait_to_lead(
+async fn acquire(
     call: Call,
     name: Bytes,
     lease: i64,
     value: Option<Bytes>,
-) -> Result<(Option<ResponseHeader>, LeaderKey), Failure> {
+) -> Result<(Option<ResponseHeader>, LeaderKey), RpcFailure> {
     let _names = call.account().charge(NAME_COPIES * name.len());
     let queue = queue_of(&name);
-    read(&call, &queue, Freshness::Serializable).await?;
+    read(&call, &queue, ReadConsistency::Serializable).await?;
     let lease = match lease {
         0 => {
-            lease::make(
+            lease::create(
                 &call,
                 LeaseGrantRequest {
                     ttl: DEFAULT_LEASE_SECONDS,
@@ -188,7 +193,7 @@ async fn wait_to_lead(
     let key = [&queue.key[..], format!("{lease:x}").as_bytes()].concat().into();
     let call = Arc::new(call);
     let bytes = name.len() + value.as_ref().map_or(0, Bytes::len);
-    let entering = enter(
+    let enqueuing = enqueue(
         Arc::clone(&call),
         LeaderKey {
             name,
@@ -202,31 +207,31 @@ async fn wait_to_lead(
     let mut waiter = call
         .shared()
         .budget
-        .detach(bytes, entering)
+        .detach(bytes, enqueuing)
         .await
         .ok_or(Error::Stopped)??;
-    let place = waiter.place.clone();
+    let entry = waiter.entry.clone();
     let wait = async {
         loop {
-            let keyspace = read(&call, &queue, Freshness::Serializable).await?;
+            let keyspace = read(&call, &queue, ReadConsistency::Serializable).await?;
             if keyspace
-                .get(&place.key)
-                .is_none_or(|own| own.created() != place.rev)
+                .get(&entry.key)
+                .is_none_or(|own| own.create_revision() != entry.rev)
             {
                 return Err(Error::SessionExpired.into());
             }
             let before = keyspace
                 .within(queue.span())
-                .filter(|other| other.created() < place.rev);
-            let Some(last) = before.max_by_key(|other| other.created()) else {
+                .filter(|other| other.create_revision() < entry.rev);
+            let Some(last) = before.max_by_key(|other| other.create_revision()) else {
                 return Ok(call.header_at(keyspace.revision()));
             };
-            let deletes = [Bytes::copy_from_slice(last.key()), place.key.clone()].map(|key| Interest {
+            let deletes = [Bytes::copy_from_slice(last.key()), entry.key.clone()].map(|key| WatchSpec {
                 key,
                 no_puts: true,
-                ..Interest::default()
+                ..WatchSpec::default()
             });
-            let mut changes = Changes::open(call.shared(), deletes, &keyspace);
+            let mut changes = InternalWatches::open(call.shared(), deletes, &keyspace);
             drop(keyspace);
             // A compaction in between is a reason to look again, too.
             drop(changes.next().await);
@@ -236,19 +241,19 @@ async fn wait_to_lead(
         header = wait => header,
         failure = call.interrupted() => Err(failure),
     }?;
-    waiter.leads = true;
-    Ok((Some(header), place))
+    waiter.acquired = true;
+    Ok((Some(header), entry))
 }
 
-async fn enter(call: Arc<Call>, mut place: LeaderKey, value: Option<Bytes>) -> Result<Waiter, Failure> {
+async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) -> Result<Waiter, RpcFailure> {
     let own = RequestOp::from(RangeRequest {
-        key: place.key.clone(),
+        key: entry.key.clone(),
         ..RangeRequest::default()
     });
-    let mut txn = if_held(&place, put(&place, value.clone().unwrap_or_default()));
+    let mut txn = if_held(&entry, put(&entry, value.clone().unwrap_or_default()));
     txn.failure.extend(
         value
-            .map(|value| put(&place, value).into())
+            .map(|value| put(&entry, value).into())
             .into_iter()
             .chain([own.clone()]),
     );
@@ -259,24 +264,31 @@ async fn enter(call: Arc<Call>, mut place: LeaderKey, value: Option<Bytes>) -> R
         .responses
         .pop()
         .and_then(|last| last.response_range?.kvs.pop());
-    place.rev = own.ok_or(Error::SessionExpired)?.create_revision;
-    let leads = false;
-    Ok(Waiter { call, place, leads })
+    entry.rev = own.ok_or(Error::SessionExpired)?.create_revision;
+    let acquired = false;
+    Ok(Waiter {
+        call,
+        entry,
+        acquired,
+    })
 }
 
 /// A place in a queue, which is given up when its caller stops waiting.
 struct Waiter {
     call: Arc<Call>,
-    place: LeaderKey,
-    leads: bool,
+    entry: LeaderKey,
+    acquired: bool,
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.leads) {
+        if let Some(runtime) = tokio::runtime::Handle::try_current()
+            .ok()
+            .filter(|_| !self.acquired)
+        {
             let (call, txn) = (
                 Arc::clone(&self.call),
-                if_held(&self.place, delete(self.place.key.clone())),
+                if_held(&self.entry, delete(self.entry.key.clone())),
             );
             // If this fails, the key ends with its lease.
             runtime.spawn(async move { drop(kv::run(&call, txn).await) });
@@ -285,42 +297,54 @@ impl Drop for Waiter {
 }
 
 /// The keys of a lock or an election.
-fn queue_of(name: &[u8]) -> Interest {
+fn queue_of(name: &[u8]) -> WatchSpec {
     let key = Bytes::from([name, b"/"].concat());
-    Interest {
+    WatchSpec {
         end: prefix_end(&key),
         key,
-        ..Interest::default()
+        ..WatchSpec::default()
     }
 }
 
-async fn read(call: &Call, queue: &Interest, freshness: Freshness) -> Result<Arc<Keyspace>, Failure> {
-    let may_read =
-        |rights: &Rights<'_>, _: &Keyspace| rights.check(Span::new(&queue.key, &queue.end), Access::Read);
-    if !call.shared().published.load().view.v3().has_few(queue.span()) {
+async fn read(
+    call: &Call,
+    queue: &WatchSpec,
+    consistency: ReadConsistency,
+) -> Result<Arc<Keyspace>, RpcFailure> {
+    let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| {
+        permissions.check(Span::new(&queue.key, &queue.end), Access::Read)
+    };
+    if !call
+        .shared()
+        .published
+        .load()
+        .view
+        .v3()
+        .has_few_keys(queue.span())
+    {
         // The caller is going to scan them. So each such call has a turn of its own, and other clients come in between.
-        call.aside(|| ()).await?;
+        call.run_blocking(|| ()).await?;
     }
-    Ok(Arc::clone(call.read(freshness, may_read).await?.1.view.v3()))
+    Ok(Arc::clone(call.read(consistency, may_read).await?.1.view.v3()))
 }
 
 /// An operation for as long as the key is the one that was made at `rev`; 0 stands for a key that is not there.
-fn if_held(place: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
+fn if_held(entry: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
     let mut txn = TxnRequest::only(operation);
     txn.compare.push(Compare {
         target: CompareTarget::Create as i32,
-        key: place.key.clone(),
-        create_revision: Some(place.rev),
+        key: entry.key.clone(),
+        create_revision: Some(entry.rev),
         ..Compare::default()
     });
     txn
 }
 
-fn put(place: &LeaderKey, value: Bytes) -> PutRequest {
+fn put(entry: &LeaderKey, value: Bytes) -> PutRequest {
     PutRequest {
-        key: place.key.clone(),
+        key: entry.key.clone(),
         value,
-        lease: place.lease,
+        lease: entry.lease,
         ..PutRequest::default()
     }
 }
@@ -333,44 +357,44 @@ fn delete(key: Bytes) -> DeleteRangeRequest {
 }
 
 /// Watches of the member's own, which are closed when this is dropped.
-struct Changes {
+struct InternalWatches {
     shared: Arc<Shared>,
-    bell: Arc<Bell>,
+    notifier: Arc<WatchNotifier>,
     slots: Vec<WatchSlot>,
 }
 
-impl Changes {
+impl InternalWatches {
     /// Of what happens after a state.
     fn open(
         shared: &Arc<Shared>,
-        interests: impl IntoIterator<Item = Interest>,
+        interests: impl IntoIterator<Item = WatchSpec>,
         after: &Keyspace,
-    ) -> Changes {
-        let (bell, start) = (Arc::<Bell>::default(), after.revision() + 1);
+    ) -> InternalWatches {
+        let (notifier, start) = (Arc::<WatchNotifier>::default(), after.revision() + 1);
         let open = |interest| {
             shared
                 .v3
                 .watches()
-                .open(Interest { start, ..interest }, (Arc::clone(&bell), 0))
+                .open(WatchSpec { start, ..interest }, (Arc::clone(&notifier), 0))
         };
-        Changes {
+        InternalWatches {
             slots: interests.into_iter().map(open).collect(),
             shared: Arc::clone(shared),
-            bell,
+            notifier,
         }
     }
 
     /// The next changes of any of them.
     async fn next(&mut self) -> Result<Arc<[Change]>, Error> {
         loop {
-            self.bell.take();
+            self.notifier.take();
             let mut more = false;
             for slot in &self.slots {
                 let batch = self
                     .shared
                     .v3
                     .watches()
-                    .take(*slot, BATCH_BYTES)
+                    .next_batch(*slot, BATCH_BYTES)
                     .map_err(|_| Error::Compacted)?;
                 if !batch.changes.is_empty() {
                     return Ok(batch.changes);
@@ -378,13 +402,13 @@ impl Changes {
                 more |= batch.more;
             }
             if !more {
-                self.bell.heard().await;
+                self.notifier.notified().await;
             }
         }
     }
 }
 
-impl Drop for Changes {
+impl Drop for InternalWatches {
     fn drop(&mut self) {
         self.slots
             .iter()

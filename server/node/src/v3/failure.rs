@@ -1,6 +1,6 @@
 //! Why a call failed, as its client is told.
 
-use crate::handle::Refusal;
+use crate::handle::AdmissionError;
 use crate::v2;
 use berth_etcd3::Error;
 use berth_grpc::{Code, RpcStatus, Status};
@@ -10,14 +10,14 @@ use std::borrow::Cow;
 
 /// A code of gRPC, and words.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct RpcFailure {
     pub(super) code: i32,
     pub(super) text: Cow<'static, str>,
 }
 
-impl Failure {
-    pub(super) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Failure {
-        Failure {
+impl RpcFailure {
+    pub(super) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> RpcFailure {
+        RpcFailure {
             code: code as i32,
             text: text.into(),
         }
@@ -48,41 +48,41 @@ impl Failure {
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure {
+impl From<Error> for RpcFailure {
+    fn from(error: Error) -> RpcFailure {
+        RpcFailure {
             code: error.code(),
             text: error.text().into(),
         }
     }
 }
 
-impl From<Status> for Failure {
-    fn from(status: Status) -> Failure {
-        Failure {
+impl From<Status> for RpcFailure {
+    fn from(status: Status) -> RpcFailure {
+        RpcFailure {
             code: status.code(),
             text: status.message().to_owned().into(),
         }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        match refusal {
-            Refusal::OldData => Failure::new(
+impl From<AdmissionError> for RpcFailure {
+    fn from(error: AdmissionError) -> RpcFailure {
+        match error {
+            AdmissionError::StaleData => RpcFailure::new(
                 Code::Unavailable,
                 "this member was restored from a backup, and the cluster that it belonged to lives on",
             ),
-            Refusal::DiskFull | Refusal::MemoryFull => Error::NoSpace.into(),
-            Refusal::Overloaded => Error::TooManyRequests.into(),
-            Refusal::Stopped => Error::Stopped.into(),
+            AdmissionError::DiskFull | AdmissionError::MemoryFull => Error::NoSpace.into(),
+            AdmissionError::Overloaded => Error::TooManyRequests.into(),
+            AdmissionError::Stopped => Error::Stopped.into(),
         }
     }
 }
 
-impl From<ReplyError> for Failure {
-    fn from(error: ReplyError) -> Failure {
-        Failure::from(match error {
+impl From<ReplyError> for RpcFailure {
+    fn from(error: ReplyError) -> RpcFailure {
+        RpcFailure::from(match error {
             ReplyError::NoLeader => Error::NoLeader,
             ReplyError::Overloaded => Error::TooManyRequests,
             ReplyError::Dropped => Error::LeaderChanged,
@@ -95,10 +95,10 @@ impl From<ReplyError> for Failure {
 }
 
 /// The check of a password is v2's. It fails when too many wait for it, or when the password is wrong.
-impl From<v2::error::Failure> for Failure {
-    fn from(failure: v2::error::Failure) -> Failure {
-        if let v2::error::Failure::Refused(refusal) = failure {
-            refusal.into()
+impl From<v2::error::KeysError> for RpcFailure {
+    fn from(failure: v2::error::KeysError) -> RpcFailure {
+        if let v2::error::KeysError::Rejected(error) = failure {
+            error.into()
         } else {
             Error::AuthFailed.into()
         }

@@ -1,13 +1,13 @@
 //! Calls as JSON: `POST /v3/…` over HTTP/1.1. A stream has one line for each answer.
 
 use super::call::Call;
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use super::inbound::Inbound;
-use super::outbound::{Encoding, Pieces, Reply};
-use super::services::Running;
-use crate::http::pace::Pace;
+use super::outbound::{Encoding, Reply, ResponseStream};
+use super::services::InFlightCall;
+use crate::http::timeouts::ConnectionState;
 use crate::v2::body::{self, Body};
-use crate::v2::{Answer, App, error};
+use crate::v2::{ApiResponse, App, error};
 use berth_grpc::Code;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use tokio::time::{Instant, sleep_until};
 
 /// What a page of another site hears. It could send such a request without being asked for leave, since any content type is read.
-const OTHER_ORIGIN: &str = "the origin of the request is not let in; --cors does that\n";
+const ORIGIN_NOT_ALLOWED: &str = "the origin of the request is not let in; --cors does that\n";
 
 /// What follows the prefix of the API in a path; the older prefixes mean the same.
 pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
@@ -29,27 +29,27 @@ pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
 }
 
 /// Answers a request to a [`method_path`].
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     app: &Arc<App>,
-    pace: &Arc<Pace>,
+    state: &Arc<ConnectionState>,
     path: &[u8],
     request: Request<Incoming>,
-) -> Answer {
+) -> ApiResponse {
     let (head, incoming) = request.into_parts();
     let running = if head.method != Method::POST {
         Err(error::method_not_allowed("POST"))
-    } else if is_foreign(app, &head.headers) {
-        Err(error::plain(StatusCode::FORBIDDEN, OTHER_ORIGIN))
+    } else if is_disallowed_origin(app, &head.headers) {
+        Err(error::plain(StatusCode::FORBIDDEN, ORIGIN_NOT_ALLOWED))
     } else {
-        let running = Running::by_path(path, &app.handle.shared, &pace.account);
+        let running = InFlightCall::by_path(path, &app.handle.shared, &state.account);
         running.ok_or_else(|| error::plain(StatusCode::NOT_FOUND, "Not Found\n"))
     };
     let mut running = match running {
         Ok(running) => running,
-        Err(refusal) => {
-            pace.body();
+        Err(response) => {
+            state.set_reading_body();
             body::ignore(incoming, head.headers.contains_key(header::EXPECT)).await;
-            return refusal;
+            return response;
         }
     };
     let timeout = head
@@ -59,60 +59,60 @@ pub(crate) async fn answer(
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     let call = Call::new(
         app,
-        &pace.account,
+        &state.account,
         Encoding::Json,
         head.headers,
-        pace.client_name().cloned(),
+        state.client_name().cloned(),
     );
     let reply = tokio::select! {
         biased;
         failure = expired(deadline) => Err(failure),
-        reply = running.answer(call, Inbound::Json(incoming, BytesMut::new())) => reply,
+        reply = running.run(call, Inbound::Json(incoming, BytesMut::new())) => reply,
     };
     match reply {
-        Ok(Reply::Whole(document)) => with_json(StatusCode::OK, Body::Full(document)),
-        Ok(Reply::Pieces(pieces)) => {
-            let (pace, pieces) = (Arc::clone(pace), until(deadline, pieces));
-            let open = Open {
-                pieces,
+        Ok(Reply::Complete(document)) => json_response(StatusCode::OK, Body::Full(document)),
+        Ok(Reply::Streaming(chunks)) => {
+            let (state, chunks) = (Arc::clone(state), with_deadline(deadline, chunks));
+            let open = ActiveStream {
+                chunks,
                 running,
-                pace,
+                state,
             };
             let lines = stream::unfold(Some(open), async |open| open?.next().await);
             let body = axum::body::Body::from_stream(lines.map(Ok::<_, Infallible>));
-            with_json(StatusCode::OK, Body::Routed(body))
+            json_response(StatusCode::OK, Body::Routed(body))
         }
         Err(failure) if running.is_stream() => {
-            with_json(failure.http_status(), Body::Full(last_line(&failure)))
+            json_response(failure.http_status(), Body::Full(stream_error_line(&failure)))
         }
         Err(failure) => {
             let text = Value::from(&*failure.text);
             let document = format!(r#"{{"error":{text},"message":{text},"code":{}}}"#, failure.code);
-            with_json(failure.http_status(), Body::Full(document.into()))
+            json_response(failure.http_status(), Body::Full(document.into()))
         }
     }
 }
 
 /// Resolves at the deadline of a call, if it has one.
-async fn expired(deadline: Option<Instant>) -> Failure {
+async fn expired(deadline: Option<Instant>) -> RpcFailure {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
-    Failure::new(Code::DeadlineExceeded, "context deadline exceeded")
+    RpcFailure::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-fn until(deadline: Option<Instant>, mut pieces: Pieces) -> Pieces {
+fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> ResponseStream {
     let mut expired = Box::pin(expired(deadline));
     let next = move |context: &mut Context<'_>| match expired.as_mut().poll(context) {
         Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
-        Poll::Pending => pieces.poll_next_unpin(context),
+        Poll::Pending => chunks.poll_next_unpin(context),
     };
     stream::poll_fn(next).boxed()
 }
 
 /// Whether a browser sends this for a page that is neither this member's own nor one that may read its answers.
-fn is_foreign(app: &App, headers: &HeaderMap) -> bool {
+fn is_disallowed_origin(app: &App, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return false;
     };
@@ -121,16 +121,16 @@ fn is_foreign(app: &App, headers: &HeaderMap) -> bool {
     !is_own && app.cors.origin(headers).is_none()
 }
 
-fn with_json(status: StatusCode, body: Body) -> Answer {
-    let mut answer = Answer::new(body);
-    *answer.status_mut() = status;
+fn json_response(status: StatusCode, body: Body) -> ApiResponse {
+    let mut response = ApiResponse::new(body);
+    *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
-    answer.headers_mut().insert(header::CONTENT_TYPE, json);
-    answer
+    response.headers_mut().insert(header::CONTENT_TYPE, json);
+    response
 }
 
 /// How a stream tells that it has failed.
-fn last_line(failure: &Failure) -> Bytes {
+fn stream_error_line(failure: &RpcFailure) -> Bytes {
     let status = failure.http_status();
     let error = json!({
         "grpc_code": failure.code,
@@ -142,23 +142,23 @@ fn last_line(failure: &Failure) -> Bytes {
 }
 
 /// An answer that is being sent. Its connection is not idle meanwhile, however long the next piece takes.
-struct Open {
-    pieces: Pieces,
-    running: Running,
-    pace: Arc<Pace>,
+struct ActiveStream {
+    chunks: ResponseStream,
+    running: InFlightCall,
+    state: Arc<ConnectionState>,
 }
 
-impl Open {
-    async fn next(mut self) -> Option<(Bytes, Option<Open>)> {
-        self.pace.work();
-        match self.pieces.next().await {
-            Some(Ok(piece)) => {
-                self.running.sent(&piece);
-                Some((piece, Some(self)))
+impl ActiveStream {
+    async fn next(mut self) -> Option<(Bytes, Option<ActiveStream>)> {
+        self.state.set_processing();
+        match self.chunks.next().await {
+            Some(Ok(chunk)) => {
+                self.running.record_sent(&chunk);
+                Some((chunk, Some(self)))
             }
             Some(Err(failure)) => {
                 self.running.code = failure.code;
-                Some((last_line(&failure), None))
+                Some((stream_error_line(&failure), None))
             }
             None => {
                 self.running.code = 0;
@@ -168,8 +168,8 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for ActiveStream {
     fn drop(&mut self) {
-        self.pace.idle();
+        self.state.set_idle();
     }
 }

@@ -1,13 +1,13 @@
 //! Calls over gRPC: a request of HTTP/2 in, messages and a status out.
 
 use super::call::Call;
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use super::inbound::Inbound;
 use super::outbound::{Encoding, Reply};
-use super::services::{KV, Running};
+use super::services::{InFlightCall, KV};
 use crate::budget::Account;
 use crate::v2::App;
-use berth_grpc::{Code, Messages, Status};
+use berth_grpc::{Code, MessageReader, Status};
 use berth_http2::{RequestBody, Service};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -19,23 +19,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// Answers the calls of one connection.
-pub(crate) struct Calls {
+pub(crate) struct GrpcService {
     pub(crate) app: Arc<App>,
     pub(crate) account: Arc<Account>,
     /// The common name of the client's certificate.
-    pub(crate) certified: Option<Arc<str>>,
+    pub(crate) cert_name: Option<Arc<str>>,
 }
 
-impl Service for Calls {
-    type Answer = Answer;
-    type Call = BoxFuture<'static, Result<Answer, Status>>;
+impl Service for GrpcService {
+    type ResponseStream = GrpcResponse;
+    type Call = BoxFuture<'static, Result<GrpcResponse, Status>>;
 
-    fn ends_by_itself(&self, path: &str) -> bool {
+    fn completes_independently(&self, path: &str) -> bool {
         path.strip_prefix('/').is_some_and(|path| path.starts_with(KV))
     }
 
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
-        let Some(mut running) = Running::by_name(path, &self.app.handle.shared, &self.account) else {
+        let Some(mut running) = InFlightCall::by_name(path, &self.app.handle.shared, &self.account) else {
             // Cut short: a client can repeat a long path with one byte.
             let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
             return Box::pin(std::future::ready(Err(status)));
@@ -49,48 +49,48 @@ impl Service for Calls {
             &self.account,
             Encoding::Grpc,
             headers,
-            self.certified.clone(),
+            self.cert_name.clone(),
         );
         let account = Arc::clone(&self.account);
         Box::pin(async move {
             let reply = {
-                let mut answer = pin!(running.answer(call, Inbound::Grpc(Messages::new(body))));
+                let mut response = pin!(running.run(call, Inbound::Grpc(MessageReader::new(body))));
                 poll_fn(|context| {
                     if account.is_closed() {
                         Poll::Pending
                     } else {
-                        answer.as_mut().poll(context)
+                        response.as_mut().poll(context)
                     }
                 })
                 .await
             };
-            Ok(Answer(reply.map_err(Failure::status)?, running))
+            Ok(GrpcResponse(reply.map_err(RpcFailure::status)?, running))
         })
     }
 }
 
 /// The messages of an answer, and its call.
-pub(crate) struct Answer(Reply, Running);
+pub(crate) struct GrpcResponse(Reply, InFlightCall);
 
-impl Stream for Answer {
+impl Stream for GrpcResponse {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Answer(reply, running) = self.get_mut();
-        let pieces = match reply {
+        let GrpcResponse(reply, running) = self.get_mut();
+        let chunks = match reply {
             // A message has at least its length.
-            Reply::Whole(bytes) => {
+            Reply::Complete(bytes) => {
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes))));
             }
-            Reply::Pieces(_) if running.charge.account.is_closed() => return Poll::Pending,
-            Reply::Pieces(pieces) => pieces,
+            Reply::Streaming(_) if running.charge.account.is_closed() => return Poll::Pending,
+            Reply::Streaming(chunks) => chunks,
         };
-        let next = ready!(pieces.poll_next_unpin(context));
+        let next = ready!(chunks.poll_next_unpin(context));
         match &next {
-            Some(Ok(piece)) => running.sent(piece),
+            Some(Ok(chunk)) => running.record_sent(chunk),
             Some(Err(failure)) => running.code = failure.code,
             None => running.code = 0,
         }
-        Poll::Ready(next.map(|piece| piece.map_err(Failure::status)))
+        Poll::Ready(next.map(|chunk| chunk.map_err(RpcFailure::status)))
     }
 }

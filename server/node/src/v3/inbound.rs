@@ -2,14 +2,14 @@
 
 use super::call::Call;
 use super::complexity;
-use super::failure::Failure;
-use crate::budget::{Charge, SHORT_REQUEST_BYTES, Stalled, Upload};
+use super::failure::RpcFailure;
+use crate::budget::{Charge, SMALL_REQUEST_BYTES, Stalled, Upload};
 use crate::metrics::Metrics;
 use crate::v2::body::{self, FormError};
 use berth_etcd3::json::{self, Json};
 use berth_etcd3::kv::TxnRequest;
 use berth_etcd3::{Error, Message};
-use berth_grpc::{Code, Messages};
+use berth_grpc::{Code, MessageReader};
 use berth_http2::RequestBody;
 use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
@@ -24,31 +24,31 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 const MAX_STREAMED_BYTES: usize = 64 << 10;
 
 /// A message of the API.
-pub(super) trait Wire: Message + Json + 'static {}
+pub(super) trait ApiMessage: Message + Json + 'static {}
 
-impl<M: Message + Json + 'static> Wire for M {}
+impl<M: Message + Json + 'static> ApiMessage for M {}
 
 /// The body of a call.
 #[derive(Debug)]
 pub(super) enum Inbound {
-    Grpc(Messages<RequestBody>),
+    Grpc(MessageReader<RequestBody>),
     /// Documents one after the other, and what was read of the next.
     Json(Incoming, BytesMut),
 }
 
 impl Inbound {
     /// The only request of a call, and its charge.
-    pub(super) async fn only<M: Wire>(self, call: &Call) -> Result<(M, Upload), Failure> {
-        let most = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
+    pub(super) async fn read_unary<M: ApiMessage>(self, call: &Call) -> Result<(M, Upload), RpcFailure> {
+        let limit = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
         match self {
             Inbound::Grpc(mut messages) => {
                 let is_txn = TypeId::of::<M>() == TypeId::of::<TxnRequest>();
-                let upload = receive(call, &mut messages, most, is_txn).await?;
+                let upload = receive(call, &mut messages, limit, is_txn).await?;
                 Ok((messages.next().await?.ok_or_else(missing)?, upload))
             }
             Inbound::Json(incoming, _) => {
                 // Base64 makes four bytes of three.
-                let (value, upload) = Box::pin(receive_json(call, incoming, most / 3 * 4)).await?;
+                let (value, upload) = Box::pin(receive_json(call, incoming, limit / 3 * 4)).await?;
                 Ok((
                     value.as_ref().map(from_value).transpose()?.unwrap_or_default(),
                     upload,
@@ -59,7 +59,7 @@ impl Inbound {
 
     /// The next request of a stream; none when the client has sent all. Dropped on the way, it loses nothing. `buffer` is set to
     /// what has been read ahead.
-    pub(super) async fn next<M: Wire>(&mut self, buffer: &mut Charge) -> Result<Option<M>, Failure> {
+    pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut Charge) -> Result<Option<M>, RpcFailure> {
         let (incoming, read) = match self {
             Inbound::Grpc(messages) => {
                 // A single byte that is left keeps the whole buffer.
@@ -87,26 +87,26 @@ impl Inbound {
                     read.advance(documents.byte_offset());
                     return from_value(&value).map(Some);
                 }
-                Some(Err(error)) if !error.is_eof() => return Err(unreadable(error)),
+                Some(Err(error)) if !error.is_eof() => return Err(invalid_argument(error)),
                 Some(Err(_)) => check_length(read.len(), 2 * MAX_STREAMED_BYTES)?,
                 None => read.clear(),
             }
             match incoming.frame().await {
                 Some(frame) => {
-                    read.extend_from_slice(&frame.map_err(unreadable)?.into_data().unwrap_or_default())
+                    read.extend_from_slice(&frame.map_err(invalid_argument)?.into_data().unwrap_or_default())
                 }
                 None if read.is_empty() => return Ok(None),
-                None => return Err(unreadable("the request ends too early")),
+                None => return Err(invalid_argument("the request ends too early")),
             }
         }
     }
 }
 
 /// In the words of Go's gRPC, which clients know.
-fn check_length(length: usize, most: usize) -> Result<(), Failure> {
-    if length > most {
-        let text = format!("grpc: received message larger than max ({length} vs. {most})");
-        return Err(Failure::new(Code::ResourceExhausted, text));
+fn check_length(length: usize, limit: usize) -> Result<(), RpcFailure> {
+    if length > limit {
+        let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+        return Err(RpcFailure::new(Code::ResourceExhausted, text));
     }
     Ok(())
 }
@@ -114,23 +114,23 @@ fn check_length(length: usize, most: usize) -> Result<(), Failure> {
 /// Reads until the first message is whole.
 async fn receive(
     call: &Call,
-    messages: &mut Messages<RequestBody>,
-    most: usize,
+    messages: &mut MessageReader<RequestBody>,
+    limit: usize,
     is_txn: bool,
-) -> Result<Upload, Failure> {
+) -> Result<Upload, RpcFailure> {
     let length = messages.next_length().await?.ok_or_else(missing)?;
-    check_length(length, most)?;
+    check_length(length, limit)?;
     Metrics::add(&call.shared().v3.counts.received_bytes, length as u64);
-    if length > SHORT_REQUEST_BYTES {
+    if length > SMALL_REQUEST_BYTES {
         let _read = call.account().charge(messages.buffered().len());
         call.classify().await;
     }
     let mut upload = Upload::new(call.account(), length);
     loop {
         upload
-            .arrived(messages.buffered().len())
+            .record_received(messages.buffered().len())
             .await
-            .map_err(|_| crate::handle::Refusal::Overloaded)?;
+            .map_err(|_| crate::handle::AdmissionError::Overloaded)?;
         if let Some(message) = messages.buffered().get(..length) {
             if is_txn {
                 add_parts(call, &mut upload, complexity::encoded_parts(message))?;
@@ -147,22 +147,22 @@ async fn receive(
 async fn receive_json(
     call: &Call,
     incoming: Incoming,
-    most: usize,
-) -> Result<(Option<Value>, Upload), Failure> {
-    if body::may_be_long(&incoming) {
+    limit: usize,
+) -> Result<(Option<Value>, Upload), RpcFailure> {
+    if body::may_be_large(&incoming) {
         call.classify().await;
     }
-    let read = body::read(incoming, false, most, call.account()).await;
+    let read = body::read(incoming, false, limit, call.account()).await;
     let (document, mut upload) = read.map_err(|error| match error {
         FormError::TooLarge => Error::RequestTooLarge.into(),
-        FormError::Cut => unreadable("the request ends too early"),
+        FormError::Truncated => invalid_argument("the request ends too early"),
         FormError::Stalled => Stalled.into(),
         FormError::Overloaded => Error::TooManyRequests.into(),
     })?;
     Metrics::add(&call.shared().v3.counts.received_bytes, document.len() as u64);
     add_parts(call, &mut upload, complexity::json_parts(&document))?;
     let value = serde_json::Deserializer::from_slice(&document).into_iter().next();
-    Ok((value.transpose().map_err(unreadable)?, upload))
+    Ok((value.transpose().map_err(invalid_argument)?, upload))
 }
 
 fn add_parts(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error> {
@@ -173,20 +173,20 @@ fn add_parts(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error
     Ok(())
 }
 
-impl From<Stalled> for Failure {
-    fn from(_: Stalled) -> Failure {
-        Failure::new(Code::DeadlineExceeded, "the request came too slowly")
+impl From<Stalled> for RpcFailure {
+    fn from(_: Stalled) -> RpcFailure {
+        RpcFailure::new(Code::DeadlineExceeded, "the request came too slowly")
     }
 }
 
-fn missing() -> Failure {
-    Failure::new(Code::InvalidArgument, "the call has no request")
+fn missing() -> RpcFailure {
+    RpcFailure::new(Code::InvalidArgument, "the call has no request")
 }
 
-fn from_value<M: Wire>(value: &Value) -> Result<M, Failure> {
-    json::from_value(value).map_err(unreadable)
+fn from_value<M: ApiMessage>(value: &Value) -> Result<M, RpcFailure> {
+    json::from_value(value).map_err(invalid_argument)
 }
 
-fn unreadable(why: impl ToString) -> Failure {
-    Failure::new(Code::InvalidArgument, why.to_string())
+fn invalid_argument(reason: impl ToString) -> RpcFailure {
+    RpcFailure::new(Code::InvalidArgument, reason.to_string())
 }

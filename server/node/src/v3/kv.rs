@@ -1,9 +1,9 @@
 //! The writes of `KV`. A put and a delete are transactions of one operation.
 
-use super::call::{Call, Freshness, Written};
+use super::call::{Call, ReadConsistency, WriteResult};
 use super::complexity;
-use super::failure::Failure;
-use super::inbound::Wire;
+use super::failure::RpcFailure;
+use super::inbound::ApiMessage;
 use super::outbound::Reply;
 use crate::budget::Reservation;
 use berth_etcd3::kv::{
@@ -11,8 +11,8 @@ use berth_etcd3::kv::{
 };
 use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
 use berth_grpc::Code;
-use berth_mvcc::{Answer, Cost, Keyspace, Outcome, Version, check_txn};
-use berth_store::{Caller, LIMITS_LEVEL, RANGE_BYTES, Rights, V3Write};
+use berth_mvcc::{Cost, Keyspace, OpResult, TxnOutcome, Version, check_txn};
+use berth_store::{Caller, CallerPermissions, LIMITS_LEVEL, RANGE_BYTES, V3Write};
 use std::sync::Arc;
 
 /// The [`Cost`] of a transaction may have this many steps, or visit all keys twice. Other writes wait meanwhile.
@@ -25,11 +25,11 @@ const CHEAP_STEPS: u64 = 256;
 const RANGE_FACTOR: u64 = 16;
 
 /// A longer response is encoded beside the thread that serves clients.
-const SHORT_RESPONSE_BYTES: usize = 4 << 20;
+const MAX_INLINE_RESPONSE_BYTES: usize = 4 << 20;
 
-pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, Failure> {
+pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFailure> {
     let (header, mut outcome) = run(&call, TxnRequest::only(request)).await?;
-    let Some((_, Answer::Put(previous))) = outcome.answers.pop() else {
+    let Some((_, OpResult::Put(previous))) = outcome.results.pop() else {
         return Err(Error::Timeout.into());
     };
     let response = PutResponse {
@@ -39,7 +39,7 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, Failur
     Ok(call.respond(&response).await)
 }
 
-pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, Failure> {
+pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, RpcFailure> {
     reply(&call, TxnRequest::only(request), |mut txn| {
         let deleted = txn
             .responses
@@ -52,15 +52,19 @@ pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Re
     .await
 }
 
-pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply, Failure> {
+pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply, RpcFailure> {
     reply(&call, request, |txn| txn).await
 }
 
-pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Done, Failure> {
-    call.administer(V3Write::Compact(request.revision)).await
+pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Done, RpcFailure> {
+    call.admin_write(V3Write::Compact(request.revision)).await
 }
 
-async fn reply<A: Wire>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> A) -> Result<Reply, Failure> {
+async fn reply<A: ApiMessage>(
+    call: &Call,
+    txn: TxnRequest,
+    shape: fn(TxnResponse) -> A,
+) -> Result<Reply, RpcFailure> {
     let (writes, mut ranges) = (txn.writes(), 0_usize);
     txn.any(&mut |operation| {
         ranges += usize::from(writes && matches!(operation, Operation::Range(_)));
@@ -68,7 +72,7 @@ async fn reply<A: Wire>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> 
     });
     let _states = call.account().charge(ranges.saturating_sub(1) * RANGE_BYTES);
     let (header, outcome) = run(call, txn).await?;
-    let (encoding, is_short) = (call.encoding, outcome.is_short());
+    let (encoding, is_short) = (call.encoding, outcome.is_cheap());
     let reserved = reserve(call, outcome, is_short).await;
     let (outcome, bytes, reservation) = reserved.map_err(|mut failure| {
         if writes {
@@ -77,40 +81,40 @@ async fn reply<A: Wire>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> 
         failure
     })?;
     let encode = move || {
-        Ok(Reply::Whole(
-            reservation.attach(encoding.whole(&shape(outcome.response(header)?))),
-        ))
+        Ok(Reply::Complete(reservation.attach(
+            encoding.encode_unary(&shape(outcome.response(header)?)),
+        )))
     };
-    if is_short && bytes <= SHORT_RESPONSE_BYTES {
+    if is_short && bytes <= MAX_INLINE_RESPONSE_BYTES {
         encode()
     } else {
-        Box::pin(call.aside(encode)).await?
+        Box::pin(call.run_blocking(encode)).await?
     }
 }
 
 /// Measures the response, and waits for its memory.
 async fn reserve(
     call: &Call,
-    outcome: Outcome,
+    outcome: TxnOutcome,
     is_short: bool,
-) -> Result<(Outcome, usize, Reservation), Failure> {
+) -> Result<(TxnOutcome, usize, Reservation), RpcFailure> {
     let mut steps = RANGE_FACTOR * max_steps(call.shared().published.load().view.v3());
     let measure = move || (outcome.response_bytes(&mut steps), outcome);
     let (bytes, outcome) = if is_short {
         measure()
     } else {
-        Box::pin(call.aside(measure)).await?
+        Box::pin(call.run_blocking(measure)).await?
     };
     let bytes = call
         .encoding
         .estimate(usize::try_from(bytes?).unwrap_or(usize::MAX));
-    let most = call.shared().budget.shares.max_response;
-    if bytes > most {
+    let limit = call.shared().budget.shares.max_response;
+    if bytes > limit {
         let text = format!(
             "the response would have more than {} MiB: read the keys with Range",
-            most >> 20
+            limit >> 20
         );
-        return Err(Failure::new(Code::ResourceExhausted, text));
+        return Err(RpcFailure::new(Code::ResourceExhausted, text));
     }
     let reservation = match call.account().try_reserve(bytes) {
         Some(reservation) => reservation,
@@ -123,7 +127,7 @@ async fn reserve(
 }
 
 /// Runs a transaction: through the log if it may write, else on the published state.
-pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
+pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     check_txn(&txn, call.shared().limits.v3.txn_ops)?;
     if complexity::parts(&txn) > complexity::max_parts(call.shared().limits.v3.txn_ops) {
         return Err(Error::TooManyOps.into());
@@ -134,9 +138,10 @@ pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader,
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
         return Err(Error::RequestTooLarge.into());
     }
-    let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
-    let caller = call.permit(may_run).await?.0;
-    let Written { header, outcome } = if Cost::depends_on_state(&txn) {
+    let may_run =
+        |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
+    let caller = call.authorize(may_run).await?.0;
+    let WriteResult { header, outcome } = if Cost::depends_on_state(&txn) {
         Box::pin(write_within_limits(call, caller, txn)).await?
     } else {
         call.write(caller, V3Write::Txn(txn)).await?
@@ -150,11 +155,15 @@ fn max_steps(keyspace: &Keyspace) -> u64 {
 
 /// Checks the cost in the published state. The state may change before the write is applied, so the limits go into the log with it
 /// as soon as all members know how.
-async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Result<Written, Failure> {
+async fn write_within_limits(
+    call: &Call,
+    caller: Caller,
+    txn: TxnRequest,
+) -> Result<WriteResult, RpcFailure> {
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
     let limited = |txn, max_steps| {
-        if call.all_know(LIMITS_LEVEL) {
+        if call.cluster_supports(LIMITS_LEVEL) {
             V3Write::LimitedTxn {
                 txn,
                 max_steps,
@@ -174,30 +183,33 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             written => return written,
         }
     }
-    let turn = call.app.costly_txns.take(1).await;
+    let permit = call.app.costly_txns.take(1).await;
     let keyspace = keyspace();
     let max_steps = max_steps(&keyspace);
     let txn = call
-        .aside(move || keyspace.check_cost(&txn, max_steps, quota).map(|()| txn))
+        .run_blocking(move || keyspace.check_cost(&txn, max_steps, quota).map(|()| txn))
         .await??;
-    call.write_in_turn(caller, limited(txn, max_steps), turn).await
+    call.write_with_permit(caller, limited(txn, max_steps), permit)
+        .await
 }
 
-async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
-    let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
-    let is_loose =
+async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
+    let may_run =
+        |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
+    let is_serializable =
         |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
-    let freshness = if txn.any(&mut { is_loose }) && !txn.any(&mut |operation| !is_loose(operation)) {
-        Freshness::Serializable
-    } else {
-        Freshness::Linearizable
-    };
-    let mut keyspace = Keyspace::clone(call.read(freshness, may_run).await?.1.view.v3());
+    let consistency =
+        if txn.any(&mut { is_serializable }) && !txn.any(&mut |operation| !is_serializable(operation)) {
+            ReadConsistency::Serializable
+        } else {
+            ReadConsistency::Linearizable
+        };
+    let mut keyspace = Keyspace::clone(call.read(consistency, may_run).await?.1.view.v3());
     let header = call.header_at(keyspace.revision());
     let outcome = if keyspace.check_cost(&txn, CHEAP_STEPS, 0).is_ok() {
         keyspace.txn(&txn)
     } else {
-        call.aside(move || {
+        call.run_blocking(move || {
             keyspace
                 .check_cost(&txn, max_steps(&keyspace), 0)
                 .and_then(|()| keyspace.txn(&txn))

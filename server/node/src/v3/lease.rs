@@ -1,7 +1,7 @@
 //! The service `Lease`.
 
-use super::call::{Call, Freshness, any_user};
-use super::failure::Failure;
+use super::call::{Call, ReadConsistency, any_user};
+use super::failure::RpcFailure;
 use super::inbound::Inbound;
 use super::outbound::Reply;
 use crate::metrics::Metrics;
@@ -11,23 +11,23 @@ use berth_etcd3::lease::{
 };
 use berth_etcd3::{Done, Empty, Error};
 use berth_mvcc::{Keyspace, Lease, Span};
-use berth_replica::LeaseQuestion;
-use berth_store::{Access, Rights, V3Write};
+use berth_replica::LeaseQuery;
+use berth_store::{Access, CallerPermissions, V3Write};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 
 /// Renewals of one stream that are on their way together. Further ones wait in the connection.
-const RENEWALS_AT_A_TIME: usize = 256;
+const MAX_CONCURRENT_RENEWALS: usize = 256;
 
 /// What each of them is charged.
 const RENEWAL_BYTES: usize = 1 << 10;
 
-pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, Failure> {
-    make(&call, request).await
+pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
+    create(&call, request).await
 }
 
-pub(super) async fn make(call: &Call, request: LeaseGrantRequest) -> Result<LeaseResponse, Failure> {
+pub(super) async fn create(call: &Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
     let id = match request.id {
         0 => (crate::random::random().map_err(|_| Error::Stopped)? >> 1)
             .max(1)
@@ -35,15 +35,15 @@ pub(super) async fn make(call: &Call, request: LeaseGrantRequest) -> Result<Leas
         id => id,
     };
     // As in etcd, a lease outlasts an election: one and a half time-outs, in whole seconds.
-    let least = (call.app.handle.cluster.timeouts.election_ms * 3).div_ceil(2_000);
-    let ttl = request.ttl.max(least.cast_signed());
-    let (caller, _) = call.permit(any_user).await?;
+    let min_ttl = (call.app.handle.cluster.timeouts.election_ms * 3).div_ceil(2_000);
+    let ttl = request.ttl.max(min_ttl.cast_signed());
+    let (caller, _) = call.authorize(any_user).await?;
     let header = Some(call.write(caller, V3Write::Grant { id, ttl }).await?.header);
     Ok(LeaseResponse { header, id, ttl })
 }
 
-pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, Failure> {
-    let (caller, _) = call.permit(any_user).await?;
+pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, RpcFailure> {
+    let (caller, _) = call.authorize(any_user).await?;
     Ok(call.write(caller, V3Write::Revoke(id)).await?.done())
 }
 
@@ -58,14 +58,14 @@ pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
     );
     let renewing = Arc::clone(&call);
     let renewals = requests.map_ok(move |request| renew(Arc::clone(&renewing), request.id));
-    call.open(renewals.try_buffered(RENEWALS_AT_A_TIME).boxed())
+    call.respond_streaming(renewals.try_buffered(MAX_CONCURRENT_RENEWALS).boxed())
 }
 
 /// A lease that is gone has 0 seconds; that is no error.
-async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, Failure> {
+async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     let _renewal = call.account().charge(RENEWAL_BYTES);
-    call.permit(any_user).await?;
-    ask(&call, id, true).await?;
+    call.authorize(any_user).await?;
+    query_leader(&call, id, true).await?;
     Metrics::add(&call.shared().v3.counts.renewals, 1);
     let ttl = call
         .app
@@ -76,34 +76,30 @@ async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, Failure> {
         .lease(id)
         .map_or(0, |lease| lease.ttl);
     let header = call.header();
-    Ok(call.encoding.streamed(&LeaseResponse { header, id, ttl }))
+    Ok(call.encoding.encode_streamed(&LeaseResponse { header, id, ttl }))
 }
 
 /// Asks the leader how many milliseconds a lease has left. What is published afterwards tells whether it is there at all.
-async fn ask(call: &Call, lease: i64, renews: bool) -> Result<u64, Failure> {
-    call.check_led()?;
-    Ok(call
-        .app
-        .handle
-        .lease_read(LeaseQuestion { lease, renews })
-        .await??)
+async fn query_leader(call: &Call, lease: i64, renews: bool) -> Result<u64, RpcFailure> {
+    call.check_has_leader()?;
+    Ok(call.app.handle.lease_read(LeaseQuery { lease, renews }).await??)
 }
 
 pub(super) async fn time_to_live(
     call: Call,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Failure> {
+) -> Result<LeaseTimeToLiveResponse, RpcFailure> {
     let LeaseTimeToLiveRequest { id, keys: with_keys } = request;
-    let left_ms = ask(&call, id, false).await?;
-    let may_read = |rights: &Rights<'_>, keyspace: &Keyspace| {
+    let left_ms = query_leader(&call, id, false).await?;
+    let may_read = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| {
         let mut keys = keyspace
             .lease(id)
             .filter(|_| with_keys)
             .into_iter()
             .flat_map(Lease::keys);
-        keys.try_for_each(|key| rights.check(Span::new(key, b""), Access::Read))
+        keys.try_for_each(|key| permissions.check(Span::new(key, b""), Access::Read))
     };
-    let (_, published) = call.permit(may_read).await?;
+    let (_, published) = call.authorize(may_read).await?;
     let lease = published.view.v3().lease(id);
     let keys = lease.filter(|_| with_keys).into_iter().flat_map(Lease::keys);
     // Whole seconds that are certainly left: one less than the TTL right after a renewal, as in etcd.
@@ -119,8 +115,8 @@ pub(super) async fn time_to_live(
     })
 }
 
-pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, Failure> {
-    let (_, published) = call.read(Freshness::Linearizable, any_user).await?;
+pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, RpcFailure> {
+    let (_, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
     Ok(LeaseLeasesResponse {
         header: call.header(),
         leases: published

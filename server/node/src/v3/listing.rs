@@ -1,94 +1,94 @@
 //! `Range`. A long answer is measured first and then written in pieces out of the shared state, so a hundred lists of everything
 //! cost little more than their sockets' buffers.
 
-use super::call::{Call, Freshness};
-use super::failure::Failure;
+use super::call::{Call, ReadConsistency};
+use super::failure::RpcFailure;
 use super::outbound::{Encoding, Reply};
 use crate::budget::Account;
 use crate::metrics::Metrics;
 use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse};
 use berth_etcd3::{Message as _, ResponseHeader, json};
 use berth_grpc::Code;
-use berth_mvcc::{Found, Keyspace, Span, check_range};
-use berth_store::{Access, Rights};
+use berth_mvcc::{Keyspace, RangeResult, Span, check_range};
+use berth_store::{Access, CallerPermissions};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use std::sync::Arc;
 
 /// Bytes of keys and values in one piece, unless one key has more.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// What a key of a piece takes beside its own bytes: before it is encoded, and afterwards.
-const KEY_BYTES: usize = 160;
-const NUMBERS_BYTES: usize = 24;
+const KEY_OVERHEAD_BYTES: usize = 160;
+const ENCODED_OVERHEAD_BYTES: usize = 24;
 
 /// The longest message that clients of gRPC can take.
 const MAX_MESSAGE_BYTES: usize = (2 << 30) - 1;
 
-pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Failure> {
+pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, RpcFailure> {
     check_range(&request)?;
-    let freshness = if request.serializable {
-        Freshness::Serializable
+    let consistency = if request.serializable {
+        ReadConsistency::Serializable
     } else {
-        Freshness::Linearizable
+        ReadConsistency::Linearizable
     };
     let span = Span::new(&request.key, &request.range_end);
-    let may_read = |rights: &Rights<'_>, _: &Keyspace| rights.check(span, Access::Read);
-    let keyspace = Arc::clone(call.read(freshness, may_read).await?.1.view.v3());
+    let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check(span, Access::Read);
+    let keyspace = Arc::clone(call.read(consistency, may_read).await?.1.view.v3());
     Metrics::add(&call.shared().v3.counts.ranges, 1);
     let (header, encoding) = (call.header_at(keyspace.revision()), call.encoding);
-    let is_short = keyspace.is_short(&request);
+    let is_short = keyspace.is_cheap_range(&request);
     let read = move || Listing::new(keyspace.range(&request)?, header, encoding);
     let listing = if is_short {
         read()?
     } else {
-        Box::pin(call.aside(read)).await??
+        Box::pin(call.run_blocking(read)).await??
     };
     if listing.rest.is_drained() {
         let Listing { first, rest, .. } = listing;
         drop(rest);
         let _keys = call
             .account()
-            .charge(first.kvs.len().saturating_sub(1) * KEY_BYTES);
+            .charge(first.kvs.len().saturating_sub(1) * KEY_OVERHEAD_BYTES);
         return Ok(call.respond(&first).await);
     }
     let held = (
         call.pin_state(),
         call.account()
-            .charge(listing.rest.own_bytes() + listing.first.kvs.len() * KEY_BYTES),
+            .charge(listing.rest.unshared_bytes() + listing.first.kvs.len() * KEY_OVERHEAD_BYTES),
     );
-    let pieces = stream::unfold((listing, held), async |(mut listing, held)| {
+    let chunks = stream::unfold((listing, held), async |(mut listing, held)| {
         // Other calls get their turn between two pieces.
         tokio::task::yield_now().await;
-        let piece = listing.next(&held.1.account).await?;
-        Some((Ok(piece), (listing, held)))
+        let chunk = listing.next(&held.1.account).await?;
+        Some((Ok(chunk), (listing, held)))
     });
-    Ok(Reply::Pieces(pieces.boxed()))
+    Ok(Reply::Streaming(chunks.boxed()))
 }
 
 struct Listing {
     /// The response with the keys of the first piece. Its header is taken when that is sent.
     first: RangeResponse,
-    rest: Found,
+    rest: RangeResult,
     encoding: Encoding,
     /// In gRPC, the bytes of `rest`.
     rest_bytes: usize,
 }
 
 impl Listing {
-    fn new(mut rest: Found, header: ResponseHeader, encoding: Encoding) -> Result<Listing, Failure> {
+    fn new(mut rest: RangeResult, header: ResponseHeader, encoding: Encoding) -> Result<Listing, RpcFailure> {
         let first = RangeResponse {
             header: Some(header),
-            kvs: piece(&mut rest),
+            kvs: take_chunk(&mut rest),
             more: rest.more,
             count: rest.count,
         };
         let mut rest_bytes = 0;
         if encoding == Encoding::Grpc && !rest.is_drained() {
-            rest_bytes = rest.clone().map(|kv| of_keys(vec![kv]).encoded_len()).sum();
+            rest_bytes = rest.clone().map(|kv| kvs_response(vec![kv]).encoded_len()).sum();
             if first.encoded_len() + rest_bytes > MAX_MESSAGE_BYTES {
                 let text = "the answer would have more than 2 GiB; ask with a limit";
-                return Err(Failure::new(Code::ResourceExhausted, text));
+                return Err(RpcFailure::new(Code::ResourceExhausted, text));
             }
         }
         Ok(Listing {
@@ -102,7 +102,7 @@ impl Listing {
     async fn next(&mut self, account: &Arc<Account>) -> Option<Bytes> {
         let part = match self.first.header.take() {
             None if self.rest.is_drained() => return None,
-            None => of_keys(piece(&mut self.rest)),
+            None => kvs_response(take_chunk(&mut self.rest)),
             header => RangeResponse {
                 header,
                 kvs: std::mem::take(&mut self.first.kvs),
@@ -112,7 +112,7 @@ impl Listing {
         let bytes = part
             .kvs
             .iter()
-            .map(|kv| kv.key.len() + kv.value.len() + NUMBERS_BYTES)
+            .map(|kv| kv.key.len() + kv.value.len() + ENCODED_OVERHEAD_BYTES)
             .sum();
         let reservation = account.reserve(self.encoding.estimate(bytes)).await;
         Some(reservation.attach(self.encode(&part)))
@@ -132,7 +132,7 @@ impl Listing {
             (Encoding::Json, None) => ",".to_owned(),
             (Encoding::Json, Some(header)) => format!(r#"{{"header":{},"kvs":["#, json::to_string(header)),
         };
-        text += &documents(&part.kvs);
+        text += &kvs_json(&part.kvs);
         if self.rest.is_drained() {
             // There is always a count behind the keys.
             text = text + "]," + &json::to_string(&self.first)[1..];
@@ -141,10 +141,10 @@ impl Listing {
     }
 }
 
-fn piece(found: &mut Found) -> Vec<KeyValue> {
+fn take_chunk(remaining: &mut RangeResult) -> Vec<KeyValue> {
     let (mut kvs, mut bytes) = (Vec::new(), 0);
-    while bytes < PIECE_BYTES
-        && let Some(kv) = found.next()
+    while bytes < CHUNK_BYTES
+        && let Some(kv) = remaining.next()
     {
         bytes += kv.encoded_len();
         kvs.push(kv);
@@ -152,13 +152,13 @@ fn piece(found: &mut Found) -> Vec<KeyValue> {
     kvs
 }
 
-fn of_keys(kvs: Vec<KeyValue>) -> RangeResponse {
+fn kvs_response(kvs: Vec<KeyValue>) -> RangeResponse {
     RangeResponse {
         kvs,
         ..RangeResponse::default()
     }
 }
 
-fn documents(kvs: &[KeyValue]) -> String {
+fn kvs_json(kvs: &[KeyValue]) -> String {
     kvs.iter().map(json::to_string).collect::<Vec<_>>().join(",")
 }

@@ -1,7 +1,7 @@
 //! How a member is doing: its status, its alarm, and gRPC's own health check.
 
 use super::call::{Call, root};
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use super::members::is_learner;
 use super::outbound::Reply;
 use crate::version::COMPATIBLE;
@@ -14,13 +14,13 @@ use berth_grpc::Code;
 use futures_util::{StreamExt as _, stream};
 
 /// The least size that is told. etcdctl divides by it.
-const LEAST_BYTES: u64 = 4_096;
+const MIN_DB_SIZE_BYTES: u64 = 4_096;
 
 const SERVING: HealthCheckResponse = HealthCheckResponse {
     status: ServingStatus::Serving as i32,
 };
 
-pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, Failure> {
+pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, RpcFailure> {
     let published = call.app.handle.published();
     let (status, keyspace) = (published.status, published.view.v3());
     let mut errors = Vec::new();
@@ -30,7 +30,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, Failu
     if call.shared().v3.is_full(keyspace) {
         errors.push(format!("memberID:{} alarm:NOSPACE ", status.id));
     }
-    let bytes = keyspace.bytes().max(LEAST_BYTES).cast_signed();
+    let bytes = keyspace.bytes().max(MIN_DB_SIZE_BYTES).cast_signed();
     Ok(StatusResponse {
         header: Some(call.header_at(keyspace.revision())),
         version: COMPATIBLE.to_owned(),
@@ -45,23 +45,23 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, Failu
     })
 }
 
-pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, Failure> {
+pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, RpcFailure> {
     let disarms = match AlarmAction::of(request.action) {
         Some(AlarmAction::Get) => false,
-        Some(AlarmAction::Deactivate) => call.permit(root).await.map(|_| true)?,
+        Some(AlarmAction::Deactivate) => call.authorize(root).await.map(|_| true)?,
         Some(AlarmAction::Activate) | None => {
             let text = "a client cannot raise an alarm: each member raises and ends its own";
-            return Err(Failure::new(Code::Unimplemented, text));
+            return Err(RpcFailure::new(Code::Unimplemented, text));
         }
     };
     call.catch_up().await?;
     let (published, shared) = (call.app.handle.published(), &call.shared().v3);
     let keyspace = published.view.v3();
-    let is_meant = [AlarmType::None as i32, AlarmType::NoSpace as i32].contains(&request.alarm);
-    let mut is_told = is_meant && shared.has_alarm(keyspace);
-    if disarms && is_told {
+    let matches_type = [AlarmType::None as i32, AlarmType::NoSpace as i32].contains(&request.alarm);
+    let mut is_reported = matches_type && shared.has_alarm(keyspace);
+    if disarms && is_reported {
         shared.disarm(keyspace);
-        is_told = !shared.is_full(keyspace);
+        is_reported = !shared.is_full(keyspace);
     }
     let own = AlarmMember {
         member_id: published.status.id,
@@ -69,22 +69,24 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     };
     Ok(AlarmResponse {
         header: call.header(),
-        alarms: is_told.then_some(own).into_iter().collect(),
+        alarms: is_reported.then_some(own).into_iter().collect(),
     })
 }
 
 /// A compaction has freed all there is to free.
-pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, Failure> {
-    call.permit(root).await?;
+pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure> {
+    call.authorize(root).await?;
     Ok(Done {
         header: call.header(),
     })
 }
 
-pub(super) async fn check_health(_: Call, _: Empty) -> Result<HealthCheckResponse, Failure> {
+pub(super) async fn check_health(_: Call, _: Empty) -> Result<HealthCheckResponse, RpcFailure> {
     Ok(SERVING)
 }
 
-pub(super) async fn watch_health(call: Call, _: Empty) -> Result<Reply, Failure> {
-    Ok(call.open(stream::iter([Ok(call.encoding.streamed(&SERVING))]).chain(stream::pending())))
+pub(super) async fn watch_health(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
+    Ok(call.respond_streaming(
+        stream::iter([Ok(call.encoding.encode_streamed(&SERVING))]).chain(stream::pending()),
+    ))
 }

@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 
 use super::call::{Call, root};
-use super::failure::Failure;
-use crate::membership::{MembershipChange, Verdict};
+use super::failure::RpcFailure;
+use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::v2::members::checked_urls;
 use berth_etcd3::cluster::{
     Member, MemberAddRequest, MemberAddResponse, MemberId, MemberListRequest, MemberUpdateRequest,
@@ -18,19 +18,19 @@ use berth_etcd3::{Done, Error};
 use berth_grpc::Code;
 use berth_store::V3Write;
 
-pub(super) async fn list(call: Call, request: MemberListRequest) -> Result<MembersResponse, Failure> {
+pub(super) async fn list(call: Call, request: MemberListRequest) -> Result<MembersResponse, RpcFailure> {
     if request.linearizable {
         call.catch_up().await?;
     }
-    Ok(all(&call))
+    Ok(members_response(&call))
 }
 
-pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MemberAddResponse, Failure> {
-    call.permit(root).await?;
+pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MemberAddResponse, RpcFailure> {
+    call.authorize(root).await?;
     let peer_urls = urls(&request.peer_urls)?;
     let id = crate::random::random().map_err(|_| Error::Stopped)?.max(1);
     if request.is_learner {
-        call.administer(V3Write::HoldLearner(id)).await?;
+        call.admin_write(V3Write::MarkManualLearner(id)).await?;
     }
     let MembersResponse { header, members } = change(&call, MembershipChange::Add { id, peer_urls }).await?;
     let member = members.iter().find(|member| member.id == id).cloned();
@@ -41,45 +41,45 @@ pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MemberA
     })
 }
 
-pub(super) async fn remove(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, Failure> {
-    call.permit(root).await?;
+pub(super) async fn remove(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, RpcFailure> {
+    call.authorize(root).await?;
     change(&call, MembershipChange::Remove { id }).await
 }
 
-pub(super) async fn update(call: Call, request: MemberUpdateRequest) -> Result<MembersResponse, Failure> {
-    call.permit(root).await?;
+pub(super) async fn update(call: Call, request: MemberUpdateRequest) -> Result<MembersResponse, RpcFailure> {
+    call.authorize(root).await?;
     let (id, peer_urls) = (request.id, urls(&request.peer_urls)?);
     change(&call, MembershipChange::Move { id, peer_urls }).await
 }
 
-pub(super) async fn promote(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, Failure> {
-    call.permit(root).await?;
+pub(super) async fn promote(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, RpcFailure> {
+    call.authorize(root).await?;
     call.catch_up().await?;
-    if !call.app.handle.cluster.roster().contains(id) {
+    if !call.app.handle.cluster.membership().contains(id) {
         return Err(Error::MemberNotFound.into());
     }
     if !is_learner(&call, id) {
         return Err(Error::MemberNotLearner.into());
     }
-    let verdict = call.app.handle.change(MembershipChange::Promote { id }).await;
-    made(verdict, |_| Error::LearnerNotReady.into()).map(|()| all(&call))
+    let outcome = call.app.handle.change(MembershipChange::Promote { id }).await;
+    check_outcome(outcome, |_| Error::LearnerNotReady.into()).map(|()| members_response(&call))
 }
 
-pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Result<Done, Failure> {
-    let (_, published) = call.permit(root).await?;
+pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Result<Done, RpcFailure> {
+    let (_, published) = call.authorize(root).await?;
     if published.status.leader != published.status.id {
         return Err(Error::NotLeader.into());
     }
     let id = Some(request.target_id);
     match call.app.handle.change(MembershipChange::Lead { id }).await {
-        Verdict::Unknown => Err(Error::BadLeaderTransferee.into()),
-        verdict @ (Verdict::Made
-        | Verdict::Again
-        | Verdict::Gone
-        | Verdict::UrlTaken
-        | Verdict::IdTaken
-        | Verdict::Unsafe(_)
-        | Verdict::Open) => made(verdict, |_| Error::BadLeaderTransferee.into()),
+        ChangeOutcome::Unknown => Err(Error::BadLeaderTransferee.into()),
+        outcome @ (ChangeOutcome::Made
+        | ChangeOutcome::Again
+        | ChangeOutcome::Gone
+        | ChangeOutcome::UrlTaken
+        | ChangeOutcome::IdTaken
+        | ChangeOutcome::Unsafe(_)
+        | ChangeOutcome::Open) => check_outcome(outcome, |_| Error::BadLeaderTransferee.into()),
     }?;
     Ok(Done {
         header: call.header(),
@@ -89,18 +89,18 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
 /// Whether a member waits for a client to promote it.
 pub(super) fn is_learner(call: &Call, id: u64) -> bool {
     let handle = &call.app.handle;
-    handle.cluster.roster().learners.contains(&id) && handle.published().view.holds_learner(id)
+    handle.cluster.membership().learners.contains(&id) && handle.published().view.needs_manual_promotion(id)
 }
 
-fn all(call: &Call) -> MembersResponse {
+fn members_response(call: &Call) -> MembersResponse {
     let cluster = &call.app.handle.cluster;
     let links = cluster.links();
-    let members = cluster.listed().into_iter().map(|member| {
+    let members = cluster.members_for_clients().into_iter().map(|member| {
         let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
         let peer_url = member.peer_urls.first().filter(|_| is_down);
         let client_urls = member.client_urls.iter().map(|url| {
             peer_url
-                .and_then(|peer_url| at_host_of(url, peer_url))
+                .and_then(|peer_url| with_peer_host(url, peer_url))
                 .unwrap_or_else(|| url.clone())
         });
         Member {
@@ -120,7 +120,7 @@ fn all(call: &Call) -> MembersResponse {
 
 /// A client URL on loopback, with the host of a member's peer URL. All hosts of `berth up` advertise the same loopback URL, at
 /// which `etcdctl endpoint health --cluster` would reach the local member instead of one that is down.
-fn at_host_of(client_url: &str, peer_url: &str) -> Option<String> {
+fn with_peer_host(client_url: &str, peer_url: &str) -> Option<String> {
     let (scheme, address) = client_url.split_once("://")?;
     let address = address
         .trim_end_matches('/')
@@ -135,25 +135,28 @@ fn urls(texts: &[String]) -> Result<Vec<String>, Error> {
     checked_urls(texts.iter().map(|text| text.trim()).collect()).map_err(|_| Error::MemberBadUrls)
 }
 
-async fn change(call: &Call, change: MembershipChange) -> Result<MembersResponse, Failure> {
-    call.check_led()?;
-    let refused = |why| {
-        Failure::new(
+async fn change(call: &Call, change: MembershipChange) -> Result<MembersResponse, RpcFailure> {
+    call.check_has_leader()?;
+    let on_unsafe = |reason| {
+        RpcFailure::new(
             Code::FailedPrecondition,
-            format!("the change of members is refused: {why}"),
+            format!("the change of members is refused: {reason}"),
         )
     };
-    made(call.app.handle.change(change).await, refused).map(|()| all(call))
+    check_outcome(call.app.handle.change(change).await, on_unsafe).map(|()| members_response(call))
 }
 
-fn made(verdict: Verdict, refused: impl FnOnce(String) -> Failure) -> Result<(), Failure> {
-    Err(match verdict {
-        Verdict::Made => return Ok(()),
-        Verdict::Unsafe(why) => return Err(refused(why)),
-        Verdict::Unknown | Verdict::Gone => Error::MemberNotFound,
-        Verdict::UrlTaken => Error::PeerUrlExists,
-        Verdict::IdTaken => Error::MemberExists,
-        Verdict::Again | Verdict::Open => Error::Timeout,
+fn check_outcome(
+    outcome: ChangeOutcome,
+    on_unsafe: impl FnOnce(String) -> RpcFailure,
+) -> Result<(), RpcFailure> {
+    Err(match outcome {
+        ChangeOutcome::Made => return Ok(()),
+        ChangeOutcome::Unsafe(reason) => return Err(on_unsafe(reason)),
+        ChangeOutcome::Unknown | ChangeOutcome::Gone => Error::MemberNotFound,
+        ChangeOutcome::UrlTaken => Error::PeerUrlExists,
+        ChangeOutcome::IdTaken => Error::MemberExists,
+        ChangeOutcome::Again | ChangeOutcome::Open => Error::Timeout,
     }
     .into())
 }

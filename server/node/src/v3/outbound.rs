@@ -1,18 +1,18 @@
 //! The messages that a client gets in a call.
 
-use super::failure::Failure;
-use super::inbound::Wire;
+use super::failure::RpcFailure;
+use super::inbound::ApiMessage;
 use berth_etcd3::json;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
 /// Bytes of an answer as they come. The first failure ends it.
-pub(super) type Pieces = BoxStream<'static, Result<Bytes, Failure>>;
+pub(super) type ResponseStream = BoxStream<'static, Result<Bytes, RpcFailure>>;
 
 /// The answer of a call that has begun well.
 pub(super) enum Reply {
-    Whole(Bytes),
-    Pieces(Pieces),
+    Complete(Bytes),
+    Streaming(ResponseStream),
 }
 
 /// How the client wants its messages.
@@ -32,7 +32,7 @@ impl Encoding {
     }
 
     /// The only answer of a call.
-    pub(super) fn whole(self, message: &impl Wire) -> Vec<u8> {
+    pub(super) fn encode_unary(self, message: &impl ApiMessage) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
             Encoding::Grpc => berth_grpc::append(message, &mut out),
@@ -42,7 +42,7 @@ impl Encoding {
     }
 
     /// Adds one of the answers of a stream.
-    pub(super) fn append(self, message: &impl Wire, out: &mut Vec<u8>) {
+    pub(super) fn append(self, message: &impl ApiMessage, out: &mut Vec<u8>) {
         match self {
             Encoding::Grpc => berth_grpc::append(message, out),
             Encoding::Json => {
@@ -54,7 +54,7 @@ impl Encoding {
     }
 
     /// One of the answers of a stream.
-    pub(super) fn streamed(self, message: &impl Wire) -> Bytes {
+    pub(super) fn encode_streamed(self, message: &impl ApiMessage) -> Bytes {
         let mut out = Vec::new();
         self.append(message, &mut out);
         out.into()

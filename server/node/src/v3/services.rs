@@ -1,8 +1,8 @@
 //! All methods on one screen: their names in gRPC, their paths below `/v3/`, and their handlers.
 
 use super::call::Call;
-use super::failure::Failure;
-use super::inbound::{Inbound, Wire};
+use super::failure::RpcFailure;
+use super::inbound::{ApiMessage, Inbound};
 use super::outbound::Reply;
 use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
 use crate::budget::{Account, Charge, Reservation};
@@ -24,7 +24,7 @@ struct Method {
     name: &'static str,
     paths: &'static [&'static str],
     kind: &'static str,
-    run: fn(Call, Inbound) -> BoxFuture<'static, Result<Reply, Failure>>,
+    run: fn(Call, Inbound) -> BoxFuture<'static, Result<Reply, RpcFailure>>,
 }
 
 macro_rules! methods {
@@ -115,45 +115,45 @@ methods! {
 }
 
 /// What is answered in a cluster whose members do not all know v3 yet.
-const WITHOUT_KEYSPACE: [&str; 3] = ["Status", "MemberList", "Check"];
+const ALWAYS_AVAILABLE_METHODS: [&str; 3] = ["Status", "MemberList", "Check"];
 
-async fn with_request<Q: Wire, A, F: Future<Output = Result<A, Failure>>>(
+async fn with_request<Q: ApiMessage, A, F: Future<Output = Result<A, RpcFailure>>>(
     call: Call,
     inbound: Inbound,
     handler: impl FnOnce(Call, Q) -> F,
-) -> Result<A, Failure> {
-    let (request, upload) = inbound.only(&call).await?;
+) -> Result<A, RpcFailure> {
+    let (request, upload) = inbound.read_unary(&call).await?;
     *call.upload() = Some(upload);
     handler(call, request).await
 }
 
-async fn unary<Q: Wire, A: Wire, F: Future<Output = Result<A, Failure>>>(
+async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFailure>>>(
     call: Call,
     inbound: Inbound,
     handler: impl FnOnce(Call, Q) -> F,
-) -> Result<Reply, Failure> {
+) -> Result<Reply, RpcFailure> {
     let (encoding, charge) = (call.encoding, call.account().charge(0));
-    let most = call.shared().budget.shares.max_response / 2;
-    let (request, mut upload) = inbound.only(&call).await?;
+    let limit = call.shared().budget.shares.max_response / 2;
+    let (request, mut upload) = inbound.read_unary(&call).await?;
     // It may wait for a lock.
-    upload.leave_pools();
+    upload.move_to_account();
     let response = handler(call, request).await?;
-    if encoding.estimate(response.encoded_len()) > most {
-        return Err(Failure::new(
+    if encoding.estimate(response.encoded_len()) > limit {
+        return Err(RpcFailure::new(
             Code::ResourceExhausted,
             "the response would not fit into the memory",
         ));
     }
 
     // The message shares nothing with the state, so waiting for room would hold as much.
-    Ok(Reply::Whole(
-        Reservation::Charged(charge).attach(encoding.whole(&response)),
+    Ok(Reply::Complete(
+        Reservation::Charged(charge).attach(encoding.encode_unary(&response)),
     ))
 }
 
 /// A call from its beginning to the end of its answer, which it counts when it is dropped.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(super) struct InFlightCall {
     shared: Arc<Shared>,
     method: usize,
     pub(super) charge: Charge,
@@ -161,29 +161,29 @@ pub(super) struct Running {
     pub(super) code: i32,
 }
 
-impl Running {
+impl InFlightCall {
     /// The call of `/SERVICE/METHOD`.
-    pub(super) fn by_name(path: &str, shared: &Arc<Shared>, account: &Arc<Account>) -> Option<Running> {
+    pub(super) fn by_name(path: &str, shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        Running::begin(shared, account, |method| {
+        InFlightCall::start(shared, account, |method| {
             method.name == name && method.service == service
         })
     }
 
     /// The call of a path below `/v3/`.
-    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>, account: &Arc<Account>) -> Option<Running> {
-        Running::begin(shared, account, |method| {
+    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
+        InFlightCall::start(shared, account, |method| {
             method.paths.iter().any(|known| known.as_bytes() == path)
         })
     }
 
-    fn begin(
+    fn start(
         shared: &Arc<Shared>,
         account: &Arc<Account>,
-        is_meant: impl Fn(&Method) -> bool,
-    ) -> Option<Running> {
-        let running = Running {
-            method: METHODS.iter().position(is_meant)?,
+        is_match: impl Fn(&Method) -> bool,
+    ) -> Option<InFlightCall> {
+        let running = InFlightCall {
+            method: METHODS.iter().position(is_match)?,
             charge: account.charge(CALL_BYTES),
             shared: Arc::clone(shared),
             code: Code::Cancelled as i32,
@@ -198,25 +198,25 @@ impl Running {
     }
 
     /// Runs the handler.
-    pub(super) async fn answer(&mut self, call: Call, inbound: Inbound) -> Result<Reply, Failure> {
+    pub(super) async fn run(&mut self, call: Call, inbound: Inbound) -> Result<Reply, RpcFailure> {
         let method = &METHODS[self.method];
-        let reply = match call.admit(!WITHOUT_KEYSPACE.contains(&method.name)).await {
+        let reply = match call.admit(!ALWAYS_AVAILABLE_METHODS.contains(&method.name)).await {
             Ok(()) => (method.run)(call, inbound).await,
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
         match &reply {
-            Ok(Reply::Whole(bytes)) => {
-                self.sent(bytes);
+            Ok(Reply::Complete(bytes)) => {
+                self.record_sent(bytes);
                 self.code = 0;
             }
-            Ok(Reply::Pieces(_)) => {}
+            Ok(Reply::Streaming(_)) => {}
             Err(failure) => self.code = failure.code,
         }
         reply
     }
 
     /// A part of the answer is on its way.
-    pub(super) fn sent(&self, bytes: &[u8]) {
+    pub(super) fn record_sent(&self, bytes: &[u8]) {
         Metrics::add(&self.shared.v3.counts.sent_bytes, bytes.len() as u64);
     }
 
@@ -236,7 +236,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for InFlightCall {
     fn drop(&mut self) {
         let handled = usize::try_from(self.code)
             .ok()

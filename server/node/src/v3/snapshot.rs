@@ -1,9 +1,9 @@
 //! The state in etcd's own terms: as its database file, and as its hashes. All of it is made beside the thread that serves clients.
 
 use super::call::{Call, root};
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use super::outbound::Reply;
-use crate::backup::etcd::{Stored, tables};
+use crate::backup::etcd::{EtcdHistory, tables};
 use berth_bolt::Export;
 use berth_etcd3::maintenance::{HashKvRequest, HashKvResponse, HashResponse, SnapshotResponse};
 use berth_etcd3::{Empty, Error};
@@ -16,16 +16,16 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// The most bytes of the file in one answer.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Answers that are made ahead of the reader; then the writing thread waits.
-const PIECES_AHEAD: usize = 4;
+const MAX_BUFFERED_CHUNKS: usize = 4;
 
 /// As in etcd it needs no quorum, and holds what this member has applied. With a quorum that is every write answered before.
-pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, Failure> {
-    call.permit(root).await?;
+pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
+    call.authorize(root).await?;
     let busy = |_| {
-        Failure::new(
+        RpcFailure::new(
             Code::ResourceExhausted,
             "two other snapshots or backups are being taken",
         )
@@ -33,54 +33,54 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, Failure> {
     let permit = Arc::clone(&call.app.backups).try_acquire_owned().map_err(busy)?;
     // Operators need a snapshot most when there is no quorum.
     drop(call.catch_up().await);
-    let (_, published) = call.permit(root).await?;
+    let (_, published) = call.authorize(root).await?;
     let revision = published.view.v3().revision();
     tracing::info!(revision, "a snapshot in etcd's format is taken");
     let (header, encoding) = (call.header_at(revision), call.encoding);
     let state = call.pin_state();
-    let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
+    let (sender, mut chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || {
         let _held = (permit, state);
         let written = write(&published.view, |blob, remaining_bytes| {
-            let piece = SnapshotResponse {
+            let chunk = SnapshotResponse {
                 header: Some(header.clone()),
                 remaining_bytes,
                 blob: Bytes::copy_from_slice(blob),
             };
-            let sent = sender.blocking_send(Ok(encoding.streamed(&piece)));
+            let sent = sender.blocking_send(Ok(encoding.encode_streamed(&chunk)));
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         });
         if let Err(error) = written {
             // Nobody hears it if the reader is what failed.
-            drop(sender.blocking_send(Err(Failure::new(Code::Unknown, error.to_string()))));
+            drop(sender.blocking_send(Err(RpcFailure::new(Code::Unknown, error.to_string()))));
         }
     });
-    Ok(call.open(stream::poll_fn(move |context| pieces.poll_recv(context))))
+    Ok(call.respond_streaming(stream::poll_fn(move |context| chunks.poll_recv(context))))
 }
 
 /// Sends the database in pieces, each with the number of bytes that follow it, and then its checksum.
 fn write(view: &View, mut send: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
-    let (tables, stored) = (tables(view), Stored(view.v3()));
+    let (tables, stored) = (tables(view), EtcdHistory(view.v3()));
     let export = Export::new(&tables, &stored)?;
-    let pieces = Pieces {
+    let chunks = ChunkWriter {
         send: &mut send,
         remaining: export.bytes(),
     };
-    let checksum = export.write(BufWriter::with_capacity(PIECE_BYTES, pieces))?;
+    let checksum = export.write(BufWriter::with_capacity(CHUNK_BYTES, chunks))?;
     send(&checksum, 0)
 }
 
-struct Pieces<F> {
+struct ChunkWriter<F> {
     send: F,
     remaining: u64,
 }
 
-impl<F: FnMut(&[u8], u64) -> io::Result<()>> Write for Pieces<F> {
+impl<F: FnMut(&[u8], u64) -> io::Result<()>> Write for ChunkWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        self.remaining = self.remaining.saturating_sub(piece.len() as u64);
-        (self.send)(piece, self.remaining)?;
-        Ok(piece.len())
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.remaining = self.remaining.saturating_sub(chunk.len() as u64);
+        (self.send)(chunk, self.remaining)?;
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -88,29 +88,29 @@ impl<F: FnMut(&[u8], u64) -> io::Result<()>> Write for Pieces<F> {
     }
 }
 
-pub(super) async fn hash(call: Call, _: Empty) -> Result<HashResponse, Failure> {
-    let (_, published) = call.permit(root).await?;
+pub(super) async fn hash(call: Call, _: Empty) -> Result<HashResponse, RpcFailure> {
+    let (_, published) = call.authorize(root).await?;
     let header = Some(call.header_at(published.view.v3().revision()));
-    let hash = move || berth_bolt::hash(&tables(&published.view), &Stored(published.view.v3()));
-    let hash = call.aside(hash).await?;
+    let hash = move || berth_bolt::hash(&tables(&published.view), &EtcdHistory(published.view.v3()));
+    let hash = call.run_blocking(hash).await?;
     Ok(HashResponse { header, hash })
 }
 
-pub(super) async fn hash_kv(call: Call, request: HashKvRequest) -> Result<HashKvResponse, Failure> {
-    let (_, published) = call.permit(root).await?;
+pub(super) async fn hash_kv(call: Call, request: HashKvRequest) -> Result<HashKvResponse, RpcFailure> {
+    let (_, published) = call.authorize(root).await?;
     let keyspace = Arc::clone(published.view.v3());
     let revision = match request.revision {
         0 => keyspace.revision(),
-        asked if asked > keyspace.revision() => return Err(Error::FutureRevision.into()),
-        asked if (1..keyspace.compacted()).contains(&asked) => return Err(Error::Compacted.into()),
-        asked => asked,
+        requested if requested > keyspace.revision() => return Err(Error::FutureRevision.into()),
+        requested if (1..keyspace.compacted()).contains(&requested) => return Err(Error::Compacted.into()),
+        requested => requested,
     };
     let header = Some(call.header_at(keyspace.revision()));
-    let compacted = Stored(&keyspace).compacted();
-    let hash = move || berth_bolt::hash_kv(&Stored(&keyspace), compacted, revision);
+    let compacted = EtcdHistory(&keyspace).compacted();
+    let hash = move || berth_bolt::hash_kv(&EtcdHistory(&keyspace), compacted, revision);
     Ok(HashKvResponse {
         header,
-        hash: call.aside(hash).await?,
+        hash: call.run_blocking(hash).await?,
         compact_revision: compacted.unwrap_or(-1),
         hash_revision: revision,
     })

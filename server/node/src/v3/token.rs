@@ -4,7 +4,7 @@
 //! Snapshots and backups have the hash, but not the secret.
 
 use super::call::Call;
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use crate::handle::Handle;
 use crate::requests::Published;
 use base64::Engine as _;
@@ -30,7 +30,10 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
         let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_LEVEL;
         is_needed
             && status.leader == status.id
-            && handle.cluster.without_level(LIMITS_LEVEL, *level).is_none()
+            && handle
+                .cluster
+                .member_lacking_level(LIMITS_LEVEL, *level)
+                .is_none()
     };
     if is_due && let Some(write) = new_secret() {
         // It is due again if this fails.
@@ -55,11 +58,11 @@ impl Signer {
     /// None if no token can be valid: all members know of secrets, and no login has made one yet.
     pub(super) fn of(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
-        (secret.is_some() || !call.all_know(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
+        (secret.is_some() || !call.cluster_supports(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
     }
 
     /// The same for a login, which makes the secret if it is due.
-    pub(super) async fn for_login(call: &Call) -> Result<Signer, Failure> {
+    pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
         let current = || Signer::of(call, &call.app.handle.published().view);
         if current().is_none() {
             call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?)
@@ -70,7 +73,7 @@ impl Signer {
 
     /// The token of a user who has proved its password.
     pub(super) fn issue(&self, user: &User) -> String {
-        let (key, text) = self.signed(user);
+        let (key, text) = self.key_and_message(user);
         format!(
             "{}.{}",
             BASE64.encode(&user.name),
@@ -79,17 +82,17 @@ impl Signer {
     }
 
     /// The user whose token this is.
-    pub(super) fn owner<'a>(&self, token: &[u8], users: &'a Auth) -> Option<&'a User> {
+    pub(super) fn verify<'a>(&self, token: &[u8], users: &'a Auth) -> Option<&'a User> {
         let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
         let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
-        let (key, text) = self.signed(user);
+        let (key, text) = self.key_and_message(user);
         // Everybody knows the hash of a user without a password.
-        let is_right =
+        let is_valid =
             user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
-        is_right.then_some(user)
+        is_valid.then_some(user)
     }
 
-    fn signed(&self, user: &User) -> (hmac::Key, Vec<u8>) {
+    fn key_and_message(&self, user: &User) -> (hmac::Key, Vec<u8>) {
         let secret = self.secret.as_ref().map_or(&[][..], |secret| &secret.0);
         let key = hmac::Key::new(hmac::HMAC_SHA256, &[secret, user.hash.as_bytes()].concat());
         (key, [&self.cluster.to_be_bytes(), user.name.as_bytes()].concat())
@@ -102,7 +105,7 @@ mod tests {
     use berth_store::{NO_PASSWORD, Store, UserChange};
 
     #[test]
-    fn a_token_is_good_for_one_password_of_one_user_in_one_cluster() {
+    fn token_is_bound_to_user_password_and_cluster() {
         let mut store = Store::new();
         for (name, hash) in [("ann", "$2b$a"), ("bob", "$2b$a"), ("cert", NO_PASSWORD)] {
             let (name, hash) = (name.to_owned(), hash.to_owned());
@@ -114,26 +117,26 @@ mod tests {
         };
         let token = |name| signer(7).issue(store.auth().user(name).unwrap());
         let (ann, bob, cert) = (token("ann"), token("bob"), token("cert"));
-        let is_good = |store: &Store, token: &str, cluster| {
-            signer(cluster).owner(token.as_bytes(), store.auth()).is_some()
+        let is_valid = |store: &Store, token: &str, cluster| {
+            signer(cluster).verify(token.as_bytes(), store.auth()).is_some()
         };
-        assert!(is_good(&store, &ann, 7));
-        assert!(!is_good(&store, &ann, 8));
+        assert!(is_valid(&store, &ann, 7));
+        assert!(!is_valid(&store, &ann, 8));
         let by_hash = Signer {
             cluster: 7,
             secret: None,
         };
-        assert!(!is_good(
+        assert!(!is_valid(
             &store,
             &by_hash.issue(store.auth().user("ann").unwrap()),
             7
         ));
-        assert!(!is_good(&store, &format!("{}{}", &bob[..4], &ann[4..]), 7));
-        assert!(!is_good(&store, &cert, 7));
+        assert!(!is_valid(&store, &format!("{}{}", &bob[..4], &ann[4..]), 7));
+        assert!(!is_valid(&store, &cert, 7));
         let (name, hash) = ("ann".to_owned(), "$2b$b".to_owned());
         store
             .change_users(&UserChange::ChangePassword { name, hash })
             .unwrap();
-        assert!(!is_good(&store, &ann, 7) && is_good(&store, &bob, 7));
+        assert!(!is_valid(&store, &ann, 7) && is_valid(&store, &bob, 7));
     }
 }

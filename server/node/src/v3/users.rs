@@ -1,7 +1,7 @@
 //! The service `Auth`. Users, roles and the switch are those of v2.
 
-use super::call::{Call, Freshness, any_user, root};
-use super::failure::Failure;
+use super::call::{Call, ReadConsistency, any_user, root};
+use super::failure::RpcFailure;
 use super::token;
 use crate::v2::auth::MAX_PASSWORD_BYTES;
 use berth_etcd3::auth::{
@@ -12,7 +12,10 @@ use berth_etcd3::auth::{
 use berth_etcd3::{Done, Empty, Error};
 use berth_store::{Access, NO_PASSWORD, UserChange, V3Write};
 
-pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<AuthenticateResponse, Failure> {
+pub(super) async fn authenticate(
+    call: Call,
+    request: Credentials,
+) -> Result<AuthenticateResponse, RpcFailure> {
     call.catch_up().await?;
     let user = {
         let published = call.app.handle.published();
@@ -27,15 +30,15 @@ pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<Aut
     };
     let (name, password) = (request.name.as_bytes(), request.password.as_bytes());
     let hash = user.as_ref().map(|user| user.hash.as_str());
-    let is_right = call.app.passwords.check(name, password, hash).await?;
-    let user = user.filter(|_| is_right).ok_or(Error::AuthFailed)?;
+    let is_valid = call.app.passwords.check(name, password, hash).await?;
+    let user = user.filter(|_| is_valid).ok_or(Error::AuthFailed)?;
     Ok(AuthenticateResponse {
         header: call.header(),
         token: token::Signer::for_login(&call).await?.issue(&user),
     })
 }
 
-pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, Failure> {
+pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     let done = change(&call, UserChange::Enable).await?;
     let published = call.app.handle.published();
     let guests_may = |access| published.view.auth().permits_guest(b"/", access);
@@ -47,12 +50,12 @@ pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, Failure> {
     Ok(done)
 }
 
-pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, Failure> {
+pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     change(&call, UserChange::Disable).await
 }
 
 /// Open to all, as in v2: a client has to know whether to log in.
-pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, Failure> {
+pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, RpcFailure> {
     call.catch_up().await?;
     let published = call.app.handle.published();
     Ok(AuthStatusResponse {
@@ -62,7 +65,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, F
     })
 }
 
-pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<Done, Failure> {
+pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<Done, RpcFailure> {
     let hash = match request.options {
         Some(options) if options.no_password => NO_PASSWORD.to_owned(),
         Some(_) | None => hash(&call, request.password).await?,
@@ -71,37 +74,37 @@ pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<
     change(&call, UserChange::AddUser { name, hash }).await
 }
 
-pub(super) async fn change_password(call: Call, request: Credentials) -> Result<Done, Failure> {
+pub(super) async fn change_password(call: Call, request: Credentials) -> Result<Done, RpcFailure> {
     let (name, hash) = (request.name, hash(&call, request.password).await?);
     change(&call, UserChange::ChangePassword { name, hash }).await
 }
 
-pub(super) async fn delete_user(call: Call, request: Name) -> Result<Done, Failure> {
+pub(super) async fn delete_user(call: Call, request: Name) -> Result<Done, RpcFailure> {
     change(&call, UserChange::DeleteUser(request.name)).await
 }
 
-pub(super) async fn grant_role(call: Call, request: AuthUserGrantRoleRequest) -> Result<Done, Failure> {
+pub(super) async fn grant_role(call: Call, request: AuthUserGrantRoleRequest) -> Result<Done, RpcFailure> {
     let AuthUserGrantRoleRequest { user, role } = request;
     change(&call, UserChange::GrantRole { user, role }).await
 }
 
-pub(super) async fn revoke_role(call: Call, request: AuthUserRevokeRoleRequest) -> Result<Done, Failure> {
+pub(super) async fn revoke_role(call: Call, request: AuthUserRevokeRoleRequest) -> Result<Done, RpcFailure> {
     let AuthUserRevokeRoleRequest { name: user, role } = request;
     change(&call, UserChange::RevokeRole { user, role }).await
 }
 
-pub(super) async fn add_role(call: Call, request: Name) -> Result<Done, Failure> {
+pub(super) async fn add_role(call: Call, request: Name) -> Result<Done, RpcFailure> {
     change(&call, UserChange::AddRole(request.name)).await
 }
 
-pub(super) async fn delete_role(call: Call, request: RoleName) -> Result<Done, Failure> {
+pub(super) async fn delete_role(call: Call, request: RoleName) -> Result<Done, RpcFailure> {
     change(&call, UserChange::DeleteRole(request.role)).await
 }
 
 pub(super) async fn grant_permission(
     call: Call,
     request: AuthRoleGrantPermissionRequest,
-) -> Result<Done, Failure> {
+) -> Result<Done, RpcFailure> {
     let permission = request
         .perm
         .filter(|perm| PermissionType::of(perm.perm_type).is_some());
@@ -112,7 +115,7 @@ pub(super) async fn grant_permission(
 pub(super) async fn revoke_permission(
     call: Call,
     request: AuthRoleRevokePermissionRequest,
-) -> Result<Done, Failure> {
+) -> Result<Done, RpcFailure> {
     let range = Permission {
         perm_type: 0,
         key: request.key,
@@ -122,11 +125,11 @@ pub(super) async fn revoke_permission(
 }
 
 /// A user may read its own roles.
-pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesResponse, Failure> {
-    let (caller, published) = call.read(Freshness::Linearizable, any_user).await?;
+pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesResponse, RpcFailure> {
+    let (caller, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
     let users = published.view.auth();
     if caller.name() != Some(&name) {
-        users.rights(&caller)?.check_root()?;
+        users.caller_permissions(&caller)?.check_root()?;
     }
     Ok(RolesResponse {
         header: call.header(),
@@ -143,12 +146,12 @@ pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesRes
 pub(super) async fn get_role(
     call: Call,
     RoleName { role }: RoleName,
-) -> Result<AuthRoleGetResponse, Failure> {
-    let (caller, published) = call.read(Freshness::Linearizable, any_user).await?;
+) -> Result<AuthRoleGetResponse, RpcFailure> {
+    let (caller, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
     let users = published.view.auth();
     let user = caller.name().and_then(|name| users.user(name));
-    if !user.is_some_and(|user| user.has(&role)) {
-        users.rights(&caller)?.check_root()?;
+    if !user.is_some_and(|user| user.has_role(&role)) {
+        users.caller_permissions(&caller)?.check_root()?;
     }
     Ok(AuthRoleGetResponse {
         header: call.header(),
@@ -156,8 +159,8 @@ pub(super) async fn get_role(
     })
 }
 
-pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListResponse, Failure> {
-    let (_, published) = call.read(Freshness::Linearizable, root).await?;
+pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListResponse, RpcFailure> {
+    let (_, published) = call.read(ReadConsistency::Linearizable, root).await?;
     Ok(AuthUserListResponse {
         header: call.header(),
         users: published
@@ -169,8 +172,8 @@ pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListRespo
     })
 }
 
-pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, Failure> {
-    let (_, published) = call.read(Freshness::Linearizable, root).await?;
+pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, RpcFailure> {
+    let (_, published) = call.read(ReadConsistency::Linearizable, root).await?;
     Ok(RolesResponse {
         header: call.header(),
         roles: published
@@ -183,13 +186,13 @@ pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, Fa
     })
 }
 
-async fn change(call: &Call, change: UserChange) -> Result<Done, Failure> {
-    call.administer(V3Write::Users(change)).await
+async fn change(call: &Call, change: UserChange) -> Result<Done, RpcFailure> {
+    call.admin_write(V3Write::Users(change)).await
 }
 
 /// A hash is slow on purpose, so only root gets one made.
-async fn hash(call: &Call, password: String) -> Result<String, Failure> {
-    call.permit(root).await?;
+async fn hash(call: &Call, password: String) -> Result<String, RpcFailure> {
+    call.authorize(root).await?;
     if password.len() > MAX_PASSWORD_BYTES {
         return Err(Error::PasswordTooLong.into());
     }

@@ -2,17 +2,17 @@
 //! overtakes an event.
 
 use super::call::Call;
-use super::failure::Failure;
+use super::failure::RpcFailure;
 use super::inbound::Inbound;
 use super::outbound::{Encoding, Reply};
 use crate::budget::Charge;
 use crate::metrics::Metrics;
-use crate::v3_shared::Bell;
+use crate::v3_shared::WatchNotifier;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Error, Message as _};
 use berth_grpc::Code;
-use berth_mvcc::{Batch, Change, EventEncoder, Interest, Keyspace, Overtaken, WatchSlot};
-use berth_store::{Access, Caller, Rights};
+use berth_mvcc::{Batch, Change, EventEncoder, Keyspace, WatchCompacted, WatchSlot, WatchSpec};
+use berth_store::{Access, Caller, CallerPermissions};
 use bytes::Bytes;
 use futures_util::stream;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,19 +34,19 @@ const WATCH_BYTES: usize = 1 << 10;
 const QUEUE_BYTES: usize = 16 << 10;
 
 /// What the events of one answer count at most, unless one revision has more. Python's and Java's gRPC refuse more than 4 MiB.
-const ANSWER_BYTES: u64 = 1 << 20;
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// What the events count that are taken and encoded ahead of the connection, unless one answer has more.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Watches that take their changes in one turn. The event loop may be waiting meanwhile.
-const WATCHES_AT_A_TIME: usize = 256;
+const MAX_WATCHES_PER_PASS: usize = 256;
 
 /// A turn also ends when watches that are behind have read the history for this long.
 const MAX_SCAN_TIME: Duration = Duration::from_millis(2);
 
 /// The runtime's timers count in milliseconds.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_BATCH_DELAY: Duration = Duration::from_millis(1);
 
 pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
     let call = Arc::new(call);
@@ -57,17 +57,17 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
         call: Arc::clone(&call),
         inbound: Some(inbound),
         buffer: call.account().charge(0),
-        bell: Arc::default(),
+        notifier: Arc::default(),
         open: BTreeMap::new(),
         next_id: 0,
         ready: VecDeque::new(),
-        answers: VecDeque::new(),
+        responses: VecDeque::new(),
         progress,
         wants_progress: false,
-        users_seen: 0,
-        gathers_until: None,
+        auth_version: 0,
+        batch_until: None,
     };
-    call.open(stream::try_unfold(watches, async |mut watches| {
+    call.respond_streaming(stream::try_unfold(watches, async |mut watches| {
         Ok(Some((watches.next().await?, watches)))
     }))
 }
@@ -75,7 +75,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
 struct Watch {
     slot: WatchSlot,
     _charge: Charge,
-    interest: Interest,
+    interest: WatchSpec,
     caller: Caller,
     with_previous: bool,
     in_fragments: bool,
@@ -83,12 +83,12 @@ struct Watch {
     /// It has had no event since progress was last due.
     is_quiet: bool,
     /// Progress is due as soon as it is up to date.
-    owes_progress: bool,
+    progress_due: bool,
 }
 
 /// What waits to be sent. Changes are encoded only when the connection has room for them.
-enum Answer {
-    News(WatchResponse),
+enum QueuedResponse {
+    Control(WatchResponse),
     Events {
         id: i64,
         batch: Batch,
@@ -97,15 +97,15 @@ enum Answer {
     },
 }
 
-impl Answer {
+impl QueuedResponse {
     /// About its length, or more.
     fn bytes(&self, encoding: Encoding) -> usize {
         encoding.estimate(match self {
-            Answer::News(news) => news.encoded_len(),
-            Answer::Events { batch, .. } if batch.bytes <= ANSWER_BYTES => {
+            QueuedResponse::Control(control) => control.encoded_len(),
+            QueuedResponse::Events { batch, .. } if batch.bytes <= MAX_RESPONSE_BYTES => {
                 usize::try_from(batch.bytes).unwrap_or(0)
             }
-            Answer::Events {
+            QueuedResponse::Events {
                 batch, with_previous, ..
             } => {
                 let versions = batch.changes.iter().flat_map(|change| {
@@ -125,8 +125,8 @@ impl Answer {
     /// Its part of the list of changes, which the watches of a span share.
     fn own_bytes(&self) -> usize {
         match self {
-            Answer::News(_) => 0,
-            Answer::Events { batch, .. } => {
+            QueuedResponse::Control(_) => 0,
+            QueuedResponse::Events { batch, .. } => {
                 batch.changes.len() * size_of::<Change>() / Arc::strong_count(&batch.changes)
             }
         }
@@ -138,24 +138,24 @@ struct WatchStream {
     /// None when the client has sent all; its watches go on.
     inbound: Option<Inbound>,
     buffer: Charge,
-    bell: Arc<Bell>,
+    notifier: Arc<WatchNotifier>,
     open: BTreeMap<i64, Watch>,
     next_id: i64,
     /// Watches that may have something to take.
     ready: VecDeque<i64>,
-    answers: VecDeque<Answer>,
+    responses: VecDeque<QueuedResponse>,
     progress: Interval,
     wants_progress: bool,
     /// The state of users and roles that last permitted all watches.
-    users_seen: u64,
+    auth_version: u64,
     /// After events that many watch, the next ones wait until then and go out together; see [`crate::send_cost::SendCost`].
-    gathers_until: Option<Instant>,
+    batch_until: Option<Instant>,
 }
 
 impl WatchStream {
     /// The next answers.
-    async fn next(&mut self) -> Result<Bytes, Failure> {
-        while self.answers.is_empty() {
+    async fn next(&mut self) -> Result<Bytes, RpcFailure> {
+        while self.responses.is_empty() {
             let request = async {
                 match &mut self.inbound {
                     Some(inbound) => inbound.next::<WatchRequest>(&mut self.buffer).await,
@@ -163,53 +163,53 @@ impl WatchStream {
                 }
             };
             let changes = async {
-                if let Some(until) = self.gathers_until {
+                if let Some(until) = self.batch_until {
                     tokio::time::sleep_until(until).await;
                 }
-                self.bell.heard().await;
+                self.notifier.notified().await;
             };
             tokio::select! {
-                request = request => self.take(request?).await,
-                () = changes => self.gathers_until = None,
-                _ = self.progress.tick() => self.owe_progress(),
+                request = request => self.handle_request(request?).await,
+                () = changes => self.batch_until = None,
+                _ = self.progress.tick() => self.schedule_progress(),
                 () = tokio::task::yield_now(), if !self.ready.is_empty() => {}
             }
-            self.gather();
+            self.collect_events();
         }
         let account = self.call.account();
         let bytes = self
-            .answers
+            .responses
             .iter()
-            .map(|answer| answer.bytes(self.call.encoding))
+            .map(|response| response.bytes(self.call.encoding))
             .sum();
         let reservation = match account.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                let _lists = account.charge(self.answers.iter().map(Answer::own_bytes).sum());
+                let _lists = account.charge(self.responses.iter().map(QueuedResponse::own_bytes).sum());
                 account.reserve(bytes).await
             }
         };
-        let mut piece = Vec::new();
-        while let Some(answer) = self.answers.pop_front() {
-            let is_first = piece.is_empty();
-            self.encode(answer, &mut piece);
+        let mut chunk = Vec::new();
+        while let Some(response) = self.responses.pop_front() {
+            let is_first = chunk.is_empty();
+            self.encode(response, &mut chunk);
             if is_first {
                 // The other watches mostly have as much; growing would copy the piece again and again.
-                piece.reserve((piece.len() * self.answers.len()).min(bytes));
+                chunk.reserve((chunk.len() * self.responses.len()).min(bytes));
             }
         }
-        Ok(reservation.attach(piece))
+        Ok(reservation.attach(chunk))
     }
 
-    async fn take(&mut self, request: Option<WatchRequest>) {
+    async fn handle_request(&mut self, request: Option<WatchRequest>) {
         let Some(request) = request else {
             self.inbound = None;
             return;
         };
         if let Some(create) = request.create_request {
             if let Err(cancel_reason) = self.create(create).await {
-                self.tell(NO_WATCH, None, |news| {
-                    (news.created, news.canceled, news.cancel_reason) = (true, true, cancel_reason);
+                self.queue_control(NO_WATCH, None, |control| {
+                    (control.created, control.canceled, control.cancel_reason) = (true, true, cancel_reason);
                 });
             }
         } else if let Some(cancel) = request.cancel_request {
@@ -221,7 +221,7 @@ impl WatchStream {
 
     /// Opens a watch, or gives the reason why not in etcd's words.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
-        let mut interest = Interest {
+        let mut interest = WatchSpec {
             // The request's own bytes are a part of the connection's buffer.
             key: Bytes::copy_from_slice(if request.key.is_empty() {
                 b"\0"
@@ -233,10 +233,12 @@ impl WatchStream {
             no_puts: request.filters.contains(&(Filter::NoPut as i32)),
             no_deletes: request.filters.contains(&(Filter::NoDelete as i32)),
         };
-        let may_read = |rights: &Rights<'_>, _: &Keyspace| rights.check(interest.span(), Access::Read);
+        let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| {
+            permissions.check(interest.span(), Access::Read)
+        };
         let (caller, published) = self
             .call
-            .permit(may_read)
+            .authorize(may_read)
             .await
             .map_err(|failure| reason(&failure))?;
         if interest.span().is_empty() {
@@ -259,7 +261,7 @@ impl WatchStream {
             if watches.count() >= MAX_WATCHES || interest.is_range() && watches.range_count() >= MAX_RANGES {
                 return Err(reason(&Error::TooManyRequests.into()));
             }
-            watches.open(interest.clone(), (Arc::clone(&self.bell), id))
+            watches.open(interest.clone(), (Arc::clone(&self.notifier), id))
         };
         let queue_bytes = if interest.is_range() { QUEUE_BYTES } else { 0 };
         let watch = Watch {
@@ -274,11 +276,11 @@ impl WatchStream {
             in_fragments: request.fragment,
             notifies_progress: request.progress_notify,
             is_quiet: true,
-            owes_progress: false,
+            progress_due: false,
         };
         self.open.insert(id, watch);
         self.ready.push_back(id);
-        self.tell(id, Some(revision), |news| news.created = true);
+        self.queue_control(id, Some(revision), |control| control.created = true);
         Ok(())
     }
 
@@ -293,15 +295,15 @@ impl WatchStream {
     fn cancel(&mut self, id: i64, cancel_reason: String) {
         if let Some(watch) = self.open.remove(&id) {
             self.call.shared().v3.watches().close(watch.slot);
-            self.tell(id, None, |news| {
-                (news.canceled, news.cancel_reason) = (true, cancel_reason)
+            self.queue_control(id, None, |control| {
+                (control.canceled, control.cancel_reason) = (true, cancel_reason)
             });
         }
     }
 
     /// Adds an answer without events, at a revision or at the newest.
-    fn tell(&mut self, id: i64, revision: Option<i64>, say: impl FnOnce(&mut WatchResponse)) {
-        let mut news = WatchResponse {
+    fn queue_control(&mut self, id: i64, revision: Option<i64>, fill: impl FnOnce(&mut WatchResponse)) {
+        let mut control = WatchResponse {
             header: revision.map_or_else(
                 || self.call.header(),
                 |revision| Some(self.call.header_at(revision)),
@@ -309,75 +311,75 @@ impl WatchStream {
             watch_id: id,
             ..WatchResponse::default()
         };
-        say(&mut news);
-        self.answers.push_back(Answer::News(news));
+        fill(&mut control);
+        self.responses.push_back(QueuedResponse::Control(control));
     }
 
-    fn owe_progress(&mut self) {
+    fn schedule_progress(&mut self) {
         for (id, watch) in self.open.iter_mut().filter(|(_, watch)| watch.notifies_progress) {
             if std::mem::replace(&mut watch.is_quiet, true) {
-                watch.owes_progress = true;
+                watch.progress_due = true;
                 self.ready.push_back(*id);
             }
         }
     }
 
     /// Ends the watches whose client may not see their keys any more, by the users that are published now.
-    fn check_rights(&mut self) {
+    fn recheck_permissions(&mut self) {
         let published = self.call.shared().published.load_full();
         let users = published.view.auth();
-        if std::mem::replace(&mut self.users_seen, users.mark()) == users.mark() {
+        if std::mem::replace(&mut self.auth_version, users.fingerprint()) == users.fingerprint() {
             return;
         }
-        let refused = self.open.iter().filter_map(|(id, watch)| {
-            let rights = users.rights(&watch.caller);
-            let refusal = rights
-                .and_then(|rights| rights.check(watch.interest.span(), Access::Read))
+        let denied = self.open.iter().filter_map(|(id, watch)| {
+            let permissions = users.caller_permissions(&watch.caller);
+            let error = permissions
+                .and_then(|permissions| permissions.check(watch.interest.span(), Access::Read))
                 .err()?;
-            Some((*id, refusal))
+            Some((*id, error))
         });
-        for (id, refusal) in refused.collect::<Vec<_>>() {
-            self.answers
-                .retain(|answer| !matches!(answer, Answer::Events { id: of, .. } if *of == id));
-            self.cancel(id, reason(&refusal.into()));
+        for (id, error) in denied.collect::<Vec<_>>() {
+            self.responses
+                .retain(|response| !matches!(response, QueuedResponse::Events { id: of, .. } if *of == id));
+            self.cancel(id, reason(&error.into()));
         }
     }
 
     /// Takes what the watches have. Nothing changes meanwhile, so with none of them left, all are at one revision.
-    fn gather(&mut self) {
+    fn collect_events(&mut self) {
         let shared = Arc::clone(self.call.shared());
         let mut watches = shared.v3.watches();
-        self.ready.extend(self.bell.take());
+        self.ready.extend(self.notifier.take());
         let (mut bytes, mut scanning_since) = (0, None::<Instant>);
-        for _ in 0..self.ready.len().min(WATCHES_AT_A_TIME) {
-            if bytes >= PIECE_BYTES || scanning_since.is_some_and(|since| since.elapsed() > MAX_SCAN_TIME) {
+        for _ in 0..self.ready.len().min(MAX_WATCHES_PER_PASS) {
+            if bytes >= CHUNK_BYTES || scanning_since.is_some_and(|since| since.elapsed() > MAX_SCAN_TIME) {
                 break;
             }
             let Some(id) = self.ready.pop_front() else { break };
             let Some(slot) = self.open.get(&id).map(|watch| watch.slot) else {
                 continue;
             };
-            match watches.take(slot, ANSWER_BYTES) {
+            match watches.next_batch(slot, MAX_RESPONSE_BYTES) {
                 Ok(batch) => {
                     bytes += batch.bytes;
-                    if batch.audience == 0 {
+                    if batch.fanout == 0 {
                         scanning_since.get_or_insert_with(Instant::now);
                     }
                     self.deliver(id, batch);
                 }
-                Err(Overtaken(compacted)) => {
+                Err(WatchCompacted(compacted)) => {
                     watches.close(slot);
                     self.open.remove(&id);
                     // A client would go on from the revision in the header.
-                    self.tell(id, Some(0), |news| {
-                        (news.canceled, news.compact_revision) = (true, compacted)
+                    self.queue_control(id, Some(0), |control| {
+                        (control.canceled, control.compact_revision) = (true, compacted)
                     });
                 }
             }
         }
         let revision = watches.keyspace().revision();
         drop(watches);
-        self.refuse_oversized();
+        self.cancel_oversized();
         if self.ready.is_empty() && std::mem::take(&mut self.wants_progress) {
             // The client of a watch that begins in the future would go on from too early.
             if self
@@ -385,21 +387,21 @@ impl WatchStream {
                 .values()
                 .all(|watch| watch.interest.start <= revision + 1)
             {
-                self.tell(NO_WATCH, Some(revision), |_| {});
+                self.queue_control(NO_WATCH, Some(revision), |_| {});
             }
         }
-        self.check_rights();
+        self.recheck_permissions();
     }
 
     /// Ends a watch whose next revision does not fit into a response. It is the last answer, since it fills a piece.
-    fn refuse_oversized(&mut self) {
-        let most = self.call.shared().budget.shares.max_response;
-        if let Some(last @ &Answer::Events { id, .. }) = self.answers.back()
-            && last.bytes(self.call.encoding) > most
+    fn cancel_oversized(&mut self) {
+        let limit = self.call.shared().budget.shares.max_response;
+        if let Some(last @ &QueuedResponse::Events { id, .. }) = self.responses.back()
+            && last.bytes(self.call.encoding) > limit
         {
-            self.answers.pop_back();
-            let text = format!("the events of one revision have more than {} MiB", most >> 20);
-            self.cancel(id, reason(&Failure::new(Code::ResourceExhausted, text)));
+            self.responses.pop_back();
+            let text = format!("the events of one revision have more than {} MiB", limit >> 20);
+            self.cancel(id, reason(&RpcFailure::new(Code::ResourceExhausted, text)));
         }
     }
 
@@ -411,31 +413,31 @@ impl WatchStream {
             self.ready.push_back(id);
         }
         if !batch.changes.is_empty() {
-            (watch.is_quiet, watch.owes_progress) = (false, false);
-            let audience = u32::try_from(batch.audience).unwrap_or(u32::MAX);
-            let pause = self.call.shared().send_cost.pause(audience);
-            if pause >= SHORTEST_PAUSE {
-                self.gathers_until = Some(Instant::now() + pause);
+            (watch.is_quiet, watch.progress_due) = (false, false);
+            let audience = u32::try_from(batch.fanout).unwrap_or(u32::MAX);
+            let pause = self.call.shared().send_cost.batch_delay(audience);
+            if pause >= MIN_BATCH_DELAY {
+                self.batch_until = Some(Instant::now() + pause);
             }
-            self.answers.push_back(Answer::Events {
+            self.responses.push_back(QueuedResponse::Events {
                 id,
                 batch,
                 with_previous: watch.with_previous,
                 in_fragments: watch.in_fragments,
             });
         } else if !batch.more
-            && std::mem::take(&mut watch.owes_progress)
+            && std::mem::take(&mut watch.progress_due)
             && watch.interest.start <= batch.through + 1
         {
-            self.tell(id, Some(batch.through), |_| {});
+            self.queue_control(id, Some(batch.through), |_| {});
         }
     }
 
-    fn encode(&self, answer: Answer, out: &mut Vec<u8>) {
+    fn encode(&self, response: QueuedResponse, out: &mut Vec<u8>) {
         let (call, shared) = (&self.call, self.call.shared());
-        let (id, batch, with_previous, in_fragments) = match answer {
-            Answer::News(news) => return call.encoding.append(&news, out),
-            Answer::Events {
+        let (id, batch, with_previous, in_fragments) = match response {
+            QueuedResponse::Control(control) => return call.encoding.append(&control, out),
+            QueuedResponse::Events {
                 id,
                 batch,
                 with_previous,
@@ -443,7 +445,7 @@ impl WatchStream {
             } => (id, batch, with_previous, in_fragments),
         };
         Metrics::add(&shared.v3.counts.events, batch.changes.len() as u64);
-        let mut answer = WatchResponse {
+        let mut response = WatchResponse {
             header: Some(call.header_at(batch.through)),
             watch_id: id,
             ..WatchResponse::default()
@@ -451,24 +453,24 @@ impl WatchStream {
         if call.encoding == Encoding::Grpc && !in_fragments {
             let (mut common, mut own) = (shared.v3.encoder(), EventEncoder::default());
             let encoder = common.as_deref_mut().unwrap_or(&mut own);
-            return berth_grpc::append_with(&answer, out, |out| {
+            return berth_grpc::append_with(&response, out, |out| {
                 encoder.append(batch.changes, with_previous, out);
             });
         }
-        answer.fragment = true;
+        response.fragment = true;
         let mut bytes = 0;
         for event in batch.changes.iter().map(|change| change.event(with_previous)) {
             let more = if in_fragments { event.encoded_len() } else { 0 };
             if bytes > 0 && bytes + more > shared.limits.v3.request_bytes {
-                call.encoding.append(&answer, out);
-                answer.events.clear();
+                call.encoding.append(&response, out);
+                response.events.clear();
                 bytes = 0;
             }
             bytes += more;
-            answer.events.push(event);
+            response.events.push(event);
         }
-        answer.fragment = false;
-        call.encoding.append(&answer, out);
+        response.fragment = false;
+        call.encoding.append(&response, out);
     }
 }
 
@@ -480,7 +482,7 @@ impl Drop for WatchStream {
 }
 
 /// A failure as Go prints it, which is what clients compare a watch's reason with.
-fn reason(failure: &Failure) -> String {
+fn reason(failure: &RpcFailure) -> String {
     let code = usize::try_from(failure.code)
         .ok()
         .and_then(|code| crate::v3_shared::CODES.get(code));

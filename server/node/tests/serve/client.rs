@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// Longest wait for anything.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running node.
 pub(crate) struct Server {
@@ -68,8 +68,8 @@ impl Server {
     }
 
     /// One request on a connection of its own.
-    pub(crate) fn ask(&self, method: &str, target: &str, form: &str) -> Answer {
-        self.client().ask(method, target, form)
+    pub(crate) fn request(&self, method: &str, target: &str, form: &str) -> HttpResponse {
+        self.client().request(method, target, form)
     }
 
     /// Ends the node in order and gives back its directory.
@@ -79,7 +79,7 @@ impl Server {
     }
 
     /// Begins the node's end, and gives what tells of it.
-    pub(crate) fn begin_stop(&mut self) -> tokio::task::JoinHandle<()> {
+    pub(crate) fn start_shutdown(&mut self) -> tokio::task::JoinHandle<()> {
         let node = self.node.take().unwrap();
         self.runtime.spawn(node.shutdown())
     }
@@ -87,13 +87,13 @@ impl Server {
 
 /// An answer.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.head
             .lines()
@@ -113,7 +113,7 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Client {
         let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client {
             reader: BufReader::new(socket),
         }
@@ -123,37 +123,37 @@ impl Client {
         self.reader.get_mut().write_all(bytes).unwrap();
     }
 
-    pub(crate) fn ask(&mut self, method: &str, target: &str, form: &str) -> Answer {
+    pub(crate) fn request(&mut self, method: &str, target: &str, form: &str) -> HttpResponse {
         let form_type = "Content-Type: application/x-www-form-urlencoded\r\n";
         let kind = if form.is_empty() { "" } else { form_type };
         let length = form.len();
         let head =
             format!("{method} {target} HTTP/1.1\r\nHost: test\r\n{kind}Content-Length: {length}\r\n\r\n");
         self.send((head + form).as_bytes());
-        self.answer(method == "HEAD")
+        self.response(method == "HEAD")
     }
 
-    pub(crate) fn answer(&mut self, head_only: bool) -> Answer {
-        let mut answer = self.head();
+    pub(crate) fn response(&mut self, head_only: bool) -> HttpResponse {
+        let mut response = self.head();
         if head_only {
-            return answer;
+            return response;
         }
-        if answer.header("Transfer-Encoding") == Some("chunked") {
+        if response.header("Transfer-Encoding") == Some("chunked") {
             while let Some(chunk) = self.chunk() {
-                answer.body.push_str(&chunk);
+                response.body.push_str(&chunk);
             }
-            return answer;
+            return response;
         }
-        let length = answer
+        let length = response
             .header("Content-Length")
             .map_or(0, |length| length.parse().unwrap());
         let mut body = vec![0; length];
         self.reader.read_exact(&mut body).unwrap();
-        answer.body = String::from_utf8(body).unwrap();
-        answer
+        response.body = String::from_utf8(body).unwrap();
+        response
     }
 
-    pub(crate) fn head(&mut self) -> Answer {
+    pub(crate) fn head(&mut self) -> HttpResponse {
         let mut head = String::new();
         loop {
             let mut line = String::new();
@@ -165,7 +165,7 @@ impl Client {
             head.push_str(&line);
         }
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer {
+        HttpResponse {
             status,
             head,
             body: String::new(),
@@ -188,7 +188,7 @@ impl Client {
     }
 
     /// All whole events until the end of the connection, which may be cut.
-    pub(crate) fn rest(&mut self) -> Vec<serde_json::Value> {
+    pub(crate) fn remaining_events(&mut self) -> Vec<serde_json::Value> {
         let mut bytes = Vec::new();
         drop(self.reader.read_to_end(&mut bytes));
         let lines = bytes.split(|byte| *byte == b'\n');
@@ -210,13 +210,13 @@ impl Client {
 }
 
 /// Asks until there is an answer, with a deadline.
-pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) fn wait_until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = check() {
+            return value;
         }
-        assert!(Instant::now() < deadline, "{what} did not come");
+        assert!(Instant::now() < deadline, "{description} did not come");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -3,7 +3,7 @@
 #[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
-use crate::client::{Answer, Client, PATIENCE, Server};
+use crate::client::{Client, HttpResponse, Server, TIMEOUT};
 use mutate::{Mutator, Naming, Noise, rounds};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -12,9 +12,9 @@ use std::net::{SocketAddr, TcpStream};
 /// Requests made of valid parts. Each is several mutations: of method, path, and some parameters.
 const REQUESTS: u64 = 24_000;
 /// Heads of any bytes, each on a connection of its own.
-const HEADS: u64 = 3_000;
+const HEAD_ROUNDS: u64 = 3_000;
 /// Requests sent at a time.
-const ROW: u64 = 48;
+const PIPELINE_DEPTH: u64 = 48;
 /// Connections at work.
 const CLIENTS: u64 = 3;
 
@@ -41,7 +41,7 @@ const PATHS: &[&str] = &[
     "/+",
     "/a%00",
 ];
-const OTHERS: &[&str] = &[
+const OTHER_PATHS: &[&str] = &[
     "/version",
     "/health",
     "/v2/members",
@@ -106,27 +106,28 @@ const VALUES: &[&str] = &[
     "maybe",
 ];
 
-fn fields(noise: &mut Noise) -> String {
-    let fields = (0..noise.below(5)).map(|_| format!("{}={}", noise.pick(NAMES), noise.pick(VALUES)));
+fn fields(rng: &mut Noise) -> String {
+    let fields = (0..rng.below(5)).map(|_| format!("{}={}", rng.pick(NAMES), rng.pick(VALUES)));
     fields.collect::<Vec<_>>().join("&")
 }
 
 /// A request, and whether its answer has a head only.
-fn compose(noise: &mut Noise) -> (String, bool) {
-    let method = *noise.pick(METHODS);
-    let path = if noise.once_in(12) {
-        (*noise.pick(OTHERS)).to_owned()
+fn random_request(rng: &mut Noise) -> (String, bool) {
+    let method = *rng.pick(METHODS);
+    let path = if rng.once_in(12) {
+        (*rng.pick(OTHER_PATHS)).to_owned()
     } else {
-        format!("/v2/keys{}", noise.pick(PATHS))
+        format!("/v2/keys{}", rng.pick(PATHS))
     };
-    let query = fields(noise);
+    let query = fields(rng);
     // Only a form that is read leaves the connection as it was.
-    let odd = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
-    let takes = path.starts_with("/v2/keys") && !odd && matches!(method, "PUT" | "POST") && !noise.once_in(4);
-    let form = if takes { fields(noise) } else { String::new() };
+    let is_unclean = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
+    let sends_form =
+        path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
+    let form = if sends_form { fields(rng) } else { String::new() };
     let kinds = ["", "text/plain; a=\"b", "x"];
     let form_kind = "application/x-www-form-urlencoded";
-    let kind = if takes { form_kind } else { *noise.pick(&kinds) };
+    let kind = if sends_form { form_kind } else { *rng.pick(&kinds) };
     let kind = format!("Content-Type: {kind}\r\n");
     let question = if query.is_empty() { "" } else { "?" };
     let length = form.len();
@@ -137,53 +138,53 @@ fn compose(noise: &mut Noise) -> (String, bool) {
 }
 
 /// What may be answered: refusals that are documented, and never a failure of the server.
-fn check(answer: &Answer, request: &str) {
-    let known = [200, 201, 301, 307, 400, 401, 403, 404, 405, 412, 413, 414, 415];
-    assert!(known.contains(&answer.status), "{answer:?} to {request}");
+fn check(response: &HttpResponse, request: &str) {
+    let allowed = [200, 201, 301, 307, 400, 401, 403, 404, 405, 412, 413, 414, 415];
+    assert!(allowed.contains(&response.status), "{response:?} to {request}");
     // Only new members are told in a document whose kind matters.
     assert!(
-        answer.status != 415 || request.contains("/v2/members"),
-        "{answer:?}"
+        response.status != 415 || request.contains("/v2/members"),
+        "{response:?}"
     );
-    let is_json = answer
+    let is_json = response
         .header("Content-Type")
         .is_some_and(|kind| kind.starts_with("application/json"));
-    if is_json && !answer.body.is_empty() {
-        answer.json();
+    if is_json && !response.body.is_empty() {
+        response.json();
     }
 }
 
-fn send_rows(address: SocketAddr, number: u64) -> BTreeMap<u16, u64> {
-    let mut noise = Noise::new(&format!("requests {number}"));
+fn send_batches(address: SocketAddr, number: u64) -> BTreeMap<u16, u64> {
+    let mut rng = Noise::new(&format!("requests {number}"));
     let mut client = Client::connect(address);
     let mut statuses = BTreeMap::new();
-    for _ in 0..rounds(REQUESTS) / CLIENTS / ROW {
-        let row: Vec<_> = (0..ROW).map(|_| compose(&mut noise)).collect();
-        let bytes: String = row.iter().map(|(request, _)| request.as_str()).collect();
+    for _ in 0..rounds(REQUESTS) / CLIENTS / PIPELINE_DEPTH {
+        let batch: Vec<_> = (0..PIPELINE_DEPTH).map(|_| random_request(&mut rng)).collect();
+        let bytes: String = batch.iter().map(|(request, _)| request.as_str()).collect();
         client.send(bytes.as_bytes());
-        for (round, (request, head_only)) in row.iter().enumerate() {
-            let _naming = Naming {
+        for (round, (request, head_only)) in batch.iter().enumerate() {
+            let _report_on_panic = Naming {
                 round: round as u64,
                 input: request.as_bytes(),
             };
-            let answer = client.answer(*head_only);
-            check(&answer, request);
-            *statuses.entry(answer.status).or_default() += 1;
+            let response = client.response(*head_only);
+            check(&response, request);
+            *statuses.entry(response.status).or_default() += 1;
         }
     }
     statuses
 }
 
 #[test]
-fn every_request_of_a_long_row_is_answered() {
+fn every_pipelined_random_request_gets_valid_response() {
     let server = Server::start();
     let address = server.address();
-    let rows: Vec<_> = (0..CLIENTS)
-        .map(|number| std::thread::spawn(move || send_rows(address, number)))
+    let clients: Vec<_> = (0..CLIENTS)
+        .map(|number| std::thread::spawn(move || send_batches(address, number)))
         .collect();
     let mut all: BTreeMap<u16, u64> = BTreeMap::new();
-    for row in rows {
-        for (status, times) in row.join().unwrap() {
+    for client in clients {
+        for (status, times) in client.join().unwrap() {
             *all.entry(status).or_default() += times;
         }
     }
@@ -194,21 +195,25 @@ fn every_request_of_a_long_row_is_answered() {
             "{status} in {all:?}"
         );
     }
-    assert_eq!(server.ask("PUT", "/v2/keys/after", "value=1").status, 201);
-    let before = server.ask("GET", "/v2/keys/?recursive=true&sorted=true", "").body;
+    assert_eq!(server.request("PUT", "/v2/keys/after", "value=1").status, 201);
+    let before = server
+        .request("GET", "/v2/keys/?recursive=true&sorted=true", "")
+        .body;
     let dir = server.stop();
     let config = crate::client::config(dir.path());
     let again = Server::start_in(dir, config).unwrap();
-    let after = again.ask("GET", "/v2/keys/?recursive=true&sorted=true", "").body;
+    let after = again
+        .request("GET", "/v2/keys/?recursive=true&sorted=true", "")
+        .body;
     // Nothing of it is lost; only what the time to live was is less by now.
-    let names = |body: &str| body.matches("\"key\":").count();
-    assert!(names(&after) <= names(&before) && names(&after) > 0);
+    let key_count = |body: &str| body.matches("\"key\":").count();
+    assert!(key_count(&after) <= key_count(&before) && key_count(&after) > 0);
 }
 
 /// The status of the first answer on a connection that sends some bytes and then nothing more.
 fn first_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The server may answer and close before it has read all.
     let _ = socket
         .write_all(bytes)
@@ -224,7 +229,7 @@ fn first_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
 }
 
 #[test]
-fn heads_of_any_bytes_harm_nobody() {
+fn mutated_request_heads_cause_no_server_errors() {
     let server = Server::start();
     let seeds = [
         "GET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\n",
@@ -235,7 +240,7 @@ fn heads_of_any_bytes_harm_nobody() {
         "GET /version HTTP/1.0\r\n\r\n",
     ];
     let seeds = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
-    let words: &[&[u8]] = &[
+    let dictionary: &[&[u8]] = &[
         b"\r\n",
         b"\n",
         b"\r\n\r\n",
@@ -251,27 +256,31 @@ fn heads_of_any_bytes_harm_nobody() {
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         b"CONNECT a:1 HTTP/1.1\r\n",
     ];
-    let mut inputs = Mutator::new("head", seeds, words, 4 << 10);
+    let mut inputs = Mutator::new("head", seeds, dictionary, 4 << 10);
     let mut statuses: BTreeMap<Option<u16>, u64> = BTreeMap::new();
     let address = server.address();
-    for round in 0..rounds(HEADS).min(10 * HEADS) {
+    for round in 0..rounds(HEAD_ROUNDS).min(10 * HEAD_ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let status = first_status(address, &input);
         assert!(status.is_none_or(|status| status < 500), "{status:?}");
         *statuses.entry(status).or_default() += 1;
     }
     println!("{statuses:?}");
-    assert!(statuses.get(&Some(400)).is_some_and(|times| *times > HEADS / 20));
-    assert_eq!(server.ask("PUT", "/v2/keys/after", "value=1").status, 201);
+    assert!(
+        statuses
+            .get(&Some(400))
+            .is_some_and(|times| *times > HEAD_ROUNDS / 20)
+    );
+    assert_eq!(server.request("PUT", "/v2/keys/after", "value=1").status, 201);
 }
 
 #[test]
-fn fuzz_the_json_gateway_responds_to_any_document_with_json() {
+fn fuzz_json_gateway_always_responds_with_json() {
     let methods = "kv/put kv/range kv/txn kv/txn kv/deleterange kv/compaction lease/grant lease/revoke lease/timetolive lease/keepalive \
                    watch election/campaign election/proclaim election/observe lock/unlock auth/role/grant maintenance/hashkv maintenance/alarm";
     let methods: Vec<&str> = methods.split(' ').collect();
-    let words: &[&[u8]] = &[
+    let dictionary: &[&[u8]] = &[
         b"null",
         b"-1",
         b"9223372036854775807",
@@ -285,7 +294,7 @@ fn fuzz_the_json_gateway_responds_to_any_document_with_json() {
     ];
     let (server, mut mutator) = (
         Server::start(),
-        Mutator::new("v3-json", Vec::new(), words, 4 << 10),
+        Mutator::new("v3-json", Vec::new(), dictionary, 4 << 10),
     );
     let mut statuses = BTreeMap::<u16, u64>::new();
     for round in 0..rounds(2_000) {
@@ -297,14 +306,14 @@ fn fuzz_the_json_gateway_responds_to_any_document_with_json() {
                     .all(|value| value.is_ok())
         };
         let input = std::iter::repeat_with(|| mutator.next()).find(is_wanted).unwrap();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let method = mutator.noise.pick(&methods);
         let head = format!(
             "POST /v3/{method} HTTP/1.0\r\nGrpc-Timeout: 10m\r\nContent-Length: {}\r\n\r\n",
             input.len()
         );
         let (mut socket, mut response) = (TcpStream::connect(server.address()).unwrap(), String::new());
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket.write_all(&[head.as_bytes(), &input].concat()).unwrap();
         socket.read_to_string(&mut response).unwrap();
         let (head, body) = response
@@ -321,5 +330,8 @@ fn fuzz_the_json_gateway_responds_to_any_document_with_json() {
         statuses.contains_key(&200) && statuses.contains_key(&400),
         "{statuses:?}"
     );
-    assert_eq!(server.ask("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).status, 200);
+    assert_eq!(
+        server.request("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).status,
+        200
+    );
 }

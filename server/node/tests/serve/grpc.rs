@@ -1,6 +1,6 @@
 //! Clients of gRPC that do not take their answers.
 
-use crate::client::{PATIENCE, Server, runtime};
+use crate::client::{Server, TIMEOUT, runtime};
 use berth_etcd3::kv::RangeRequest;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -8,7 +8,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Asks so often for the key `k`. The task ends with the connection.
-async fn ask(server: &Server, calls: usize) -> (Vec<ResponseFuture>, JoinHandle<Result<(), h2::Error>>) {
+async fn send_ranges(
+    server: &Server,
+    calls: usize,
+) -> (Vec<ResponseFuture>, JoinHandle<Result<(), h2::Error>>) {
     let socket = tokio::net::TcpStream::connect(server.address()).await.unwrap();
     let (mut client, connection): (SendRequest<Bytes>, _) = h2::client::handshake(socket).await.unwrap();
     let connection = tokio::spawn(connection);
@@ -16,20 +19,20 @@ async fn ask(server: &Server, calls: usize) -> (Vec<ResponseFuture>, JoinHandle<
         key: "k".into(),
         ..RangeRequest::default()
     };
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..calls {
         let head = http::Request::post("http://test/etcdserverpb.KV/Range")
             .header("content-type", "application/grpc");
         client = client.ready().await.unwrap();
-        let (answer, mut request) = client.send_request(head.body(()).unwrap(), false).unwrap();
+        let (response, mut request) = client.send_request(head.body(()).unwrap(), false).unwrap();
         request.send_data(berth_grpc::framed(&range), true).unwrap();
-        answers.push(answer);
+        responses.push(response);
     }
-    (answers, connection)
+    (responses, connection)
 }
 
-async fn length(answer: ResponseFuture) -> usize {
-    let (mut body, mut bytes) = (answer.await.unwrap().into_body(), 0);
+async fn length(response: ResponseFuture) -> usize {
+    let (mut body, mut bytes) = (response.await.unwrap().into_body(), 0);
     while let Some(data) = body.data().await {
         let count = data.unwrap().len();
         body.flow_control().release_capacity(count).unwrap();
@@ -39,32 +42,32 @@ async fn length(answer: ResponseFuture) -> usize {
 }
 
 #[test]
-fn the_connection_that_has_stood_still_longest_makes_room() {
+fn longest_stalled_connection_is_evicted() {
     let server = Server::with(|config| config.clients.memory = 256 << 20);
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
-    assert_eq!(server.ask("POST", "/v3/kv/put", &put).status, 200);
+    assert_eq!(server.request("POST", "/v3/kv/put", &put).status, 200);
     runtime().block_on(async {
         // Each gets three responses, and five connections fill what may wait.
-        let (_unread, first) = ask(&server, 70).await;
-        let _others = futures_util::future::join_all([70; 4].map(|calls| ask(&server, calls))).await;
-        let begun = tokio::time::Instant::now();
+        let (_unread, first) = send_ranges(&server, 70).await;
+        let _others = futures_util::future::join_all([70; 4].map(|calls| send_ranges(&server, calls))).await;
+        let started = tokio::time::Instant::now();
         while server
-            .ask("GET", "/metrics", "")
+            .request("GET", "/metrics", "")
             .body
             .contains("http_waiting_bytes 0\n")
         {
-            assert!(begun.elapsed() < PATIENCE, "the answers do not count");
+            assert!(started.elapsed() < TIMEOUT, "the answers do not count");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(!first.is_finished(), "it is cut only to make room");
-        let (answers, _second) = ask(&server, 70).await;
+        let (responses, _second) = send_ranges(&server, 70).await;
         drop(
-            tokio::time::timeout(PATIENCE, first)
+            tokio::time::timeout(TIMEOUT, first)
                 .await
                 .expect("the end of the first connection"),
         );
-        let lengths = futures_util::future::join_all(answers.into_iter().map(length));
-        let lengths = tokio::time::timeout(PATIENCE, lengths).await.unwrap();
+        let lengths = futures_util::future::join_all(responses.into_iter().map(length));
+        let lengths = tokio::time::timeout(TIMEOUT, lengths).await.unwrap();
         assert!(lengths.iter().all(|length| *length > 1_050_000), "{lengths:?}");
     });
 }

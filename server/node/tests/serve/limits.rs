@@ -1,25 +1,33 @@
 //! What is too large, too long or too slow.
 
-use crate::client::{PATIENCE, Server};
+use crate::client::{Server, TIMEOUT};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-const FORM: usize = 3 << 19;
+const MAX_FORM_BYTES: usize = 3 << 19;
 
 #[test]
-fn a_form_may_have_a_megabyte_and_a_half() {
+fn form_limit_is_one_and_a_half_mib() {
     let server = Server::start();
     let mut client = server.client();
     let form = |bytes: usize| format!("value={}", "x".repeat(bytes - 6));
-    assert_eq!(client.ask("PUT", "/v2/keys/k", &form(FORM - 1)).status, 201);
-    assert_eq!(client.ask("PUT", "/v2/keys/k", &form(FORM)).status, 200);
-    let answer = client.ask("PUT", "/v2/keys/k", &form(FORM + 1));
     assert_eq!(
-        (answer.status, answer.json()["errorCode"].as_u64()),
+        client
+            .request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES - 1))
+            .status,
+        201
+    );
+    assert_eq!(
+        client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES)).status,
+        200
+    );
+    let response = client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES + 1));
+    assert_eq!(
+        (response.status, response.json()["errorCode"].as_u64()),
         (413, Some(210))
     );
     let index = server
-        .ask("GET", "/v2/keys/k", "")
+        .request("GET", "/v2/keys/k", "")
         .header("X-Etcd-Index")
         .unwrap()
         .to_owned();
@@ -33,17 +41,21 @@ fn a_form_may_have_a_megabyte_and_a_half() {
         chunked.send(format!("40000\r\n{}\r\n", "x".repeat(0x40000)).as_bytes());
     }
     chunked.send(b"0\r\n\r\n");
-    assert_eq!(chunked.answer(false).status, 413);
-    let mut asking = server.client();
-    asking.send(
+    assert_eq!(chunked.response(false).status, 413);
+    let mut expecting = server.client();
+    expecting.send(
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded\r\n\
           Content-Length: 99999999\r\nExpect: 100-continue\r\n\r\n",
     );
-    assert_eq!(asking.answer(false).status, 413, "without leave to send it all");
+    assert_eq!(
+        expecting.response(false).status,
+        413,
+        "without leave to send it all"
+    );
 }
 
 #[test]
-fn whoever_sends_far_too_much_reads_why() {
+fn client_sending_oversized_body_still_receives_413() {
     let server = Server::start();
     let mut client = server.client();
     let megabytes = 64;
@@ -56,27 +68,27 @@ fn whoever_sends_far_too_much_reads_why() {
         .as_bytes(),
     );
     // Many clients read the answer only when they have sent all.
-    let piece = vec![b'x'; 1 << 20];
+    let chunk = vec![b'x'; 1 << 20];
     for _ in 0..megabytes {
-        client.send(&piece);
+        client.send(&chunk);
     }
-    assert_eq!(client.answer(false).status, 413);
+    assert_eq!(client.response(false).status, 413);
     assert_eq!(
-        client.ask("GET", "/v2/keys", "").status,
+        client.request("GET", "/v2/keys", "").status,
         200,
         "the connection goes on"
     );
 }
 
 #[test]
-fn listings_of_all_lengths_are_whole() {
+fn listings_of_any_size_are_complete() {
     let server = Server::start();
     let mut client = server.client();
     for number in 0..258 {
         let key = format!("/v2/keys/d/{number:03}");
-        assert_eq!(client.ask("PUT", &key, "value=x").status, 201);
+        assert_eq!(client.request("PUT", &key, "value=x").status, 201);
         if number >= 254 {
-            let listed = client.ask("GET", "/v2/keys/d?recursive=true", "").json();
+            let listed = client.request("GET", "/v2/keys/d?recursive=true", "").json();
             let nodes = listed["node"]["nodes"].as_array().unwrap();
             assert_eq!(nodes.len(), number + 1);
             assert_eq!(nodes[number]["key"], format!("/d/{number:03}"));
@@ -84,79 +96,79 @@ fn listings_of_all_lengths_are_whole() {
     }
     // One that is sent in pieces, and what was asked behind it.
     let value = format!("value={}", "x".repeat(300_000));
-    assert_eq!(client.ask("PUT", "/v2/keys/d/long", &value).status, 201);
-    let ask = "GET /v2/keys/d HTTP/1.1\r\nHost: t\r\n\r\n";
-    client.send(ask.repeat(2).as_bytes());
+    assert_eq!(client.request("PUT", "/v2/keys/d/long", &value).status, 201);
+    let request = "GET /v2/keys/d HTTP/1.1\r\nHost: t\r\n\r\n";
+    client.send(request.repeat(2).as_bytes());
     for _ in 0..2 {
-        let listed = client.answer(false).json();
+        let listed = client.response(false).json();
         assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 259);
     }
 }
 
 #[test]
-fn a_target_may_have_eight_kilobytes() {
+fn request_target_limit_is_8_kib() {
     let server = Server::start();
     let target = |bytes: usize| {
         let start = "/v2/keys/k?x=";
         format!("{start}{}", "y".repeat(bytes - start.len()))
     };
-    assert_eq!(server.ask("GET", &target((8 << 10) - 1), "").status, 404);
-    assert_eq!(server.ask("GET", &target(8 << 10), "").status, 404);
-    assert_eq!(server.ask("GET", &target((8 << 10) + 1), "").status, 414);
+    assert_eq!(server.request("GET", &target((8 << 10) - 1), "").status, 404);
+    assert_eq!(server.request("GET", &target(8 << 10), "").status, 404);
+    assert_eq!(server.request("GET", &target((8 << 10) + 1), "").status, 414);
 }
 
 #[test]
-fn a_head_may_have_forty_kilobytes() {
+fn header_limit_is_40_kib() {
     let server = Server::start();
-    let ask = |bytes: usize| {
+    let status_for = |bytes: usize| {
         let mut client = server.client();
         let head = format!(
             "GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Filler: {}\r\n\r\n",
             "y".repeat(bytes)
         );
         client.send(head.as_bytes());
-        client.answer(false).status
+        client.response(false).status
     };
-    assert_eq!(ask(30 << 10), 200);
-    assert_eq!(ask(50 << 10), 431);
+    assert_eq!(status_for(30 << 10), 200);
+    assert_eq!(status_for(50 << 10), 431);
 }
 
 #[test]
-fn a_slow_head_is_cut_while_others_are_served() {
+fn slow_headers_time_out_without_blocking_other_clients() {
     let server = Server::start();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut slow = server.client();
     slow.send(b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
     let mut silent = server.client();
     let mut late = server.client();
-    assert_eq!(late.ask("GET", "/v2/keys", "").status, 200);
+    assert_eq!(late.request("GET", "/v2/keys", "").status, 200);
     late.send(b"GET");
     let dripping = slow.reader.get_ref().try_clone().unwrap();
     let drip = std::thread::spawn(move || {
         let mut socket = dripping;
-        while begun.elapsed() < PATIENCE && socket.write_all(b"x").is_ok() {
+        while started.elapsed() < TIMEOUT && socket.write_all(b"x").is_ok() {
             std::thread::sleep(Duration::from_millis(200));
         }
     });
-    assert!(slow.is_closed_within(PATIENCE));
-    let cut = begun.elapsed();
+    assert!(slow.is_closed_within(TIMEOUT));
+    let closed_after = started.elapsed();
     assert!(
-        cut >= Duration::from_millis(4_900) && cut < Duration::from_secs(10),
-        "{cut:?}"
+        closed_after >= Duration::from_millis(4_900) && closed_after < Duration::from_secs(10),
+        "{closed_after:?}"
     );
-    assert!(silent.is_closed_within(PATIENCE) && late.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("GET", "/v2/keys", "").status, 200);
+    assert!(silent.is_closed_within(TIMEOUT) && late.is_closed_within(TIMEOUT));
+    assert_eq!(server.request("GET", "/v2/keys", "").status, 200);
     drip.join().unwrap();
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order() {
+fn pipelined_responses_arrive_in_order() {
     let server = Server::start();
     let mut client = server.client();
     client.send(
         b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\n\
           DELETE /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\n",
     );
-    let statuses: Vec<u16> = (0..4).map(|_| client.answer(false).status).collect();
+    let statuses: Vec<u16> = (0..4).map(|_| client.response(false).status).collect();
     assert_eq!(statuses, [201, 200, 200, 404]);
 }

@@ -1,13 +1,13 @@
 //! The lock and the leader module.
 
-use crate::client::{Answer, Client, PATIENCE, Server, until};
+use crate::client::{Client, HttpResponse, Server, TIMEOUT, wait_until};
 use std::time::{Duration, Instant};
 
 const LOCK: &str = "/mod/v2/lock/l";
 
 /// The places in the queue of a lock, by index.
-fn places(server: &Server, name: &str) -> Vec<u64> {
-    let listed = server.ask("GET", &format!("/v2/keys/_etcd/mod/lock/{name}?sorted=true"), "");
+fn queue_indexes(server: &Server, name: &str) -> Vec<u64> {
+    let listed = server.request("GET", &format!("/v2/keys/_etcd/mod/lock/{name}?sorted=true"), "");
     let nodes = listed.json()["node"]["nodes"].as_array().cloned();
     let index = |node: &serde_json::Value| {
         let key = node["key"].as_str().unwrap().to_owned();
@@ -16,207 +16,220 @@ fn places(server: &Server, name: &str) -> Vec<u64> {
     nodes.unwrap_or_default().iter().map(index).collect()
 }
 
-fn taken(answer: &Answer) -> u64 {
-    assert_eq!(answer.status, 200, "{answer:?}");
-    answer.body.parse().unwrap()
+fn acquired_index(response: &HttpResponse) -> u64 {
+    assert_eq!(response.status, 200, "{response:?}");
+    response.body.parse().unwrap()
 }
 
 /// A connection on which a lock is waited for; its place is there already.
 fn waiter(server: &Server, form: &str) -> Client {
-    let before = places(server, "l").len();
+    let before = queue_indexes(server, "l").len();
     let mut client = server.client();
     let head = format!("POST {LOCK}?{form} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n");
     client.send(head.as_bytes());
-    until("a place in the queue", || {
-        (places(server, "l").len() > before).then_some(())
+    wait_until("a place in the queue", || {
+        (queue_indexes(server, "l").len() > before).then_some(())
     });
     client
 }
 
 #[test]
-fn a_lock_is_taken_kept_and_let_go() {
+fn lock_is_acquired_renewed_and_released() {
     let server = Server::start();
-    let never = server.ask("GET", LOCK, "");
+    let never = server.request("GET", LOCK, "");
     assert_eq!(
         (never.status, never.body.as_str()),
         (500, "100: Key not found (/_etcd/mod/lock/l) [3]\n")
     );
-    let index = taken(&server.ask("POST", LOCK, "ttl=100&value=me"));
-    assert_eq!(places(&server, "l"), [index]);
+    let index = acquired_index(&server.request("POST", LOCK, "ttl=100&value=me"));
+    assert_eq!(queue_indexes(&server, "l"), [index]);
     for (field, body) in [
         ("", "me".to_owned()),
         ("?field=value", "me".to_owned()),
         ("?field=index", index.to_string()),
     ] {
-        let shown = server.ask("GET", &format!("{LOCK}{field}"), "");
-        assert_eq!((shown.status, shown.body), (200, body), "{field}");
+        let response = server.request("GET", &format!("{LOCK}{field}"), "");
+        assert_eq!((response.status, response.body), (200, body), "{field}");
         assert_eq!(
             server
-                .ask("GET", &format!("{LOCK}{field}"), "")
+                .request("GET", &format!("{LOCK}{field}"), "")
                 .header("Content-Type"),
             Some("text/plain; charset=utf-8")
         );
     }
     assert_eq!(
-        taken(&server.ask("POST", LOCK, "ttl=200&value=me")),
+        acquired_index(&server.request("POST", LOCK, "ttl=200&value=me")),
         index,
         "the same value again"
     );
     let key = format!("/v2/keys/_etcd/mod/lock/l/{index:020}");
     let ttl = || {
-        server.ask("GET", &key, "").json()["node"]["ttl"]
+        server.request("GET", &key, "").json()["node"]["ttl"]
             .as_u64()
             .unwrap()
     };
     assert!((190..=200).contains(&ttl()));
-    for (query, least) in [(format!("index={index}"), 290), ("value=me".to_owned(), 390)] {
-        let renewed = server.ask("PUT", &format!("{LOCK}?ttl={}&{query}", least + 10), "");
+    for (query, min_ttl) in [(format!("index={index}"), 290), ("value=me".to_owned(), 390)] {
+        let renewed = server.request("PUT", &format!("{LOCK}?ttl={}&{query}", min_ttl + 10), "");
         assert_eq!((renewed.status, renewed.body.as_str()), (200, ""), "{query}");
-        assert!((least..=least + 10).contains(&ttl()), "{query}");
+        assert!((min_ttl..=min_ttl + 10).contains(&ttl()), "{query}");
     }
-    let released = server.ask("DELETE", &format!("{LOCK}?value=me"), "");
+    let released = server.request("DELETE", &format!("{LOCK}?value=me"), "");
     assert_eq!((released.status, released.body.as_str()), (200, ""));
-    let nobody = server.ask("GET", LOCK, "");
-    assert_eq!((nobody.status, nobody.body.as_str()), (200, ""));
+    let unlocked = server.request("GET", LOCK, "");
+    assert_eq!((unlocked.status, unlocked.body.as_str()), (200, ""));
     assert_eq!(
         server
-            .ask("PUT", &format!("{LOCK}?ttl=1&index={index}"), "")
+            .request("PUT", &format!("{LOCK}?ttl=1&index={index}"), "")
             .status,
         500
     );
-    assert_eq!(server.ask("DELETE", &format!("{LOCK}?index=x"), "").status, 500);
-    taken(&server.ask("POST", LOCK, "ttl=100"));
-    assert_eq!(server.ask("GET", LOCK, "").body, "-");
+    assert_eq!(
+        server.request("DELETE", &format!("{LOCK}?index=x"), "").status,
+        500
+    );
+    acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    assert_eq!(server.request("GET", LOCK, "").body, "-");
 }
 
 #[test]
-fn waiters_get_the_lock_in_the_order_of_their_places() {
+fn waiters_acquire_lock_in_fifo_order() {
     let server = Server::start();
-    let mut holder = taken(&server.ask("POST", LOCK, "ttl=100"));
+    let mut holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let mut waiters: Vec<Client> = (0..5).map(|_| waiter(&server, "ttl=100")).collect();
-    let order = places(&server, "l");
+    let order = queue_indexes(&server, "l");
     assert_eq!(order.len(), 6);
     for (at, client) in waiters.iter_mut().enumerate() {
         assert_eq!(holder, order[at]);
-        let shown = server.ask("GET", &format!("{LOCK}?field=index"), "");
-        assert_eq!(shown.body, holder.to_string());
+        let response = server.request("GET", &format!("{LOCK}?field=index"), "");
+        assert_eq!(response.body, holder.to_string());
         assert_eq!(
-            server.ask("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+            server
+                .request("DELETE", &format!("{LOCK}?index={holder}"), "")
+                .status,
             200
         );
-        holder = taken(&client.answer(false));
+        holder = acquired_index(&client.response(false));
     }
-    assert_eq!(places(&server, "l"), [order[5]]);
+    assert_eq!(queue_indexes(&server, "l"), [order[5]]);
 }
 
 #[test]
-fn a_place_goes_with_its_waiter_and_the_next_one_moves_up() {
+fn disconnected_waiter_leaves_queue() {
     let server = Server::start();
-    let holder = taken(&server.ask("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let first = waiter(&server, "ttl=100");
     let mut second = waiter(&server, "ttl=100");
     drop(first);
-    until("the end of the place", || {
-        (places(&server, "l").len() == 2).then_some(())
+    wait_until("the end of the place", || {
+        (queue_indexes(&server, "l").len() == 2).then_some(())
     });
     assert_eq!(
-        server.ask("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK}?index={holder}"), "")
+            .status,
         200
     );
-    let next = taken(&second.answer(false));
+    let next = acquired_index(&second.response(false));
     // The lock stays when the connection that it was waited for on goes.
     drop(second);
     assert_eq!(
-        server.ask("GET", &format!("{LOCK}?field=index"), "").body,
+        server.request("GET", &format!("{LOCK}?field=index"), "").body,
         next.to_string()
     );
 }
 
 #[test]
-fn a_place_lives_as_long_as_its_waiter_waits() {
+fn queue_entry_is_renewed_while_waiting() {
     let server = Server::start();
-    let holder = taken(&server.ask("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let mut client = waiter(&server, "ttl=1&value=patient");
-    let begun = Instant::now();
+    let started = Instant::now();
     // Two lives and more: without renewals the place were gone.
-    until("a while", || {
-        assert_eq!(places(&server, "l").len(), 2);
-        (begun.elapsed() > Duration::from_millis(2_500)).then_some(())
+    wait_until("a while", || {
+        assert_eq!(queue_indexes(&server, "l").len(), 2);
+        (started.elapsed() > Duration::from_millis(2_500)).then_some(())
     });
     assert_eq!(
-        server.ask("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK}?index={holder}"), "")
+            .status,
         200
     );
-    taken(&client.answer(false));
-    until("the end of the lock by its time to live", || {
-        places(&server, "l").is_empty().then_some(())
+    acquired_index(&client.response(false));
+    wait_until("the end of the lock by its time to live", || {
+        queue_indexes(&server, "l").is_empty().then_some(())
     });
 }
 
 #[test]
-fn a_time_out_gives_the_place_up() {
+fn timeout_removes_queue_entry() {
     let server = Server::start();
-    taken(&server.ask("POST", LOCK, "ttl=100&timeout=0"));
+    acquired_index(&server.request("POST", LOCK, "ttl=100&timeout=0"));
     for timeout in [0, 1] {
-        let begun = Instant::now();
-        let refused = server.ask("POST", LOCK, &format!("ttl=100&timeout={timeout}"));
+        let started = Instant::now();
+        let rejected = server.request("POST", LOCK, &format!("ttl=100&timeout={timeout}"));
         assert_eq!(
-            (refused.status, refused.body.as_str()),
+            (rejected.status, rejected.body.as_str()),
             (500, "the lock was not free in time\n")
         );
-        assert!(begun.elapsed() >= Duration::from_secs(timeout) && begun.elapsed() < PATIENCE);
-        assert_eq!(places(&server, "l").len(), 1);
+        assert!(started.elapsed() >= Duration::from_secs(timeout) && started.elapsed() < TIMEOUT);
+        assert_eq!(queue_indexes(&server, "l").len(), 1);
     }
 }
 
 #[test]
-fn a_waiter_whose_place_is_removed_is_told() {
+fn waiter_gets_error_when_its_entry_is_deleted() {
     let server = Server::start();
-    let holder = taken(&server.ask("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let mut client = waiter(&server, "ttl=1");
-    let place = places(&server, "l")[1];
+    let entry = queue_indexes(&server, "l")[1];
     assert_eq!(
-        server.ask("DELETE", &format!("{LOCK}?index={place}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK}?index={entry}"), "")
+            .status,
         200
     );
-    let answer = client.answer(false);
-    assert_eq!(answer.status, 500);
+    let response = client.response(false);
+    assert_eq!(response.status, 500);
     assert!(
-        answer.body.starts_with("100: Key not found (/_etcd/mod/lock/l/"),
+        response
+            .body
+            .starts_with("100: Key not found (/_etcd/mod/lock/l/"),
         "{}",
-        answer.body
+        response.body
     );
-    assert_eq!(places(&server, "l"), [holder]);
+    assert_eq!(queue_indexes(&server, "l"), [holder]);
 }
 
 #[test]
-fn the_end_of_the_node_ends_the_waiting() {
+fn shutdown_fails_pending_lock_requests() {
     let mut server = Server::start();
-    taken(&server.ask("POST", LOCK, "ttl=100"));
+    acquired_index(&server.request("POST", LOCK, "ttl=100"));
     let mut client = waiter(&server, "ttl=100");
-    let begun = Instant::now();
-    server.begin_stop();
-    assert_eq!(client.answer(false).status, 500);
-    assert!(begun.elapsed() < Duration::from_secs(4), "not by force");
+    let started = Instant::now();
+    server.start_shutdown();
+    assert_eq!(client.response(false).status, 500);
+    assert!(started.elapsed() < Duration::from_secs(4), "not by force");
 }
 
 #[test]
-fn a_lock_without_a_time_is_held_for_ever() {
+fn lock_with_zero_ttl_never_expires() {
     let server = Server::start();
-    let index = taken(&server.ask("POST", LOCK, "ttl=0&value=me"));
+    let index = acquired_index(&server.request("POST", LOCK, "ttl=0&value=me"));
     let queue = "/v2/keys/_etcd/mod/lock/l";
-    let listed = server.ask("GET", queue, "").json();
-    let place = &listed["node"]["nodes"][0];
-    assert_eq!(place["value"], "me", "{listed}");
-    assert!(place["ttl"].is_null(), "{listed}");
+    let listed = server.request("GET", queue, "").json();
+    let entry = &listed["node"]["nodes"][0];
+    assert_eq!(entry["value"], "me", "{listed}");
+    assert!(entry["ttl"].is_null(), "{listed}");
     // Clients that remember both the index and the value send both.
-    let renewed = server.ask("PUT", LOCK, &format!("ttl=100&index={index}&value=me"));
+    let renewed = server.request("PUT", LOCK, &format!("ttl=100&index={index}&value=me"));
     assert_eq!(renewed.status, 200, "{renewed:?}");
-    assert!(server.ask("GET", queue, "").json()["node"]["nodes"][0]["ttl"].is_i64());
+    assert!(server.request("GET", queue, "").json()["node"]["nodes"][0]["ttl"].is_i64());
 }
 
 #[test]
-fn wrong_parameters_are_refused_with_etcds_words() {
+fn invalid_parameters_return_etcd_errors() {
     let server = Server::start();
     for (request, form, code, cause) in [
         ("POST /mod/v2/lock/l", "", 202, "Acquire"),
@@ -238,16 +251,16 @@ fn wrong_parameters_are_refused_with_etcds_words() {
         ("DELETE /mod/v2/leader/l", "", 206, "Delete"),
     ] {
         let (method, target) = request.split_once(' ').unwrap();
-        let refused = server.ask(method, target, form);
-        assert_eq!(refused.status, 400, "{request} {form}: {refused:?}");
-        let document = refused.json();
+        let rejected = server.request(method, target, form);
+        assert_eq!(rejected.status, 400, "{request} {form}: {rejected:?}");
+        let document = rejected.json();
         assert_eq!(
             (&document["errorCode"], &document["cause"]),
             (&code.into(), &cause.into()),
             "{request}"
         );
-        assert_eq!(refused.header("X-Etcd-Index"), Some("0"));
-        assert_eq!(refused.header("Content-Type"), Some("text/plain; charset=utf-8"));
+        assert_eq!(rejected.header("X-Etcd-Index"), Some("0"));
+        assert_eq!(rejected.header("Content-Type"), Some("text/plain; charset=utf-8"));
     }
     for (request, status) in [
         ("PATCH /mod/v2/lock/l", 405),
@@ -257,18 +270,18 @@ fn wrong_parameters_are_refused_with_etcds_words() {
         ("GET /mod/v2/x", 404),
     ] {
         let (method, target) = request.split_once(' ').unwrap();
-        assert_eq!(server.ask(method, target, "").status, status, "{request}");
+        assert_eq!(server.request(method, target, "").status, status, "{request}");
     }
 }
 
 #[test]
-fn one_leads_until_it_steps_down() {
+fn leader_holds_leadership_until_it_resigns() {
     let server = Server::start();
     let leader = "/mod/v2/leader/team/a b".replace(' ', "%20");
-    let first = taken(&server.ask("PUT", &format!("{leader}?ttl=100&name=one"), ""));
-    assert_eq!(server.ask("GET", &leader, "").body, "one");
+    let first = acquired_index(&server.request("PUT", &format!("{leader}?ttl=100&name=one"), ""));
+    assert_eq!(server.request("GET", &leader, "").body, "one");
     assert_eq!(
-        taken(&server.ask("PUT", &leader, "ttl=100&name=one")),
+        acquired_index(&server.request("PUT", &leader, "ttl=100&name=one")),
         first,
         "leads already"
     );
@@ -277,18 +290,20 @@ fn one_leads_until_it_steps_down() {
         format!("PUT {leader}?ttl=100&name=two HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n")
             .as_bytes(),
     );
-    until("the other's place", || {
-        (places(&server, "team/a%20b").len() == 2).then_some(())
+    wait_until("the other's place", || {
+        (queue_indexes(&server, "team/a%20b").len() == 2).then_some(())
     });
-    assert_eq!(server.ask("GET", &leader, "").body, "one");
+    assert_eq!(server.request("GET", &leader, "").body, "one");
     assert_eq!(
-        server.ask("DELETE", &format!("{leader}?name=one"), "").status,
+        server.request("DELETE", &format!("{leader}?name=one"), "").status,
         200
     );
-    assert!(taken(&client.answer(false)) > first);
-    assert_eq!(server.ask("GET", &leader, "").body, "two");
+    assert!(acquired_index(&client.response(false)) > first);
+    assert_eq!(server.request("GET", &leader, "").body, "two");
     assert_eq!(
-        server.ask("GET", "/mod/v2/lock/team/a%20b?field=value", "").body,
+        server
+            .request("GET", "/mod/v2/lock/team/a%20b?field=value", "")
+            .body,
         "two",
         "it is a lock"
     );

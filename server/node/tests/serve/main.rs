@@ -2,13 +2,13 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
-mod beside;
+mod admin;
 mod client;
-mod direct;
+mod fast_path;
 mod fuzz;
 mod grpc;
 mod keys;
-mod life;
+mod lifecycle;
 mod limits;
 mod locks;
 mod routes;

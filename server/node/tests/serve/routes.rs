@@ -3,7 +3,7 @@
 use crate::client::Server;
 
 #[test]
-fn every_route_answers_as_it_should() {
+fn routes_return_expected_status_and_body() {
     let server =
         Server::with(|config| config.advertise_client_urls = vec!["http://b:1".into(), "http://a:1".into()]);
     let mut client = server.client();
@@ -38,18 +38,22 @@ fn every_route_answers_as_it_should() {
         ("GET /v2/keys/%zz", 400, "400 Bad Request"),
     ] {
         let (method, target) = request.split_once(' ').unwrap();
-        let answer = client.ask(method, target, "");
-        assert_eq!((answer.status, answer.body.as_str()), (status, body), "{request}");
-        if answer.header("Connection").is_some() {
+        let response = client.request(method, target, "");
+        assert_eq!(
+            (response.status, response.body.as_str()),
+            (status, body),
+            "{request}"
+        );
+        if response.header("Connection").is_some() {
             client = server.client();
         }
     }
 }
 
 #[test]
-fn the_one_member_is_listed_and_stays() {
+fn single_member_is_listed_and_invalid_changes_are_rejected() {
     let server = Server::start();
-    let list = server.ask("GET", "/v2/members", "");
+    let list = server.request("GET", "/v2/members", "");
     assert!(
         list.header("X-Etcd-Cluster-Id").is_some() && list.body.ends_with("]}\n"),
         "{list:?}"
@@ -57,23 +61,23 @@ fn the_one_member_is_listed_and_stays() {
     let member = list.json()["members"][0].clone();
     assert_eq!(member["name"], "test");
     assert_eq!(member["clientURLs"][0], format!("http://{}", server.address()));
-    assert_eq!(server.ask("GET", "/v2/members/leader", "").json(), member);
+    assert_eq!(server.request("GET", "/v2/members/leader", "").json(), member);
     for (method, target, status, message) in [
         ("POST", "/v2/members", 415, "Bad Content-Type"),
         ("DELETE", "/v2/members/ab", 404, "No such member: ab"),
         ("PUT", "/v2/members/ab", 415, "Bad Content-Type"),
     ] {
-        let refused = server.ask(method, target, "");
-        assert_eq!(refused.status, status, "{method} {target}: {refused:?}");
-        let reported = refused.json()["message"].as_str().unwrap().to_owned();
+        let rejected = server.request(method, target, "");
+        assert_eq!(rejected.status, status, "{method} {target}: {rejected:?}");
+        let reported = rejected.json()["message"].as_str().unwrap().to_owned();
         assert!(reported.starts_with(message), "{method} {target}: {reported}");
     }
-    let own = server.ask("GET", "/v2/stats/self", "").json();
+    let own = server.request("GET", "/v2/stats/self", "").json();
     assert_eq!(
         (own["state"].as_str(), &own["id"]),
         (Some("StateLeader"), &member["id"])
     );
-    let leader = server.ask("GET", "/v2/stats/leader", "");
+    let leader = server.request("GET", "/v2/stats/leader", "");
     assert_eq!(
         leader.json(),
         serde_json::json!({ "leader": member["id"], "followers": {} })
@@ -81,30 +85,34 @@ fn the_one_member_is_listed_and_stays() {
 }
 
 #[test]
-fn unclean_paths_are_sent_elsewhere_and_nothing_is_written() {
+fn unclean_paths_redirect_without_writing() {
     let server = Server::start();
-    let answer = server.ask("PUT", "/v2/keys//a", "value=1");
+    let response = server.request("PUT", "/v2/keys//a", "value=1");
     assert_eq!(
-        (answer.status, answer.header("Location"), answer.body.as_str()),
+        (
+            response.status,
+            response.header("Location"),
+            response.body.as_str()
+        ),
         (301, Some("/v2/keys/a"), "")
     );
-    let answer = server.ask("GET", "/v2/keys/a/../b?recursive=true&x", "");
-    assert_eq!(answer.header("Location"), Some("/v2/keys/b?recursive=true&x"));
+    let response = server.request("GET", "/v2/keys/a/../b?recursive=true&x", "");
+    assert_eq!(response.header("Location"), Some("/v2/keys/b?recursive=true&x"));
     assert_eq!(
-        answer.body,
+        response.body,
         "<a href=\"/v2/keys/b?recursive=true&amp;x\">Moved Permanently</a>.\n\n"
     );
-    assert_eq!(server.ask("GET", "/v2/keys/a", "").status, 404);
+    assert_eq!(server.request("GET", "/v2/keys/a", "").status, 404);
 }
 
 #[test]
-fn counters_and_metrics_move() {
+fn requests_update_stats_and_metrics() {
     let server = Server::start();
-    server.ask("PUT", "/v2/keys/k", "value=1");
-    server.ask("GET", "/v2/keys/k", "");
-    server.ask("GET", "/v2/keys/none", "");
-    server.ask("DELETE", "/v2/keys/none", "");
-    let stats = server.ask("GET", "/v2/stats/store", "").json();
+    server.request("PUT", "/v2/keys/k", "value=1");
+    server.request("GET", "/v2/keys/k", "");
+    server.request("GET", "/v2/keys/none", "");
+    server.request("DELETE", "/v2/keys/none", "");
+    let stats = server.request("GET", "/v2/stats/store", "").json();
     for (name, count) in [
         ("getsSuccess", 1),
         ("getsFail", 1),
@@ -113,7 +121,7 @@ fn counters_and_metrics_move() {
     ] {
         assert_eq!(stats[name], count, "{name}");
     }
-    let metrics = server.ask("GET", "/metrics", "");
+    let metrics = server.request("GET", "/metrics", "");
     assert_eq!(
         metrics.header("Content-Type"),
         Some("text/plain; version=0.0.4; charset=utf-8")

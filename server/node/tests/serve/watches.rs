@@ -1,6 +1,6 @@
 //! Long polls and streams.
 
-use crate::client::{Client, Server, until};
+use crate::client::{Client, Server, wait_until};
 
 fn watch(server: &Server, target: &str) -> Client {
     let mut client = server.client();
@@ -9,15 +9,15 @@ fn watch(server: &Server, target: &str) -> Client {
 }
 
 #[test]
-fn a_long_poll_has_its_head_at_once_and_one_event() {
+fn long_poll_sends_headers_immediately_then_one_event() {
     let server = Server::start();
-    server.ask("PUT", "/v2/keys/before", "value=1");
+    server.request("PUT", "/v2/keys/before", "value=1");
     let mut poll = watch(&server, "/v2/keys/w?wait=true");
     let head = poll.head();
     assert_eq!((head.status, head.header("X-Etcd-Index")), (200, Some("4")));
-    server.ask("PUT", "/v2/keys/other", "value=1");
-    server.ask("PUT", "/v2/keys/w", "value=seen");
-    server.ask("PUT", "/v2/keys/w", "value=unseen");
+    server.request("PUT", "/v2/keys/other", "value=1");
+    server.request("PUT", "/v2/keys/w", "value=seen");
+    server.request("PUT", "/v2/keys/w", "value=unseen");
     let event = poll.event().unwrap();
     assert_eq!(
         (
@@ -27,19 +27,19 @@ fn a_long_poll_has_its_head_at_once_and_one_event() {
         (Some("seen"), Some(6))
     );
     assert!(poll.event().is_none());
-    let again = poll.ask("GET", "/v2/keys/w", "");
+    let again = poll.request("GET", "/v2/keys/w", "");
     assert_eq!(again.json()["node"]["value"], "unseen", "the connection goes on");
 }
 
 #[test]
-fn a_stream_from_the_past_goes_on_with_the_present() {
+fn stream_replays_history_then_live_events() {
     let server = Server::start();
     for number in 1..=300 {
-        server.ask("PUT", "/v2/keys/k", &format!("value={number}"));
+        server.request("PUT", "/v2/keys/k", &format!("value={number}"));
     }
     let mut stream = watch(&server, "/v2/keys/k?wait=true&stream=true&waitIndex=5");
     assert_eq!(stream.head().status, 200);
-    server.ask("PUT", "/v2/keys/k", "value=301");
+    server.request("PUT", "/v2/keys/k", "value=301");
     let mut seen = Vec::new();
     while seen.last().is_none_or(|value| value != "301") {
         seen.push(
@@ -58,16 +58,19 @@ fn a_stream_from_the_past_goes_on_with_the_present() {
 }
 
 #[test]
-fn progress_tells_a_quiet_watch_how_far_the_store_has_come() {
+fn idle_watch_receives_progress_notifications() {
     let server = Server::start();
-    let written = server.ask("PUT", "/v2/keys/other", "value=1").json();
+    let written = server.request("PUT", "/v2/keys/other", "value=1").json();
     let progress = |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
     let mut poll = watch(&server, "/v2/keys/w?wait=true&progress=1");
     let mut stream = watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
     assert_eq!((poll.head().status, stream.head().status), (200, 200));
-    assert_eq!(poll.rest(), [progress(&written["node"]["modifiedIndex"])]);
-    let seen = poll.ask("PUT", "/v2/keys/w", "value=seen").json();
-    let written = server.ask("PUT", "/v2/keys/other", "value=2").json();
+    assert_eq!(
+        poll.remaining_events(),
+        [progress(&written["node"]["modifiedIndex"])]
+    );
+    let seen = poll.request("PUT", "/v2/keys/w", "value=seen").json();
+    let written = server.request("PUT", "/v2/keys/other", "value=2").json();
     let last = progress(&written["node"]["modifiedIndex"]);
     let before = std::iter::from_fn(|| stream.event()).take_while(|event| *event != last);
     let events: Vec<_> = before.filter(|event| event["action"] != "progress").collect();
@@ -76,7 +79,7 @@ fn progress_tells_a_quiet_watch_how_far_the_store_has_come() {
 }
 
 #[test]
-fn recursive_watches_hear_what_is_below() {
+fn recursive_watch_receives_descendant_events() {
     let server = Server::start();
     let mut stream = watch(&server, "/v2/keys/a?wait=true&recursive=true&stream=true");
     stream.head();
@@ -86,7 +89,7 @@ fn recursive_watches_hear_what_is_below() {
         ("PUT", "/v2/keys/a/b/c", "value=1"),
         ("DELETE", "/v2/keys/a?recursive=true", ""),
     ] {
-        assert!(server.ask(method, target, form).status < 300);
+        assert!(server.request(method, target, form).status < 300);
     }
     assert_eq!(stream.event().unwrap()["node"]["key"], "/a/b/c");
     let removal = stream.event().unwrap();
@@ -97,27 +100,31 @@ fn recursive_watches_hear_what_is_below() {
 }
 
 #[test]
-fn history_that_is_gone_is_401_with_the_current_index() {
+fn cleared_history_returns_error_401_with_current_index() {
     let server = Server::start();
     let mut client = server.client();
     for number in 0..1_010 {
-        client.ask("PUT", "/v2/keys/many", &format!("value={number}"));
+        client.request("PUT", "/v2/keys/many", &format!("value={number}"));
     }
-    let answer = client.ask("GET", "/v2/keys/many?wait=true&waitIndex=5", "");
-    let body = answer.json();
+    let response = client.request("GET", "/v2/keys/many?wait=true&waitIndex=5", "");
+    let body = response.json();
     assert_eq!(
-        (answer.status, body["errorCode"].as_u64(), body["index"].as_u64()),
+        (
+            response.status,
+            body["errorCode"].as_u64(),
+            body["index"].as_u64()
+        ),
         (400, Some(401), Some(1_013))
     );
     assert_eq!(body["cause"], "the requested history has been cleared [14/5]");
-    let kept = client.ask("GET", "/v2/keys/many?wait=true&waitIndex=14", "");
+    let kept = client.request("GET", "/v2/keys/many?wait=true&waitIndex=14", "");
     assert_eq!(kept.json()["node"]["modifiedIndex"], 14);
 }
 
 #[test]
-fn a_client_that_leaves_lets_go_of_its_watch() {
+fn client_disconnect_closes_watch() {
     let server = Server::start();
-    let watchers = |server: &Server| server.ask("GET", "/v2/stats/store", "").json()["watchers"].as_u64();
+    let watchers = |server: &Server| server.request("GET", "/v2/stats/store", "").json()["watchers"].as_u64();
     let polls: Vec<Client> = (0..10)
         .map(|number| {
             let mut poll = watch(&server, &format!("/v2/keys/quiet{number}?wait=true"));
@@ -127,13 +134,13 @@ fn a_client_that_leaves_lets_go_of_its_watch() {
         .collect();
     assert_eq!(watchers(&server), Some(10));
     drop(polls);
-    until("the end of the watches", || {
+    wait_until("the end of the watches", || {
         (watchers(&server) == Some(0)).then_some(())
     });
 }
 
 #[test]
-fn a_stream_that_nobody_reads_is_ended() {
+fn unread_stream_is_closed() {
     let server = Server::start();
     let mut stream = watch(&server, "/v2/keys/big?wait=true&stream=true");
     stream.head();
@@ -141,12 +148,12 @@ fn a_stream_that_nobody_reads_is_ended() {
     let mut client = server.client();
     // Each event takes half a megabyte. The store keeps 128 MiB for slow readers; the watch must be gone soon after.
     let ended = (0..400).any(|_| {
-        client.ask("PUT", "/v2/keys/big", &form);
-        client.ask("GET", "/v2/stats/store", "").json()["watchers"] == 0
+        client.request("PUT", "/v2/keys/big", &form);
+        client.request("GET", "/v2/stats/store", "").json()["watchers"] == 0
     });
     assert!(ended, "the watch is still open");
     let mut last = 0;
-    for event in stream.rest() {
+    for event in stream.remaining_events() {
         let index = event["node"]["modifiedIndex"].as_u64().unwrap();
         assert!(last == 0 || index == last + 1, "{index} follows {last}");
         last = index;
@@ -155,21 +162,21 @@ fn a_stream_that_nobody_reads_is_ended() {
 }
 
 #[test]
-fn requests_may_be_sent_ahead_around_a_watch() {
+fn requests_can_be_pipelined_around_a_watch() {
     let server = Server::start();
     let mut client = server.client();
     client.send(
         b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/w?wait=true HTTP/1.1\r\nHost: t\r\n\r\n\
           GET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/ke",
     );
-    assert_eq!(client.answer(false).status, 201);
+    assert_eq!(client.response(false).status, 201);
     assert_eq!(client.head().status, 200);
     client.send(b"ys/none HTTP/1.1\r\nHost: t\r\n\r\n");
-    server.ask("PUT", "/v2/keys/w", "value=1");
+    server.request("PUT", "/v2/keys/w", "value=1");
     assert_eq!(client.event().unwrap()["node"]["key"], "/w");
     assert!(client.event().is_none());
-    assert_eq!(client.answer(false).json()["node"]["value"], "1");
-    assert_eq!(client.answer(false).status, 404);
+    assert_eq!(client.response(false).json()["node"]["value"], "1");
+    assert_eq!(client.response(false).status, 404);
 }
 
 #[test]
@@ -184,7 +191,7 @@ fn watches_work_for_old_clients_and_with_bodies() {
         client.send(request.as_bytes());
         let head = client.head();
         assert_eq!(head.status, 200, "{request}");
-        server.ask("PUT", "/v2/keys/w", "value=1");
+        server.request("PUT", "/v2/keys/w", "value=1");
         if head.header("Transfer-Encoding").is_some() {
             assert_eq!(client.event().unwrap()["node"]["key"], "/w", "{request}");
             assert!(client.event().is_none());

@@ -1,30 +1,30 @@
 //! Rosters through their bytes, and what is not a roster.
 
-use super::{Change, Member, Roster};
+use super::{Change, Member, Membership};
 
-fn rich() -> Roster {
-    let mut roster = Roster::founding(&[1, 2, 3]);
-    let newcomer = Member {
+fn sample_membership() -> Membership {
+    let mut membership = Membership::bootstrap(&[1, 2, 3]);
+    let learner = Member {
         id: 4,
         name: "infra4".to_owned(),
         peer_urls: vec!["http://10.0.0.4:2380".to_owned()],
         client_urls: vec!["http://10.0.0.4:2379".to_owned(), String::new()],
     };
-    roster.members.insert(4, newcomer);
-    roster.learners.insert(4);
-    roster.removed.insert(9);
-    roster
+    membership.members.insert(4, learner);
+    membership.learners.insert(4);
+    membership.removed.insert(9);
+    membership
 }
 
 #[test]
-fn rosters_and_changes_survive_their_bytes() {
-    let roster = rich();
-    assert_eq!(Roster::decode(&roster.encode()).unwrap(), roster);
+fn memberships_and_changes_round_trip() {
+    let membership = sample_membership();
+    assert_eq!(Membership::decode(&membership.encode()).unwrap(), membership);
     assert_eq!(
-        Roster::decode(&Roster::default().encode()).unwrap(),
-        Roster::default()
+        Membership::decode(&Membership::default().encode()).unwrap(),
+        Membership::default()
     );
-    let member = roster.members[&4].clone();
+    let member = membership.members[&4].clone();
     for change in [
         Change::AddLearner(member.clone()),
         Change::Promote { id: 4 },
@@ -37,50 +37,50 @@ fn rosters_and_changes_survive_their_bytes() {
 }
 
 #[test]
-fn damaged_bytes_are_refused() {
-    let bytes = rich().encode();
-    assert!((0..bytes.len()).all(|length| Roster::decode(&bytes[..length]).is_err()));
-    assert!(Roster::decode(&[bytes.as_slice(), &[0]].concat()).is_err());
+fn corrupt_encoding_is_rejected() {
+    let bytes = sample_membership().encode();
+    assert!((0..bytes.len()).all(|length| Membership::decode(&bytes[..length]).is_err()));
+    assert!(Membership::decode(&[bytes.as_slice(), &[0]].concat()).is_err());
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] = 0xff;
         // Some of them are other sound rosters; none may end the process.
-        drop(Roster::decode(&damaged));
+        drop(Membership::decode(&damaged));
     }
 }
 
 #[test]
-fn rosters_that_raft_would_not_survive_are_refused() {
-    let unsound = |spoil: fn(&mut Roster)| {
-        let mut roster = rich();
-        spoil(&mut roster);
-        Roster::decode(&roster.encode()).is_err()
+fn memberships_that_would_panic_raft_are_rejected() {
+    let is_rejected = |mutate: fn(&mut Membership)| {
+        let mut membership = sample_membership();
+        mutate(&mut membership);
+        Membership::decode(&membership.encode()).is_err()
     };
-    assert!(unsound(|roster| {
-        roster.learners.insert(1);
+    assert!(is_rejected(|membership| {
+        membership.learners.insert(1);
     }));
-    assert!(unsound(|roster| {
-        roster.learners_next.insert(1);
+    assert!(is_rejected(|membership| {
+        membership.learners_next.insert(1);
     }));
-    assert!(unsound(|roster| roster.auto_leave = true));
-    assert!(unsound(|roster| {
-        roster.voters.insert(7);
+    assert!(is_rejected(|membership| membership.auto_leave = true));
+    assert!(is_rejected(|membership| {
+        membership.voters.insert(7);
     }));
-    assert!(unsound(|roster| {
-        roster.removed.insert(1);
+    assert!(is_rejected(|membership| {
+        membership.removed.insert(1);
     }));
-    assert!(unsound(|roster| roster.voters.clear()));
-    assert!(unsound(|roster| {
-        roster.members.insert(0, Member::bare(0));
+    assert!(is_rejected(|membership| membership.voters.clear()));
+    assert!(is_rejected(|membership| {
+        membership.members.insert(0, Member::with_id(0));
     }));
 }
 
 #[test]
-fn quorums_count_in_both_sets() {
-    let mut roster = Roster::founding(&[1, 2, 3]);
-    assert!(roster.is_quorum(|id| id < 3));
-    assert!(!roster.is_quorum(|id| id < 2));
-    roster.outgoing = [3, 4, 5].into();
-    assert!(!roster.is_quorum(|id| id < 4));
-    assert!(roster.is_quorum(|id| id != 1 && id != 5));
+fn joint_quorum_needs_both_majorities() {
+    let mut membership = Membership::bootstrap(&[1, 2, 3]);
+    assert!(membership.is_quorum(|id| id < 3));
+    assert!(!membership.is_quorum(|id| id < 2));
+    membership.outgoing = [3, 4, 5].into();
+    assert!(!membership.is_quorum(|id| id < 4));
+    assert!(membership.is_quorum(|id| id != 1 && id != 5));
 }

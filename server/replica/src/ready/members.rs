@@ -1,8 +1,8 @@
 //! The membership as Raft has it: what changes of it are possible, what a committed one does, and who leads after it.
 
-use crate::change::Step;
+use crate::change::ConfEntry;
 use crate::error::ChangeError;
-use crate::members::{Change, Roster};
+use crate::members::{Change, Membership};
 use crate::ready::Consensus;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
@@ -10,18 +10,20 @@ impl Consensus {
     /// Whether those that left may be told so: this member leads, and every voter knows durably that they left. One that
     /// does not, and has the longest log, needs them to win an election.
     pub(crate) fn may_notify_removed(&self) -> bool {
-        let knows = |id: &u64| {
+        let has_committed = |id: &u64| {
             let progress = self.node.raft.prs().get(*id);
             *id == self.node.raft.id
-                || progress.is_some_and(|progress| progress.committed_index >= self.changed)
+                || progress.is_some_and(|progress| progress.committed_index >= self.conf_change_index)
         };
-        self.leads() && self.persisted >= self.announced && self.roster.voters.iter().all(knows)
+        self.is_leader()
+            && self.persisted >= self.conf_change_persist
+            && self.membership.voters.iter().all(has_committed)
     }
 
     /// Whether a membership change may be proposed now; Raft would put an empty entry in its place otherwise.
     pub(crate) fn may_change(&self, applied: u64) -> Result<(), ChangeError> {
         let status = self.status(applied);
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(ChangeError::NotLeader {
                 leader: status.leader,
             });
@@ -29,7 +31,7 @@ impl Consensus {
         if !status.ready {
             return Err(ChangeError::NotReady);
         }
-        if self.node.raft.has_pending_conf() || self.roster.is_joint() {
+        if self.node.raft.has_pending_conf() || self.membership.is_joint() {
             return Err(ChangeError::InProgress);
         }
         Ok(())
@@ -42,31 +44,31 @@ impl Consensus {
     }
 
     /// Applies a committed membership change.
-    pub(crate) fn change(&mut self, step: Step) -> Result<(), raft::Error> {
+    pub(crate) fn change(&mut self, step: ConfEntry) -> Result<(), raft::Error> {
         let (change, raft, before) = match step {
-            Step::Leave => (None, ConfChangeV2::default(), None),
-            Step::Change {
+            ConfEntry::LeaveJoint => (None, ConfChangeV2::default(), None),
+            ConfEntry::Change {
                 change, raft, before, ..
             } => (Some(*change), raft, before),
         };
-        if self.roster.is_empty() {
+        if self.membership.is_empty() {
             // This member joins. What was before it does not concern it.
             let own = self.node.raft.id;
             let before = before.filter(|before| !before.contains(own) && !before.removed.contains(&own));
-            let Some(before) = before.filter(|_| adds(change.as_ref(), own)) else {
+            let Some(before) = before.filter(|_| adds_self(change.as_ref(), own)) else {
                 return Ok(());
             };
-            self.begin(&before)?;
-            self.roster = *before;
-        } else if change.is_none() && !self.roster.is_joint() {
+            self.init_configuration(&before)?;
+            self.membership = *before;
+        } else if change.is_none() && !self.membership.is_joint() {
             // A second leader has ended the joint state as well.
             return Ok(());
         }
         let conf = self.node.apply_conf_change(&raft)?;
         if let Some(Change::AddLearner(member) | Change::Update(member)) = change {
-            self.roster.members.insert(member.id, member);
+            self.membership.members.insert(member.id, member);
         }
-        self.roster.adopt(&conf);
+        self.membership.apply_conf_state(&conf);
         self.step_down();
         self.pin_election_timeout();
         Ok(())
@@ -74,7 +76,7 @@ impl Consensus {
 
     /// Gives Raft, which knows of nobody, the membership that this member is about to be added to: one change at a time, for
     /// that is how raft-rs starts from nothing.
-    fn begin(&mut self, before: &Roster) -> Result<(), raft::Error> {
+    fn init_configuration(&mut self, before: &Membership) -> Result<(), raft::Error> {
         let voters = before.voters.iter().map(|id| (ConfChangeType::AddNode, *id));
         let learners = before.learners.iter();
         for (kind, id) in voters.chain(learners.map(|id| (ConfChangeType::AddLearnerNode, *id))) {
@@ -94,10 +96,10 @@ impl Consensus {
     /// its next write is durable.
     fn step_down(&mut self) {
         let (own, term) = (self.node.raft.id, self.node.raft.term);
-        if !self.leads() || self.roster.votes(own) {
+        if !self.is_leader() || self.membership.is_voter(own) {
             return;
         }
-        if let Some(next) = self.furthest() {
+        if let Some(next) = self.most_up_to_date_voter() {
             self.node.raft.send_timeout_now(next);
         }
         self.node.raft.become_follower(term, 0);
@@ -107,14 +109,18 @@ impl Consensus {
     /// with it it could not vote for anybody.
     pub(super) fn is_leaving(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
-        let half_gone = self.roster.is_joint() && !self.roster.voters.contains(&own);
-        self.leads()
-            && (half_gone || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
+        let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);
+        self.is_leader()
+            && (is_outgoing || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
     }
 
     /// The other voter whose log agrees the furthest with this leader's.
-    pub(crate) fn furthest(&self) -> Option<u64> {
-        let others = self.roster.voters.iter().filter(|id| **id != self.node.raft.id);
+    pub(crate) fn most_up_to_date_voter(&self) -> Option<u64> {
+        let others = self
+            .membership
+            .voters
+            .iter()
+            .filter(|id| **id != self.node.raft.id);
         others
             .copied()
             .max_by_key(|id| (self.matched(*id), u64::MAX - *id))
@@ -123,10 +129,10 @@ impl Consensus {
     /// Hands the leadership on, as far as Raft can.
     pub(crate) fn transfer(&mut self, to: Option<u64>) {
         let candidate = to
-            .filter(|id| self.roster.voters.contains(id))
-            .or(self.furthest().filter(|_| to.is_none()));
+            .filter(|id| self.membership.voters.contains(id))
+            .or(self.most_up_to_date_voter().filter(|_| to.is_none()));
         match candidate {
-            Some(next) if self.leads() => self.node.transfer_leader(next),
+            Some(next) if self.is_leader() => self.node.transfer_leader(next),
             Some(_) | None => tracing::debug!(?to, "the leadership is not handed on"),
         }
         self.pin_election_timeout();
@@ -134,6 +140,6 @@ impl Consensus {
 }
 
 /// Whether the change adds this very member.
-fn adds(change: Option<&Change>, own: u64) -> bool {
+fn adds_self(change: Option<&Change>, own: u64) -> bool {
     matches!(change, Some(Change::AddLearner(member)) if member.id == own)
 }

@@ -23,7 +23,7 @@ fn follower() -> Consensus {
 }
 
 /// The same with a leader's snapshot at entry 9 given out to be written; the number of that write.
-fn installing() -> (Consensus, u64) {
+fn follower_installing_snapshot() -> (Consensus, u64) {
     let mut consensus = follower();
     let conf_state = Some(ConfState {
         voters: VOTERS.to_vec(),
@@ -48,28 +48,33 @@ fn installing() -> (Consensus, u64) {
     message.set_msg_type(MessageType::MsgSnapshot);
     consensus.step_snapshot(message, Box::default());
     let mut number = None;
-    while let Some(turn) = consensus.turn().expect("no fatal error") {
-        let given = turn.persist.filter(|persist| persist.snapshot.is_some());
-        number = number.or(given.map(|persist| persist.number));
+    while let Some(ready) = consensus.next_ready().expect("no fatal error") {
+        let issued = ready.persist.filter(|persist| persist.snapshot.is_some());
+        number = number.or(issued.map(|persist| persist.number));
     }
     (consensus, number.expect("the snapshot is given out"))
 }
 
 #[test]
 fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
-    let (mut consensus, number) = installing();
-    let longest = 2 * Limits::default().election_ticks;
-    (0..longest).for_each(|_| consensus.tick());
+    let (mut consensus, number) = follower_installing_snapshot();
+    let max_ticks = 2 * Limits::default().election_ticks;
+    (0..max_ticks).for_each(|_| consensus.tick());
     assert_eq!(consensus.status(0).role, StateRole::Follower);
-    let (mark, store) = consensus.persisted(number).expect("the snapshot is due");
-    assert_eq!((mark.index, store.digest()), (9, Store::new().digest()));
-    consensus.applied(mark.index);
-    (0..longest).for_each(|_| consensus.tick());
+    let (meta, store) = consensus.persisted(number).expect("the snapshot is due");
+    assert_eq!((meta.index, store.digest()), (9, Store::new().digest()));
+    consensus.applied(meta.index);
+    (0..max_ticks).for_each(|_| consensus.tick());
     assert_eq!(consensus.status(9).role, StateRole::PreCandidate);
 }
 
 /// What the member answers to an append of its leader at term 1.
-fn answers(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u64) -> Vec<(u64, u64)> {
+fn append_responses(
+    consensus: &mut Consensus,
+    index: u64,
+    entries: Vec<Entry>,
+    commit: u64,
+) -> Vec<(u64, u64)> {
     let mut message = Message {
         from: 1,
         to: 2,
@@ -83,35 +88,35 @@ fn answers(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u
     message.set_msg_type(MessageType::MsgAppend);
     consensus.step(message);
     let mut answers = Vec::new();
-    while let Some(turn) = consensus.turn().expect("no fatal error") {
-        answers.extend(turn.send);
-        if let Some(persist) = turn.persist {
+    while let Some(ready) = consensus.next_ready().expect("no fatal error") {
+        answers.extend(ready.send);
+        if let Some(persist) = ready.persist {
             consensus.persisted(persist.number);
-            answers.extend(persist.after);
+            answers.extend(persist.send_after);
         }
-        if let Some(last) = turn.committed.last() {
+        if let Some(last) = ready.committed.last() {
             consensus.applied(last.index);
         }
     }
     answers
         .iter()
-        .filter(|answer| answer.get_msg_type() == MessageType::MsgAppendResponse)
-        .map(|answer| (answer.index, answer.commit))
+        .filter(|response| response.get_msg_type() == MessageType::MsgAppendResponse)
+        .map(|response| (response.index, response.commit))
         .collect()
 }
 
 #[test]
-fn that_more_is_committed_needs_no_answer() {
+fn commit_only_append_gets_no_response() {
     let mut consensus = follower();
     let entry = |index| Entry {
         term: 1,
         index,
         ..Entry::default()
     };
-    assert_eq!(answers(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
-    assert_eq!(answers(&mut consensus, 1, Vec::new(), 1), []);
+    assert_eq!(append_responses(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
+    assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), []);
     assert_eq!(consensus.status(1).commit, 1);
     // A leader that asks once more did not hear the first answer.
-    assert_eq!(answers(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
-    assert_eq!(answers(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
+    assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
+    assert_eq!(append_responses(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
 }

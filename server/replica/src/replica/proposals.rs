@@ -1,6 +1,6 @@
 //! Writes on their way into the log: this member's own, and those that others forward.
 
-use super::{INTERNAL, Replica};
+use super::{INTERNAL_SEQUENCE, Replica};
 use crate::codec::MAX_ENTRY_BYTES;
 use crate::entry::{self, Origin};
 use crate::error::ReplyError;
@@ -8,22 +8,22 @@ use crate::input::RequestId;
 use berth_store::Command;
 use raft::eraftpb::Entry;
 
-/// Entries proposed in one message: with [`BATCH_BYTES`] the unit that Raft takes or refuses as a whole.
-const BATCH_ENTRIES: usize = 256;
+/// Entries proposed in one message: with [`MAX_BATCH_BYTES`] the unit that Raft takes or refuses as a whole.
+const MAX_BATCH_ENTRIES: usize = 256;
 /// Bytes proposed in one message, unless a single entry is larger. A forwarded message must pass the peer port's limit.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// What an entry's own fields add to its command, generously.
 const ENTRY_OVERHEAD: usize = 64;
 
 impl Replica {
     pub(super) fn propose(&mut self, id: RequestId, command: Command) {
-        if self.has_left() {
+        if self.is_removed() {
             return self.reply(id, Err(ReplyError::NoLeader));
         }
         if self.pending.len() >= self.config.limits.max_pending {
             return self.reply(id, Err(ReplyError::Overloaded));
         }
-        let command = self.stamped(command);
+        let command = self.with_cluster_time(command);
         let deadline = self.now + self.config.limits.request_timeout_ms;
         let sequence = self.pending.add(id, deadline);
         let entry = entry::encode(
@@ -34,47 +34,47 @@ impl Replica {
             &command,
         );
         if entry.data.len() > MAX_ENTRY_BYTES - ENTRY_OVERHEAD {
-            self.pending.refuse(sequence);
+            self.pending.remove(sequence);
             return self.reply(id, Err(ReplyError::TooLarge));
         }
         self.batch.push(entry);
     }
 
     /// Takes the writes another member forwards; the time they count from is the leader's.
-    pub(super) fn forwarded(&mut self, entries: Vec<Entry>) {
-        self.observe_office();
+    pub(super) fn handle_forwarded(&mut self, entries: Vec<Entry>) {
+        self.sync_leadership();
         for entry in entries {
             let Ok((origin, command)) = entry::decode(&entry) else {
                 continue;
             };
-            if origin.incarnation != self.config.incarnation && self.forwards.take(origin) {
-                let command = self.stamped(command);
+            if origin.incarnation != self.config.incarnation && self.forwards.accept(origin) {
+                let command = self.with_cluster_time(command);
                 self.batch.push(entry::encode(origin, &command));
             }
         }
     }
 
-    pub(super) fn reclaim(&mut self, entries: Vec<Entry>) {
-        self.observe_office();
+    pub(super) fn repropose(&mut self, entries: Vec<Entry>) {
+        self.sync_leadership();
         for entry in entries {
             let Ok((origin, command)) = entry::decode(&entry) else {
                 continue;
             };
             let is_wanted = match self.own_sequence(&entry) {
-                Some(sequence) => self.pending.waits(sequence),
-                None => self.office.is_none() || self.forwards.take(origin),
+                Some(sequence) => self.pending.contains(sequence),
+                None => self.leader_term.is_none() || self.forwards.accept(origin),
             };
             if is_wanted {
-                let command = self.stamped(command);
+                let command = self.with_cluster_time(command);
                 self.batch.push(entry::encode(origin, &command));
             }
         }
     }
 
     /// The command with the cluster time it counts from: the leader's now, or 0 until a leader takes it.
-    pub(super) fn stamped(&mut self, mut command: Command) -> Command {
-        self.observe_office();
-        command.cluster_ms = match self.office {
+    pub(super) fn with_cluster_time(&mut self, mut command: Command) -> Command {
+        self.sync_leadership();
+        command.cluster_ms = match self.leader_term {
             Some(_) => self.clock.now(self.store.cluster_ms(), self.now),
             None => 0,
         };
@@ -85,7 +85,7 @@ impl Replica {
         let mut chunk = Vec::new();
         let mut bytes = 0;
         for entry in std::mem::take(&mut self.batch) {
-            let full = chunk.len() >= BATCH_ENTRIES || bytes + entry.data.len() > BATCH_BYTES;
+            let full = chunk.len() >= MAX_BATCH_ENTRIES || bytes + entry.data.len() > MAX_BATCH_BYTES;
             if full && !chunk.is_empty() {
                 self.propose_chunk(std::mem::take(&mut chunk));
                 bytes = 0;
@@ -104,7 +104,7 @@ impl Replica {
             Ok(Some(first)) => {
                 for (sequence, index) in own.into_iter().zip(first..) {
                     if let Some(sequence) = sequence {
-                        self.pending.place(sequence, index);
+                        self.pending.set_index(sequence, index);
                     }
                 }
             }
@@ -120,7 +120,7 @@ impl Replica {
                 for id in own
                     .into_iter()
                     .flatten()
-                    .filter_map(|sequence| self.pending.refuse(sequence))
+                    .filter_map(|sequence| self.pending.remove(sequence))
                     .collect::<Vec<_>>()
                 {
                     self.reply(id, Err(error.clone()));
@@ -132,7 +132,7 @@ impl Replica {
     /// The sequence of a request that this life of this member took.
     pub(super) fn own_sequence(&self, entry: &Entry) -> Option<u64> {
         let origin = Origin::decode(&entry.context).ok()?;
-        let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL;
+        let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL_SEQUENCE;
         own.then_some(origin.sequence)
     }
 }

@@ -1,10 +1,10 @@
 //! Snapshots: taken, sent and installed, and the part of the log that they make unneeded.
 
 use super::Replica;
-use crate::compaction::LogIn;
-use crate::effect::{Effect, SnapshotMark};
+use crate::compaction::LogStorage;
+use crate::effect::{Effect, SnapshotMeta};
 use crate::error::ReplyError;
-use crate::expiry::LedTicks;
+use crate::expiry::TicksWithLeader;
 use crate::ready::snapshot_index;
 use berth_store::Store;
 use raft::Storage as _;
@@ -21,13 +21,13 @@ impl Replica {
         self.snapshots.backlog()
     }
 
-    pub(super) fn snapshot(&mut self, message: Message, store: Box<Store>) {
-        let refusal = self.consensus.check(&message).err();
-        if refusal.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {
-            tracing::debug!(from = message.from, ?refusal, "snapshot dropped");
-            self.refused(message.from, refusal);
+    pub(super) fn handle_snapshot(&mut self, message: Message, store: Box<Store>) {
+        let reason = self.consensus.check(&message).err();
+        if reason.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {
+            tracing::debug!(from = message.from, ?reason, "snapshot dropped");
+            self.on_message_dropped(message.from, reason);
         } else {
-            self.heard(&message);
+            self.record_contact(&message);
             self.consensus.step_snapshot(message, store);
         }
     }
@@ -41,7 +41,7 @@ impl Replica {
             .consensus
             .log()
             .latest_snapshot()
-            .filter(|(mark, _)| mark.index == index)
+            .filter(|(meta, _)| meta.index == index)
         {
             Some((_, store)) => {
                 let store = Box::new(store.clone());
@@ -56,23 +56,24 @@ impl Replica {
     }
 
     /// The state jumps to a received snapshot, which is durable by now.
-    pub(super) fn install(&mut self, mark: &SnapshotMark, store: Store) {
-        if mark.index <= self.applied {
+    pub(super) fn install(&mut self, meta: &SnapshotMeta, store: Store) {
+        if meta.index <= self.applied {
             return;
         }
-        let seen = self.store.index();
-        self.level = self.level.max(mark.level).max(store.level());
+        let previous_index = self.store.index();
+        self.level = self.level.max(meta.level).max(store.level());
         self.store = store;
-        self.led_ticks = LedTicks::default();
-        self.applied = mark.index;
-        self.consensus.applied(mark.index);
-        self.snapshots.jump(mark.index);
-        self.effects.push(Effect::Compact { through: mark.index });
-        self.watches.jump(seen, &self.store, &mut self.effects);
-        for id in self.pending.jump(mark.index) {
+        self.ticks_with_leader = TicksWithLeader::default();
+        self.applied = meta.index;
+        self.consensus.applied(meta.index);
+        self.snapshots.record_installed(meta.index);
+        self.effects.push(Effect::Compact { through: meta.index });
+        self.watches
+            .catch_up(previous_index, &self.store, &mut self.effects);
+        for id in self.pending.drain_through(meta.index) {
             self.reply(id, Err(ReplyError::Unknown));
         }
-        self.jump_changes(mark.index);
+        self.resolve_skipped_changes(meta.index);
         self.serve_reads();
     }
 
@@ -81,7 +82,9 @@ impl Replica {
             return;
         }
         let limits = &self.config.limits;
-        let through = self.consensus.compactable(index, limits, |id| self.hears(id));
+        let through = self
+            .consensus
+            .compaction_index(index, limits, |id| self.is_peer_active(id));
         if through > 0 {
             self.consensus.log_mut().compact(through);
             self.effects.push(Effect::Compact { through });
@@ -90,44 +93,45 @@ impl Replica {
 
     /// Hands out a snapshot to write when one is due, and another to send when a member lags too far behind.
     pub(super) fn take_snapshots(&mut self) {
-        if self.roster().is_empty() {
+        if self.membership().is_empty() {
             // A member that joins has nothing yet that a snapshot could start from.
             return;
         }
-        let mut log_in = LogIn::Memory;
+        let mut log_in = LogStorage::Memory;
         if self.consensus.is_only_member() {
             // Only a member that joins could ask for older entries, and it gets a snapshot instead.
             let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
             self.consensus.log_mut().compact(unneeded);
-            log_in = LogIn::Files;
+            log_in = LogStorage::Files;
         }
-        let due = self
-            .snapshots
-            .begin(self.applied, log_in.worth(self.store.v3().stored_bytes()));
-        let wanted = self.consensus.log().snapshot_wanted() && self.applied > 0;
+        let due = self.snapshots.start_if_due(
+            self.applied,
+            log_in.snapshot_threshold(self.store.v3().stored_bytes()),
+        );
+        let wanted = self.consensus.log().take_snapshot_request() && self.applied > 0;
         if !due && !wanted {
             return;
         }
         let log = self.consensus.log();
         let Ok(term) = log.term(self.applied) else { return };
-        let mark = SnapshotMark {
+        let meta = SnapshotMeta {
             index: self.applied,
             term,
-            voters: self.roster().voters.iter().copied().collect(),
-            roster: self.roster().clone(),
+            voters: self.membership().voters.iter().copied().collect(),
+            membership: self.membership().clone(),
             level: self.level,
         };
         if due {
             let store = Box::new(self.store.clone());
             self.effects.push(Effect::TakeSnapshot {
-                mark: mark.clone(),
+                meta: meta.clone(),
                 store,
             });
         }
         if wanted {
             self.consensus
                 .log_mut()
-                .set_latest_snapshot(mark, self.store.clone());
+                .set_latest_snapshot(meta, self.store.clone());
         }
     }
 }

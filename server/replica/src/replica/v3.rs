@@ -1,6 +1,6 @@
 //! What a replica does for the v3 API beside applying its commands: renewals and ends of leases.
 
-use super::{INTERNAL, Replica};
+use super::{INTERNAL_SEQUENCE, Replica};
 use crate::entry::{self, Origin};
 use crate::leases;
 use berth_store::{Caller, Command, Kind, V3Command, V3Write};
@@ -8,11 +8,11 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 impl Replica {
     /// Begins a round for all reads that have none.
-    pub(super) fn ask_round(&mut self) {
-        let Some((context, questions)) = self.reads.ask() else {
+    pub(super) fn start_read_round(&mut self) {
+        let Some((context, queries)) = self.reads.start_round() else {
             return;
         };
-        let parts = [context, questions].into_iter().filter(|data| !data.is_empty());
+        let parts = [context, queries].into_iter().filter(|data| !data.is_empty());
         let entry = |data: Vec<u8>| Entry {
             data: data.into(),
             ..Entry::default()
@@ -22,90 +22,93 @@ impl Replica {
             ..Message::default()
         };
         round.set_msg_type(MessageType::MsgReadIndex);
-        self.step_round(round);
+        self.step_read_index(round);
     }
 
     /// Steps a round, this member's own or another's. A leader first answers its questions about leases, and Raft sends the
     /// answers back with its confirmation.
-    pub(super) fn step_round(&mut self, mut round: Message) {
-        self.observe_office();
-        if self.office.is_some()
-            && let [context, questions] = round.entries.as_mut_slice()
+    pub(super) fn step_read_index(&mut self, mut round: Message) {
+        self.sync_leadership();
+        if self.leader_term.is_some()
+            && let [context, queries] = round.entries.as_mut_slice()
         {
-            let Some(answers) = self.leases.answer(&questions.data) else {
-                return self.leases.hold(round);
+            let Some(ttls) = self.leases.handle_queries(&queries.data) else {
+                return self.leases.defer(round);
             };
             if round.from == 0 {
-                self.reads.answer(&context.data, leases::answers(&answers));
+                self.reads.set_ttls(&context.data, leases::decode_ttls(&ttls));
             }
-            questions.data = answers.into();
+            queries.data = ttls.into();
         }
         self.consensus.step(round);
     }
 
     /// Steps the leader's confirmation of a round.
-    pub(super) fn step_confirmation(&mut self, mut confirmation: Message) {
-        if let [context, answers] = confirmation.entries.as_slice() {
-            self.reads.answer(&context.data, leases::answers(&answers.data));
+    pub(super) fn step_read_index_response(&mut self, mut response: Message) {
+        if let [context, ttls] = response.entries.as_slice() {
+            self.reads
+                .set_ttls(&context.data, leases::decode_ttls(&ttls.data));
         }
-        confirmation.entries.truncate(1);
-        self.consensus.step(confirmation);
+        response.entries.truncate(1);
+        self.consensus.step(response);
     }
 
     /// Proposes the end of leases whose time is over; true if there is something new to do.
-    pub(super) fn propose_lease_ends(&mut self) -> bool {
-        if self.office.is_none() || self.held_time().is_some() {
+    pub(super) fn propose_lease_expiry(&mut self) -> bool {
+        if self.leader_term.is_none() || self.paused_cluster_time().is_some() {
             return false;
         }
-        let due = self.leases.due();
+        let due = self.leases.start_expiry();
         if due.is_empty() {
             return false;
         }
-        let command = self.stamped(Command::from(Kind::V3(V3Command {
+        let command = self.with_cluster_time(Command::from(Kind::V3(V3Command {
             caller: Caller::Cluster,
             write: V3Write::Expire(due),
         })));
         let origin = Origin {
             incarnation: self.config.incarnation,
-            sequence: INTERNAL,
+            sequence: INTERNAL_SEQUENCE,
         };
         let proposed = self.consensus.propose(vec![entry::encode(origin, &command)]);
         if proposed.is_err() {
             // None has come since the leases counted as ending.
-            drop(self.leases.ended());
+            drop(self.leases.finish_expiry());
         }
         proposed.is_ok()
     }
 
     /// A command of v3 was applied, from an entry of this term.
-    pub(super) fn follow_leases(&mut self, write: &V3Write, term: u64) {
-        self.observe_office();
-        let Some(office) = self.office else { return };
+    pub(super) fn sync_leases(&mut self, write: &V3Write, term: u64) {
+        self.sync_leadership();
+        let Some(leader_term) = self.leader_term else {
+            return;
+        };
         match write {
-            V3Write::Grant { id, .. } | V3Write::Revoke(id) => self.leases.follow(*id, &self.store),
-            V3Write::Expire(ended) => {
-                ended
+            V3Write::Grant { id, .. } | V3Write::Revoke(id) => self.leases.sync_lease(*id, &self.store),
+            V3Write::Expire(expired) => {
+                expired
                     .iter()
-                    .for_each(|(id, _)| self.leases.follow(*id, &self.store));
+                    .for_each(|(id, _)| self.leases.sync_lease(*id, &self.store));
                 // An end that an earlier leader proposed is not the one that rounds wait for.
-                if term == office {
-                    self.released.append(&mut self.leases.ended());
+                if term == leader_term {
+                    self.released_rounds.append(&mut self.leases.finish_expiry());
                 }
             }
             V3Write::Txn(_)
             | V3Write::LimitedTxn { .. }
             | V3Write::SetTokenKey(_)
             | V3Write::Compact(_)
-            | V3Write::HoldLearner(_)
+            | V3Write::MarkManualLearner(_)
             | V3Write::Users(_) => {}
         }
     }
 
     /// Steps the rounds that waited for an end; true if there were any.
     pub(super) fn release_rounds(&mut self) -> bool {
-        let rounds = std::mem::take(&mut self.released);
+        let rounds = std::mem::take(&mut self.released_rounds);
         let any = !rounds.is_empty();
-        rounds.into_iter().for_each(|round| self.step_round(round));
+        rounds.into_iter().for_each(|round| self.step_read_index(round));
         any
     }
 }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// Written by another version of this program.
-    #[error("{} has format version {found}, this program knows {known}", path.display())]
+    #[error("{} has format version {found}, this program knows {supported}", path.display())]
     Version {
         /// The file.
         path: PathBuf,
         /// The version it names.
         found: u64,
         /// The only version that is read.
-        known: u64,
+        supported: u64,
     },
     /// A whole record of a kind (or with flags) that this version does not know.
     #[error("{} holds at byte {offset} a record of the unknown kind {kind}, written by a newer version", path.display())]

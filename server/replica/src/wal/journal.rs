@@ -4,13 +4,13 @@
 //! that older segments can go, and ends with a seal, so that a lost end of an older segment is noticed.
 
 use crate::codec::{MAX_ENTRY_BYTES, encode_entry};
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use crate::wal::error::WalError;
 use crate::wal::files::Files;
-use crate::wal::record::{self, HEADER_BYTES, Kind, Offset, Record};
+use crate::wal::record::{self, HEADER_BYTES, Kind, Record, RecordPosition};
 use crate::wal::replay::Replay;
-use crate::wal::segment::{self, SEGMENT_HEADER};
-use crate::wal::spare::Spare;
+use crate::wal::segment::{self, SEGMENT_HEADER_BYTES};
+use crate::wal::spare::SpareSegment;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,8 @@ const SEAL_BYTES: usize = HEADER_BYTES;
 const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 
 /// Gives the next segment to go on in; where none can be made in time, the write that needs it fails.
-type Supply<'a, F> = dyn FnMut() -> Result<Spare<<F as Files>::File>, <F as Files>::Error> + 'a;
+type SegmentSupplier<'a, F> =
+    dyn FnMut() -> Result<SpareSegment<<F as Files>::File>, <F as Files>::Error> + 'a;
 
 /// The log of a member that runs.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub struct Journal<F: Files> {
     dir: PathBuf,
     segment_bytes: usize,
     /// Sealed segments, oldest first.
-    older: VecDeque<Sealed>,
+    older: VecDeque<SealedSegment>,
     current: Segment<F::File>,
     hard_state: HardState,
     /// The index after which the log goes on.
@@ -40,10 +41,10 @@ pub struct Journal<F: Files> {
 }
 
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct SealedSegment {
     pub(super) path: PathBuf,
     /// The largest index it names.
-    pub(super) newest: u64,
+    pub(super) max_index: u64,
 }
 
 #[derive(Debug)]
@@ -55,24 +56,24 @@ pub(super) struct Segment<F> {
     pub(super) offset: usize,
     /// Durable up to here.
     pub(super) synced: usize,
-    pub(super) newest: u64,
+    pub(super) max_index: u64,
 }
 
 impl<F> Segment<F> {
-    pub(super) fn new(dir: &Path, spare: Spare<F>) -> Segment<F> {
+    pub(super) fn new(dir: &Path, spare: SpareSegment<F>) -> Segment<F> {
         Segment {
             path: segment::path(dir, spare.number),
             file: spare.file,
             seed: spare.seed,
-            offset: SEGMENT_HEADER,
-            synced: SEGMENT_HEADER,
-            newest: 0,
+            offset: SEGMENT_HEADER_BYTES,
+            synced: SEGMENT_HEADER_BYTES,
+            max_index: 0,
         }
     }
 
     /// No batch is in it yet.
-    fn is_fresh(&self) -> bool {
-        self.offset == SEGMENT_HEADER
+    fn is_empty(&self) -> bool {
+        self.offset == SEGMENT_HEADER_BYTES
     }
 }
 
@@ -81,7 +82,7 @@ impl<F: Files> Journal<F> {
         files: F,
         dir: &Path,
         segment_bytes: u64,
-        older: VecDeque<Sealed>,
+        older: VecDeque<SealedSegment>,
         current: Segment<F::File>,
         replay: &Replay,
     ) -> Journal<F> {
@@ -110,13 +111,13 @@ impl<F: Files> Journal<F> {
     /// Writes one batch: a mark that voids what stood before, entries, the hard state.
     pub fn append(
         &mut self,
-        supply: &mut Supply<'_, F>,
-        mark: Option<&SnapshotMark>,
+        next_segment: &mut SegmentSupplier<'_, F>,
+        meta: Option<&SnapshotMeta>,
         entries: &[Entry],
         hard_state: Option<&HardState>,
         must_sync: bool,
     ) -> Result<(), F::Error> {
-        let after = mark.map_or(self.last, |mark| mark.index);
+        let after = meta.map_or(self.last, |meta| meta.index);
         if let Some(first) = entries.first().filter(|entry| entry.index > after + 1) {
             return Err(WalError::Gap {
                 after,
@@ -124,11 +125,11 @@ impl<F: Files> Journal<F> {
             }
             .into());
         }
-        let mut records: Vec<Record> = mark.map(Record::mark).into_iter().collect();
+        let mut records: Vec<Record> = meta.map(Record::snapshot).into_iter().collect();
         for entry in entries {
             records.push(entry_record(entry)?);
         }
-        self.write_records(supply, records, hard_state)?;
+        self.write_records(next_segment, records, hard_state)?;
         self.last = entries.last().map_or(after, |entry| entry.index);
         if must_sync {
             self.sync()?;
@@ -140,36 +141,36 @@ impl<F: Files> Journal<F> {
     /// the first of them and the new commit in the last, so that each beginning of it is a state that can be gone on from.
     fn write_records(
         &mut self,
-        supply: &mut Supply<'_, F>,
+        next_segment: &mut SegmentSupplier<'_, F>,
         mut records: Vec<Record>,
         hard_state: Option<&HardState>,
     ) -> Result<(), F::Error> {
-        let capacity = self.segment_bytes - SEGMENT_HEADER - SEAL_BYTES - 2 * HARD_STATE_BYTES;
-        let mut size: usize = records.iter().map(Record::stored).sum();
+        let capacity = self.segment_bytes - SEGMENT_HEADER_BYTES - SEAL_BYTES - 2 * HARD_STATE_BYTES;
+        let mut size: usize = records.iter().map(Record::disk_size).sum();
         if size > capacity && records.len() > 1 {
             if let Some(state) = hard_state {
                 let early = HardState {
                     commit: self.hard_state.commit,
                     ..state.clone()
                 };
-                self.write_batch(supply, &[Record::hard_state(&early)])?;
+                self.write_batch(next_segment, &[Record::hard_state(&early)])?;
                 self.hard_state = early;
             }
             while size > capacity && records.len() > 1 {
                 let mut bytes = 0;
                 let fitting = records.iter().take_while(|record| {
-                    bytes += record.stored();
+                    bytes += record.disk_size();
                     bytes <= capacity
                 });
                 let rest = records.split_off(fitting.count().max(1));
-                self.write_batch(supply, &records)?;
-                size -= records.iter().map(Record::stored).sum::<usize>();
+                self.write_batch(next_segment, &records)?;
+                size -= records.iter().map(Record::disk_size).sum::<usize>();
                 records = rest;
             }
         }
         records.extend(hard_state.map(Record::hard_state));
         if !records.is_empty() {
-            self.write_batch(supply, &records)?;
+            self.write_batch(next_segment, &records)?;
         }
         if let Some(state) = hard_state {
             self.hard_state = state.clone();
@@ -177,39 +178,43 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    fn write_batch(&mut self, supply: &mut Supply<'_, F>, records: &[Record]) -> Result<(), F::Error> {
-        let size: usize = records.iter().map(Record::stored).sum();
-        if !self.current.is_fresh() && self.current.offset + size + SEAL_BYTES > self.segment_bytes {
-            self.roll(supply)?;
+    fn write_batch(
+        &mut self,
+        next_segment: &mut SegmentSupplier<'_, F>,
+        records: &[Record],
+    ) -> Result<(), F::Error> {
+        let size: usize = records.iter().map(Record::disk_size).sum();
+        if !self.current.is_empty() && self.current.offset + size + SEAL_BYTES > self.segment_bytes {
+            self.roll(next_segment)?;
         }
-        if self.current.is_fresh() {
-            let head = Record::hard_state(&self.hard_state);
-            self.write_placed(std::iter::once(&head).chain(records))
+        if self.current.is_empty() {
+            let hard_state = Record::hard_state(&self.hard_state);
+            self.write_to_current(std::iter::once(&hard_state).chain(records))
         } else {
-            self.write_placed(records.iter())
+            self.write_to_current(records.iter())
         }
     }
 
-    fn write_placed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) -> Result<(), F::Error> {
+    fn write_to_current<'a>(&mut self, records: impl Iterator<Item = &'a Record>) -> Result<(), F::Error> {
         let Segment {
             path,
             file,
             seed,
             offset,
             synced,
-            newest,
+            max_index,
         } = &mut self.current;
         self.buffer.clear();
         let mut records = records.peekable();
         while let Some(next) = records.next() {
-            let place = Offset {
+            let position = RecordPosition {
                 seed: *seed,
-                offset: small(*offset + self.buffer.len()),
-                synced: small(*synced),
+                offset: offset_u32(*offset + self.buffer.len()),
+                synced: offset_u32(*synced),
                 last: records.peek().is_none(),
             };
-            record::write(&mut self.buffer, next, &place);
-            *newest = (*newest).max(next.index);
+            record::write(&mut self.buffer, next, &position);
+            *max_index = (*max_index).max(next.index);
         }
         self.files.append(file, path, &self.buffer, *offset as u64)?;
         *offset += self.buffer.len();
@@ -217,15 +222,15 @@ impl<F: Files> Journal<F> {
     }
 
     /// Goes on in the next segment. All before it is durable then.
-    fn roll(&mut self, supply: &mut Supply<'_, F>) -> Result<(), F::Error> {
-        let spare = supply()?;
-        self.write_placed(std::iter::once(&Record::seal()))?;
+    fn roll(&mut self, next_segment: &mut SegmentSupplier<'_, F>) -> Result<(), F::Error> {
+        let spare = next_segment()?;
+        self.write_to_current(std::iter::once(&Record::seal()))?;
         self.sync_current()?;
         let next = Segment::new(&self.dir, spare);
         let sealed = std::mem::replace(&mut self.current, next);
-        self.older.push_back(Sealed {
+        self.older.push_back(SealedSegment {
             path: sealed.path,
-            newest: sealed.newest,
+            max_index: sealed.max_index,
         });
         Ok(())
     }
@@ -250,10 +255,10 @@ impl<F: Files> Journal<F> {
         let done = self
             .older
             .iter()
-            .take_while(|sealed| sealed.newest < keep_from && sealed.newest <= through)
+            .take_while(|sealed| sealed.max_index < keep_from && sealed.max_index <= through)
             .count();
         // The hard state of the segments that go has to stand in the one that stays.
-        if done == 0 || self.current.is_fresh() {
+        if done == 0 || self.current.is_empty() {
             return Ok(Vec::new());
         }
         self.sync()?;
@@ -268,7 +273,7 @@ pub fn remove<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result<(), F::
 }
 
 /// A place in a segment; segments are at most [`MAX_SEGMENT_BYTES`].
-fn small(offset: usize) -> u32 {
+fn offset_u32(offset: usize) -> u32 {
     u32::try_from(offset).unwrap_or(u32::MAX)
 }
 

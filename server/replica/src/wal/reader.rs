@@ -2,10 +2,10 @@
 
 use crate::wal::error::corrupt;
 use crate::wal::files::Files;
-use crate::wal::journal::{Journal, Sealed, Segment};
+use crate::wal::journal::{Journal, SealedSegment, Segment};
 use crate::wal::replay::Replay;
 use crate::wal::segment::{self, MAX_SEGMENT_BYTES, Scan};
-use crate::wal::spare::{self, DRAFT, Spare};
+use crate::wal::spare::{self, SpareSegment, TEMP_SEGMENT_NAME};
 use std::collections::VecDeque;
 use std::path::Path;
 
@@ -17,7 +17,7 @@ pub struct OpenedJournal<F: Files> {
     /// What it holds.
     pub replay: Replay,
     /// Segments that are ready to go on in, in this order.
-    pub spares: VecDeque<Spare<F::File>>,
+    pub spares: VecDeque<SpareSegment<F::File>>,
     /// The number of the segment after those.
     pub next: u64,
 }
@@ -30,7 +30,7 @@ pub fn open<F: Files>(
     fresh: bool,
 ) -> Result<OpenedJournal<F>, F::Error> {
     // What an earlier life left half made.
-    files.remove(&dir.join(DRAFT))?;
+    files.remove(&dir.join(TEMP_SEGMENT_NAME))?;
     let mut reader = Reader::new(&files, dir, segment_bytes);
     reader.read_all(fresh)?;
     let Reader {
@@ -44,7 +44,7 @@ pub fn open<F: Files>(
     let (current, next) = match current {
         Some(current) => (current, next),
         None => (
-            Segment::new(dir, spare::make(&files, dir, next, segment_bytes)?),
+            Segment::new(dir, spare::preallocate(&files, dir, next, segment_bytes)?),
             next + 1,
         ),
     };
@@ -64,9 +64,9 @@ struct Reader<'a, F: Files> {
     dir: &'a Path,
     segment_bytes: u64,
     replay: Replay,
-    older: VecDeque<Sealed>,
+    older: VecDeque<SealedSegment>,
     current: Option<Segment<F::File>>,
-    spares: VecDeque<Spare<F::File>>,
+    spares: VecDeque<SpareSegment<F::File>>,
     next: u64,
 }
 
@@ -117,21 +117,21 @@ impl<'a, F: Files> Reader<'a, F> {
                 return Err(corrupt(&open.path, open.offset, reason).into());
             }
             Some(_) => {
-                let spare = Spare { number, file, seed };
+                let spare = SpareSegment { number, file, seed };
                 return self.take_spare(spare, path, &scan, bytes.len());
             }
             None => {}
         }
-        for found in &scan.records {
-            self.replay.take(path, found)?;
+        for record in &scan.records {
+            self.replay.apply(path, record)?;
         }
         self.next = number + 1;
-        let newest = scan.records.iter().map(|found| found.index).max().unwrap_or(0);
+        let max_index = scan.records.iter().map(|record| record.index).max().unwrap_or(0);
         if scan.sealed {
             self.files.sync_data(&file, path)?;
-            self.older.push_back(Sealed {
+            self.older.push_back(SealedSegment {
                 path: path.to_path_buf(),
-                newest,
+                max_index,
             });
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl<'a, F: Files> Reader<'a, F> {
             seed,
             offset: scan.end,
             synced: scan.end,
-            newest,
+            max_index,
         });
         Ok(())
     }
@@ -162,7 +162,7 @@ impl<'a, F: Files> Reader<'a, F> {
 
     fn take_spare(
         &mut self,
-        spare: Spare<F::File>,
+        spare: SpareSegment<F::File>,
         path: &Path,
         scan: &Scan<'_>,
         length: usize,

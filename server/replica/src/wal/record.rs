@@ -1,7 +1,7 @@
 //! One record of the log: a header with two checksums, and data. Checksums begin with the segment's seed and cover the
 //! place, so a record counts only where it was written, in the life of the segment it was written for.
 
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use raft::eraftpb::HardState;
 
 /// The bytes of a record's header: checksum of the header, checksum of the data, length, synced, kind, flags (4 bytes each), index, term (8 each).
@@ -23,7 +23,7 @@ pub enum Kind {
     /// Term, vote and commit.
     HardState,
     /// A snapshot took the place of everything before.
-    Mark,
+    Snapshot,
     /// The segment ends here, whole and durable; the next goes on.
     Seal,
 }
@@ -33,7 +33,7 @@ impl Kind {
         match self {
             Kind::Entry => 1,
             Kind::HardState => 2,
-            Kind::Mark => 3,
+            Kind::Snapshot => 3,
             Kind::Seal => 4,
         }
     }
@@ -68,11 +68,11 @@ impl Record {
     }
 
     /// A snapshot takes the place of everything before.
-    pub fn mark(mark: &SnapshotMark) -> Record {
+    pub fn snapshot(meta: &SnapshotMeta) -> Record {
         Record {
-            kind: Kind::Mark,
-            index: mark.index,
-            term: mark.term,
+            kind: Kind::Snapshot,
+            index: meta.index,
+            term: meta.term,
             data: Vec::new(),
         }
     }
@@ -88,8 +88,8 @@ impl Record {
     }
 
     /// Its bytes in the log.
-    pub fn stored(&self) -> usize {
-        stored(self.data.len())
+    pub fn disk_size(&self) -> usize {
+        disk_size(self.data.len())
     }
 }
 
@@ -104,13 +104,13 @@ pub(super) fn read_hard_state(data: &[u8]) -> Option<HardState> {
 }
 
 /// The bytes of a record with data of that length.
-pub(super) fn stored(data: usize) -> usize {
+pub(super) fn disk_size(data: usize) -> usize {
     HEADER_BYTES + data.next_multiple_of(ALIGN)
 }
 
 /// Where a record is put.
 #[derive(Clone, Copy, Debug)]
-pub struct Offset {
+pub struct RecordPosition {
     /// Of the segment.
     pub seed: u32,
     /// Where in the segment the record begins.
@@ -122,26 +122,29 @@ pub struct Offset {
 }
 
 /// Adds a record's bytes.
-pub fn write(out: &mut Vec<u8>, record: &Record, place: &Offset) {
+pub fn write(out: &mut Vec<u8>, record: &Record, position: &RecordPosition) {
     let start = out.len();
     let length = u32::try_from(record.data.len()).expect("an entry is bounded far below 4 GiB");
     let padding = record.data.len().next_multiple_of(ALIGN) - record.data.len();
-    let head = begin(place.seed, place.offset);
-    let data_crc = crc32c::crc32c_append(crc32c::crc32c_append(head, &record.data), &[0; ALIGN][..padding]);
+    let initial = initial_crc(position.seed, position.offset);
+    let data_crc = crc32c::crc32c_append(
+        crc32c::crc32c_append(initial, &record.data),
+        &[0; ALIGN][..padding],
+    );
     out.extend_from_slice(&[0; 4]);
-    let flags = if place.last { FLAG_LAST } else { 0 };
-    for number in [data_crc, length, place.synced, record.kind.code(), flags] {
+    let flags = if position.last { FLAG_LAST } else { 0 };
+    for number in [data_crc, length, position.synced, record.kind.code(), flags] {
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&record.index.to_le_bytes());
     out.extend_from_slice(&record.term.to_le_bytes());
-    let crc = crc32c::crc32c_append(head, &out[start + 4..]);
+    let crc = crc32c::crc32c_append(initial, &out[start + 4..]);
     out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&record.data);
     out.resize(out.len() + padding, 0);
 }
 
-fn begin(seed: u32, offset: u32) -> u32 {
+fn initial_crc(seed: u32, offset: u32) -> u32 {
     crc32c::crc32c_append(seed, &offset.to_le_bytes())
 }
 
@@ -170,7 +173,7 @@ impl Header {
         if kind == 0 {
             return None;
         }
-        let crc = crc32c::crc32c_append(begin(seed, u32::try_from(offset).ok()?), &bytes[4..]);
+        let crc = crc32c::crc32c_append(initial_crc(seed, u32::try_from(offset).ok()?), &bytes[4..]);
         if crc != u32_at(bytes, 0)? {
             return None;
         }
@@ -188,8 +191,8 @@ impl Header {
     /// The data that belongs to a header; none when it is not what was written.
     pub fn data<'a>(&self, segment: &'a [u8], seed: u32, offset: usize) -> Option<&'a [u8]> {
         let start = offset.checked_add(HEADER_BYTES)?;
-        let padded = segment.get(start..offset.checked_add(stored(self.length))?)?;
-        let crc = crc32c::crc32c_append(begin(seed, u32::try_from(offset).ok()?), padded);
+        let padded = segment.get(start..offset.checked_add(disk_size(self.length))?)?;
+        let crc = crc32c::crc32c_append(initial_crc(seed, u32::try_from(offset).ok()?), padded);
         if crc != self.data_crc {
             return None;
         }
@@ -197,16 +200,16 @@ impl Header {
     }
 
     /// Its bytes in the log.
-    pub fn stored(&self) -> usize {
-        stored(self.length)
+    pub fn disk_size(&self) -> usize {
+        disk_size(self.length)
     }
 
     /// What it is and whether it ends a batch; none when a newer version wrote it.
-    pub fn known(&self) -> Option<(Kind, bool)> {
+    pub fn parse_kind(&self) -> Option<(Kind, bool)> {
         let kind = match self.kind {
             1 => Kind::Entry,
             2 => Kind::HardState,
-            3 => Kind::Mark,
+            3 => Kind::Snapshot,
             4 => Kind::Seal,
             _ => return None,
         };

@@ -1,13 +1,13 @@
 //! Puts snapshot and log together: what a member goes on from.
 
 use crate::config::Recovered;
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use crate::wal::error::corrupt;
 use crate::wal::files::Files;
-use crate::wal::generations::Position;
 use crate::wal::journal::Journal;
-use crate::wal::replay::{Kept, Replay};
-use crate::wal::spare::Spare;
+use crate::wal::replay::{LogSuffix, Replay};
+use crate::wal::retention::Position;
+use crate::wal::spare::SpareSegment;
 use berth_store::Store;
 use std::path::Path;
 
@@ -19,33 +19,33 @@ pub trait SavedSnapshots {
     /// The published snapshots, newest first.
     fn newest_first(&self) -> Vec<Position>;
     /// Reads a snapshot.
-    fn load(&self, position: Position) -> Result<(SnapshotMark, Store), Self::Error>;
+    fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), Self::Error>;
     /// Reads a snapshot that [`Self::load`] has refused with fewer checks, if the member cannot start without it.
-    fn salvage(&self, _position: Position) -> Option<(SnapshotMark, Store)> {
+    fn salvage(&self, _position: Position) -> Option<(SnapshotMeta, Store)> {
         None
     }
     /// Puts a snapshot aside that cannot be read, so that it does not count any more.
-    fn put_aside(&self, position: Position) -> Result<(), Self::Error>;
+    fn quarantine(&self, position: Position) -> Result<(), Self::Error>;
     /// Whether no older snapshot may take this one's place: it is sound, but nothing for this program.
-    fn is_final(error: &Self::Error) -> bool;
+    fn is_fatal(error: &Self::Error) -> bool;
 }
 
-type Loaded = Option<(SnapshotMark, Store)>;
+type LoadedSnapshot = Option<(SnapshotMeta, Store)>;
 
 /// What a member goes on from: the newest snapshot that can be read, and the part of the log that follows it. The log is
 /// told of a snapshot that it does not know of.
 pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     journal: &mut Journal<F>,
-    supply: &mut dyn FnMut() -> Result<Spare<F::File>, F::Error>,
+    next_segment: &mut dyn FnMut() -> Result<SpareSegment<F::File>, F::Error>,
     mut replay: Replay,
     snapshots: &I,
 ) -> Result<Recovered, F::Error> {
-    let (snapshot, kept) = choose::<F, I>(journal.dir(), &mut replay, snapshots)?;
+    let (snapshot, suffix) = select_snapshot::<F, I>(journal.dir(), &mut replay, snapshots)?;
     let mut hard_state = replay.hard_state;
     let (index, term) = snapshot
         .as_ref()
-        .map_or((0, 0), |(mark, _)| (mark.index, mark.term));
-    let last = kept.entries.last().map_or(index, |entry| entry.index);
+        .map_or((0, 0), |(meta, _)| (meta.index, meta.term));
+    let last = suffix.entries.last().map_or(index, |entry| entry.index);
     if hard_state.commit > last {
         let reason = "committed entries are missing at the end of the log";
         return Err(corrupt(journal.dir(), 0, reason).into());
@@ -56,22 +56,22 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
         hard_state.term = term;
         hard_state.vote = 0;
     }
-    if let Some((mark, _)) = snapshot.as_ref().filter(|_| kept.mark_missing) {
-        journal.append(supply, Some(mark), &[], Some(&hard_state), true)?;
+    if let Some((meta, _)) = snapshot.as_ref().filter(|_| suffix.needs_snapshot_record) {
+        journal.append(next_segment, Some(meta), &[], Some(&hard_state), true)?;
     }
     Ok(Recovered {
         hard_state,
         snapshot,
-        entries: kept.entries,
+        entries: suffix.entries,
     })
 }
 
 /// The newest snapshot that can be read, and the part of the log that follows it.
-fn choose<F: Files, I: SavedSnapshots<Error = F::Error>>(
+fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
     log_dir: &Path,
     replay: &mut Replay,
     snapshots: &I,
-) -> Result<(Loaded, Kept), F::Error> {
+) -> Result<(LoadedSnapshot, LogSuffix), F::Error> {
     let mut unreadable: Vec<(Position, F::Error)> = Vec::new();
     let mut newest = None;
     for position in snapshots.newest_first() {
@@ -80,7 +80,7 @@ fn choose<F: Files, I: SavedSnapshots<Error = F::Error>>(
                 newest = Some(loaded);
                 break;
             }
-            Err(error) if I::is_final(&error) => return Err(error),
+            Err(error) if I::is_fatal(&error) => return Err(error),
             Err(error) => {
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
@@ -90,22 +90,22 @@ fn choose<F: Files, I: SavedSnapshots<Error = F::Error>>(
             }
         }
     }
-    let mut kept = replay.after(newest.as_ref().map(|(mark, _)| mark));
-    if kept.is_err()
+    let mut suffix = replay.suffix_after(newest.as_ref().map(|(meta, _)| meta));
+    if suffix.is_err()
         && let Some(salvaged) = unreadable
             .iter()
             .find_map(|(position, _)| snapshots.salvage(*position))
-        && let Ok(after) = replay.after(Some(&salvaged.0))
+        && let Ok(after) = replay.suffix_after(Some(&salvaged.0))
     {
         unreadable.retain(|(position, _)| *position > (salvaged.0.index, salvaged.0.term));
-        (newest, kept) = (Some(salvaged), Ok(after));
+        (newest, suffix) = (Some(salvaged), Ok(after));
     }
-    match kept {
-        Ok(kept) => {
+    match suffix {
+        Ok(suffix) => {
             for (position, _) in unreadable {
-                snapshots.put_aside(position)?;
+                snapshots.quarantine(position)?;
             }
-            Ok((newest, kept))
+            Ok((newest, suffix))
         }
         Err(reason) => match unreadable.into_iter().next() {
             Some((_, error)) => Err(error),

@@ -1,10 +1,10 @@
 //! What the records of a log amount to: entries, the mark they stand on, the newest hard state.
 
 use crate::codec::decode_entry;
-use crate::effect::SnapshotMark;
+use crate::effect::SnapshotMeta;
 use crate::wal::error::{WalError, corrupt};
 use crate::wal::record::{self, Kind};
-use crate::wal::segment::Found;
+use crate::wal::segment::ScannedRecord;
 use raft::eraftpb::{Entry, HardState};
 use std::path::Path;
 
@@ -21,11 +21,11 @@ pub struct Replay {
 
 /// The part of a log that counts beside a snapshot.
 #[derive(Debug)]
-pub struct Kept {
+pub struct LogSuffix {
     /// Those that follow the snapshot.
     pub entries: Vec<Entry>,
     /// The log has to be told about the snapshot before it takes further entries: they would not follow on what it holds.
-    pub mark_missing: bool,
+    pub needs_snapshot_record: bool,
 }
 
 impl Replay {
@@ -41,25 +41,25 @@ impl Replay {
     }
 
     /// Takes the next record.
-    pub fn take(&mut self, path: &Path, found: &Found<'_>) -> Result<(), WalError> {
-        let damaged = |reason| corrupt(path, found.offset, reason);
-        match found.kind {
+    pub fn apply(&mut self, path: &Path, scanned: &ScannedRecord<'_>) -> Result<(), WalError> {
+        let damaged = |reason| corrupt(path, scanned.offset, reason);
+        match scanned.kind {
             Kind::Entry => {
-                let entry = decode_entry(found.data).map_err(|_| damaged("the entry cannot be decoded"))?;
-                if (entry.index, entry.term) != (found.index, found.term) {
+                let entry = decode_entry(scanned.data).map_err(|_| damaged("the entry cannot be decoded"))?;
+                if (entry.index, entry.term) != (scanned.index, scanned.term) {
                     return Err(damaged("the entry is not the one its record names"));
                 }
                 self.push(entry)
                     .map_err(|()| damaged("the entry does not follow on those before"))
             }
             Kind::HardState => {
-                let state = record::read_hard_state(found.data);
+                let state = record::read_hard_state(scanned.data);
                 self.hard_state = state.ok_or_else(|| damaged("the hard state cannot be read"))?;
                 Ok(())
             }
-            Kind::Mark => {
+            Kind::Snapshot => {
                 self.entries.clear();
-                self.base = Some((found.index, found.term));
+                self.base = Some((scanned.index, scanned.term));
                 Ok(())
             }
             Kind::Seal => Ok(()),
@@ -87,45 +87,45 @@ impl Replay {
     }
 
     /// The entries that go on from a snapshot, or from nothing. The error says what does not fit.
-    pub fn after(&mut self, mark: Option<&SnapshotMark>) -> Result<Kept, &'static str> {
+    pub fn suffix_after(&mut self, meta: Option<&SnapshotMeta>) -> Result<LogSuffix, &'static str> {
         let first = self.entries.first().map(|entry| entry.index);
-        let Some(mark) = mark else {
+        let Some(meta) = meta else {
             return if self.base.is_none() && first.is_none_or(|first| first == 1) {
-                Ok(self.kept(0))
+                Ok(self.split_suffix(0))
             } else {
                 Err("the log begins after a snapshot that is not there")
             };
         };
-        if self.base.is_some_and(|(index, _)| index > mark.index) {
+        if self.base.is_some_and(|(index, _)| index > meta.index) {
             return Err("the log goes on from a newer snapshot that cannot be read");
         }
-        let none = Kept {
+        let none = LogSuffix {
             entries: Vec::new(),
-            mark_missing: true,
+            needs_snapshot_record: true,
         };
-        if self.base == Some((mark.index, mark.term)) {
-            return Ok(self.kept(mark.index));
+        if self.base == Some((meta.index, meta.term)) {
+            return Ok(self.split_suffix(meta.index));
         }
-        if self.last() < mark.index {
+        if self.last() < meta.index {
             return Ok(none);
         }
-        let position = first.and_then(|first| mark.index.checked_sub(first));
-        let at_mark = position
+        let position = first.and_then(|first| meta.index.checked_sub(first));
+        let at_snapshot = position
             .and_then(|position| usize::try_from(position).ok())
             .and_then(|position| self.entries.get(position));
-        match at_mark {
-            Some(entry) if entry.term == mark.term => Ok(self.kept(mark.index)),
+        match at_snapshot {
+            Some(entry) if entry.term == meta.term => Ok(self.split_suffix(meta.index)),
             // The snapshot was received because this part of the log had been overruled.
             Some(_) => Ok(none),
             None => Err("the log does not reach back to the snapshot"),
         }
     }
 
-    fn kept(&mut self, after: u64) -> Kept {
+    fn split_suffix(&mut self, after: u64) -> LogSuffix {
         let skipped = self.entries.partition_point(|entry| entry.index <= after);
-        Kept {
+        LogSuffix {
             entries: self.entries.split_off(skipped),
-            mark_missing: false,
+            needs_snapshot_record: false,
         }
     }
 }
@@ -133,7 +133,7 @@ impl Replay {
 #[cfg(test)]
 mod tests {
     use super::Replay;
-    use crate::effect::SnapshotMark;
+    use crate::effect::SnapshotMeta;
     use raft::eraftpb::Entry;
 
     fn replay(base: Option<(u64, u64)>, entries: &[(u64, u64)]) -> Option<Vec<(u64, u64)>> {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_cut_may_begin_with_what_was_overruled() {
+    fn compacted_log_may_start_with_overwritten_entries() {
         // A segment began with entry 10; a new leader overruled 8 and all after; what stood before was compacted.
         let cut = [(10, 1), (11, 1), (8, 2), (9, 2), (10, 2)];
         assert_eq!(replay(None, &cut), Some(vec![(8, 2), (9, 2), (10, 2)]));
@@ -170,16 +170,16 @@ mod tests {
             };
             kept.push(entry).expect("it follows");
         }
-        let mark = SnapshotMark {
+        let meta = SnapshotMeta {
             index: 8,
             term: 2,
-            ..SnapshotMark::default()
+            ..SnapshotMeta::default()
         };
-        assert_eq!(kept.after(Some(&mark)).expect("it fits").entries.len(), 1);
+        assert_eq!(kept.suffix_after(Some(&meta)).expect("it fits").entries.len(), 1);
     }
 
     #[test]
-    fn gaps_and_what_a_snapshot_took_the_place_of_are_refused() {
+    fn gaps_and_entries_covered_by_a_snapshot_are_rejected() {
         assert_eq!(replay(None, &[(10, 1), (12, 1)]), None);
         assert_eq!(replay(None, &[(0, 1)]), None);
         assert_eq!(replay(Some((9, 1)), &[(10, 1), (9, 2)]), None);

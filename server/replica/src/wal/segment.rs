@@ -5,7 +5,7 @@ use crate::wal::record::{ALIGN, Header, Kind, u32_at, u64_at};
 use std::path::{Path, PathBuf};
 
 /// The bytes of a segment's header: magic (8 bytes), version, checksum (4 each), number, salt (8 each).
-pub const SEGMENT_HEADER: usize = 32;
+pub const SEGMENT_HEADER_BYTES: usize = 32;
 
 const MAGIC: &[u8; 8] = b"BERTHLOG";
 
@@ -16,8 +16,8 @@ pub const SEGMENT_VERSION: u32 = 1;
 pub const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The header of a segment. The salt is random: no value stored by a client can look like a record of it.
-pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER] {
-    let mut bytes = [0; SEGMENT_HEADER];
+pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
+    let mut bytes = [0; SEGMENT_HEADER_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
     bytes[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
     bytes[16..24].copy_from_slice(&number.to_le_bytes());
@@ -58,30 +58,30 @@ pub fn is_blank(bytes: &[u8]) -> bool {
 /// The seed of a segment, its header being right.
 pub fn check_header(path: &Path, number: u64, bytes: &[u8]) -> Result<u32, WalError> {
     let damaged = |reason| corrupt(path, 0, reason);
-    let head = bytes
-        .get(..SEGMENT_HEADER)
+    let stored = bytes
+        .get(..SEGMENT_HEADER_BYTES)
         .ok_or_else(|| damaged("no segment header"))?;
-    if &head[..8] != MAGIC {
+    if &stored[..8] != MAGIC {
         return Err(damaged("not a log segment"));
     }
-    let version = u32_at(head, 8).unwrap_or(0);
+    let version = u32_at(stored, 8).unwrap_or(0);
     if version != SEGMENT_VERSION {
         return Err(WalError::Version {
             path: path.to_path_buf(),
             found: version.into(),
-            known: SEGMENT_VERSION.into(),
+            supported: SEGMENT_VERSION.into(),
         });
     }
-    let salt = u64_at(head, 24).unwrap_or(0);
-    if u64_at(head, 16) != Some(number) || head != header(number, salt) {
+    let salt = u64_at(stored, 24).unwrap_or(0);
+    if u64_at(stored, 16) != Some(number) || stored != header(number, salt) {
         return Err(damaged("the segment header is not the one of this segment"));
     }
-    Ok(seed(head))
+    Ok(seed(stored))
 }
 
 /// A record that was found, with its place.
 #[derive(Debug)]
-pub struct Found<'a> {
+pub struct ScannedRecord<'a> {
     /// What it says.
     pub kind: Kind,
     /// Of an entry or a mark.
@@ -98,7 +98,7 @@ pub struct Found<'a> {
 #[derive(Debug)]
 pub struct Scan<'a> {
     /// Of whole batches, in order.
-    pub records: Vec<Found<'a>>,
+    pub records: Vec<ScannedRecord<'a>>,
     /// The whole batches end here.
     pub end: usize,
     /// The segment was closed: the log goes on in the next.
@@ -114,46 +114,46 @@ pub struct Scan<'a> {
 pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<Scan<'a>, WalError> {
     let mut scan = Scan {
         records: Vec::new(),
-        end: SEGMENT_HEADER,
+        end: SEGMENT_HEADER_BYTES,
         sealed: false,
         dirty: false,
         used: false,
     };
     let mut batch = Vec::new();
-    let mut at = SEGMENT_HEADER;
+    let mut at = SEGMENT_HEADER_BYTES;
     while !scan.sealed
         && let Some(header) = Header::at(bytes, seed, at)
         && let Some(data) = header.data(bytes, seed, at)
     {
-        let Some((kind, last)) = header.known() else {
+        let Some((kind, last)) = header.parse_kind() else {
             return Err(WalError::Record {
                 path: path.to_path_buf(),
                 offset: at as u64,
                 kind: header.kind,
             });
         };
-        batch.push(Found {
+        batch.push(ScannedRecord {
             kind,
             index: header.index,
             term: header.term,
             data,
             offset: at,
         });
-        at += header.stored();
+        at += header.disk_size();
         if last {
             scan.records.append(&mut batch);
             scan.end = at;
             scan.sealed = kind == Kind::Seal;
         }
     }
-    scan.used = at > SEGMENT_HEADER;
+    scan.used = at > SEGMENT_HEADER_BYTES;
     if !scan.sealed {
-        judge_tail(path, seed, bytes, &mut scan)?;
+        check_tail(path, seed, bytes, &mut scan)?;
     }
     Ok(scan)
 }
 
-fn judge_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut Scan<'_>) -> Result<(), WalError> {
+fn check_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut Scan<'_>) -> Result<(), WalError> {
     let tail = bytes.get(scan.end..).unwrap_or_default();
     scan.dirty = !is_blank(tail);
     if !scan.dirty {

@@ -5,11 +5,11 @@ use crate::wal::segment;
 use std::path::Path;
 
 /// The name under which a segment is filled; it gets its own name when it is whole and durable.
-pub const DRAFT: &str = "prepare.tmp";
+pub const TEMP_SEGMENT_NAME: &str = "prepare.tmp";
 
 /// A segment to go on in.
 #[derive(Debug)]
-pub struct Spare<F> {
+pub struct SpareSegment<F> {
     /// Its number, which is its name.
     pub number: u64,
     /// The file.
@@ -19,13 +19,18 @@ pub struct Spare<F> {
 }
 
 /// Makes a segment. What a failure leaves goes at once, for it may hold the very space that is missing.
-pub fn make<F: Files>(files: &F, dir: &Path, number: u64, bytes: u64) -> Result<Spare<F::File>, F::Error> {
-    let draft = dir.join(DRAFT);
-    let made = fill(files, dir, number, bytes, &draft);
-    if made.is_err() {
-        files.remove(&draft)?;
+pub fn preallocate<F: Files>(
+    files: &F,
+    dir: &Path,
+    number: u64,
+    bytes: u64,
+) -> Result<SpareSegment<F::File>, F::Error> {
+    let temp_path = dir.join(TEMP_SEGMENT_NAME);
+    let result = fill(files, dir, number, bytes, &temp_path);
+    if result.is_err() {
+        files.remove(&temp_path)?;
     }
-    made
+    result
 }
 
 fn fill<F: Files>(
@@ -33,16 +38,16 @@ fn fill<F: Files>(
     dir: &Path,
     number: u64,
     bytes: u64,
-    draft: &Path,
-) -> Result<Spare<F::File>, F::Error> {
+    temp_path: &Path,
+) -> Result<SpareSegment<F::File>, F::Error> {
     let header = segment::header(number, files.salt()?);
-    let file = files.create(draft)?;
-    files.write_zeros(&file, draft, 0, bytes)?;
-    files.write(&file, draft, &header, 0)?;
-    files.sync_all(&file, draft)?;
-    files.rename(draft, &segment::path(dir, number))?;
+    let file = files.create(temp_path)?;
+    files.write_zeros(&file, temp_path, 0, bytes)?;
+    files.write(&file, temp_path, &header, 0)?;
+    files.sync_all(&file, temp_path)?;
+    files.rename(temp_path, &segment::path(dir, number))?;
     files.sync_dir(dir)?;
-    Ok(Spare {
+    Ok(SpareSegment {
         number,
         file,
         seed: segment::seed(&header),

@@ -4,12 +4,12 @@ use crate::disk::Disk;
 use crate::model::Model;
 use crate::plant::PlantedBug;
 use berth_replica::wal::{self, Files as _};
-use berth_replica::{Persist, Recovered, SnapshotMark};
+use berth_replica::{Persist, Recovered, SnapshotMeta};
 use std::path::PathBuf;
 
 impl Disk {
     /// Planted: something of a write is forgotten.
-    pub(super) fn spoil(&self, persist: &Persist) -> Option<Persist> {
+    pub(super) fn faulty_write(&self, persist: &Persist) -> Option<Persist> {
         let (mut entries, mut hard_state) = (persist.entries.clone(), persist.hard_state.clone());
         match self.plant {
             Some(PlantedBug::HardStateNotWritten) => hard_state = None,
@@ -29,7 +29,7 @@ impl Disk {
             entries,
             hard_state,
             must_sync: persist.must_sync,
-            after: Vec::new(),
+            send_after: Vec::new(),
         })
     }
 
@@ -44,7 +44,7 @@ impl Disk {
     fn reseal(&mut self, damaged: bool) {
         let mut disk = self.files.0.borrow_mut();
         let segments: Vec<(PathBuf, Vec<u8>)> = disk
-            .named()
+            .iter_files()
             .filter(|(path, _)| wal::number(path).is_some())
             .map(|(path, bytes)| (path.to_path_buf(), bytes.to_vec()))
             .collect();
@@ -56,72 +56,74 @@ impl Disk {
             let Ok(end) = wal::scan(&path, seed, &bytes).map(|scan| scan.end) else {
                 continue;
             };
-            if crate::forgery::make_whole(&mut bytes, seed, end, damaged) {
+            if crate::forgery::complete_torn_batch(&mut bytes, seed, end, damaged) {
                 disk.forge(&path, bytes);
             }
         }
     }
 
     /// Something that stands beside the state in all snapshots is another.
-    pub(crate) fn change_marks(&mut self, change: fn(&mut SnapshotMark)) {
-        self.snapshot_files.marks().for_each(change);
-        self.model.marks().for_each(change);
+    pub(crate) fn modify_snapshot_metas(&mut self, change: fn(&mut SnapshotMeta)) {
+        self.snapshot_files.snapshot_metas().for_each(change);
+        self.model.snapshot_metas().for_each(change);
     }
 
     /// Everything is gone, and with it the knowledge that it was there.
     pub(crate) fn wipe(&mut self) {
         self.files.0.borrow_mut().wipe();
         self.model = Model::default();
-        self.founded = false;
+        self.initialized = false;
     }
 
     /// The newest term and vote are forgotten.
     pub(crate) fn lose_hard_state(&mut self) {
-        self.doctor(|found| {
-            found.hard_state.term = found.hard_state.term.saturating_sub(1);
-            found.hard_state.vote = 0;
+        self.rewrite_wal(|recovered| {
+            recovered.hard_state.term = recovered.hard_state.term.saturating_sub(1);
+            recovered.hard_state.vote = 0;
         });
     }
 
     /// The last synced entries are gone, and the commit index with them.
     pub(crate) fn lose_entries(&mut self, count: usize) {
-        self.doctor(|found| {
-            found.entries.truncate(found.entries.len().saturating_sub(count));
-            let mark = found.snapshot.as_ref().map_or(0, |(mark, _)| mark.index);
-            let last = found.entries.last().map_or(mark, |entry| entry.index);
-            found.hard_state.commit = found.hard_state.commit.min(last);
+        self.rewrite_wal(|recovered| {
+            recovered
+                .entries
+                .truncate(recovered.entries.len().saturating_sub(count));
+            let mark = recovered.snapshot.as_ref().map_or(0, |(mark, _)| mark.index);
+            let last = recovered.entries.last().map_or(mark, |entry| entry.index);
+            recovered.hard_state.commit = recovered.hard_state.commit.min(last);
         });
     }
 
     /// Writes the log anew with something changed.
-    fn doctor(&mut self, change: impl FnOnce(&mut Recovered)) {
-        let Ok(mut found) = self.read() else { return };
-        change(&mut found);
+    fn rewrite_wal(&mut self, change: impl FnOnce(&mut Recovered)) {
+        let Ok(mut recovered) = self.read() else { return };
+        change(&mut recovered);
         self.running = None;
         let old: Vec<PathBuf> = {
             let disk = self.files.0.borrow();
-            let named = disk.named();
+            let named = disk.iter_files();
             named
                 .filter(|(path, _)| wal::number(path).is_some())
                 .map(|(path, _)| path.to_path_buf())
                 .collect()
         };
         let written = old.iter().try_for_each(|path| self.files.remove(path));
-        self.founded = false;
+        self.initialized = false;
         if written.is_err() || self.read().is_err() {
             return;
         }
-        let snapshot = found.snapshot.map(|(mark, store)| (mark, Box::new(store)));
+        let snapshot = recovered.snapshot.map(|(mark, store)| (mark, Box::new(store)));
         let persist = Persist {
             number: 0,
             snapshot,
-            entries: found.entries,
-            hard_state: Some(found.hard_state),
+            entries: recovered.entries,
+            hard_state: Some(recovered.hard_state),
             must_sync: true,
-            after: Vec::new(),
+            send_after: Vec::new(),
         };
         self.model = Model::default();
-        if self.carry_out(&persist).is_ok() {
+        if self.execute(&persist).is_ok() {
             self.running = None;
         }
     }

@@ -9,7 +9,7 @@ use crate::error::{StoreError, code};
 use std::collections::BTreeSet;
 
 /// What etcd's first change costs more in indexes: the directories in which it keeps users and roles, and the switch.
-const FIRST_STEPS: u64 = 4;
+const FIRST_CHANGE_EXTRA_INDEXES: u64 = 4;
 
 /// A change of users and roles. Passwords come hashed, with a salt that whoever made the command chose.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,24 +90,28 @@ pub enum AuthOutcome {
 }
 
 /// Why a change is refused: one of the codes of auth, and what is told.
-type Refusal = (u16, String);
+type AuthChangeError = (u16, String);
 
 impl Store {
     /// Changes users and roles. Like etcd, which keeps them among its nodes, it takes indexes, which nobody sees events of.
     pub(crate) fn change_auth(&mut self, change: &AuthChange) -> Result<Applied, StoreError> {
         let mut auth = self.auth.clone();
-        let (outcome, steps) = match auth.change(change) {
+        let (outcome, indexes) = match auth.change(change) {
             Ok(done) => done,
-            Err((code, cause)) => return self.refuse(code, cause),
+            Err((code, cause)) => return self.reject(code, cause),
         };
         if auth.bytes > MAX_AUTH_BYTES && auth.bytes > self.auth.bytes {
             let cause = format!("auth: users and roles take more than {MAX_AUTH_BYTES} bytes");
-            return self.refuse(code::AUTH_INVALID, cause);
+            return self.reject(code::AUTH_INVALID, cause);
         }
-        let first = if auth.is_untouched() { FIRST_STEPS } else { 0 };
-        auth.made = true;
+        let first = if auth.is_untouched() {
+            FIRST_CHANGE_EXTRA_INDEXES
+        } else {
+            0
+        };
+        auth.initialized = true;
         self.auth = auth;
-        for _ in 0..first + steps {
+        for _ in 0..first + indexes {
             self.bump();
         }
         Ok(Applied {
@@ -119,7 +123,7 @@ impl Store {
 
 impl Auth {
     /// Gives the outcome and how many indexes it takes.
-    fn change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), Refusal> {
+    fn change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), AuthChangeError> {
         match change {
             AuthChange::CreateUser { name, hash, roles } => {
                 self.create_user(name, hash.as_deref(), Some(roles.clone()), false)
@@ -155,7 +159,7 @@ impl Auth {
         hash: Option<&str>,
         roles: Option<Vec<String>>,
         created: bool,
-    ) -> Result<(AuthOutcome, u64), Refusal> {
+    ) -> Result<(AuthOutcome, u64), AuthChangeError> {
         let Some(hash) = hash else {
             return invalid(format!("Cannot create user {name} with an empty password"));
         };
@@ -167,7 +171,7 @@ impl Auth {
             hash: hash.to_owned(),
             roles,
         };
-        self.keep_user(user.complete(), created)
+        self.save_user(user.with_implicit_roles(), created)
     }
 
     fn update_user(
@@ -176,8 +180,8 @@ impl Auth {
         hash: Option<&str>,
         grant: &[String],
         revoke: &[String],
-    ) -> Result<(AuthOutcome, u64), Refusal> {
-        let Some(old) = self.shown_user(name) else {
+    ) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        let Some(old) = self.effective_user(name) else {
             return missing(format!("User {name} does not exist."));
         };
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
@@ -199,18 +203,18 @@ impl Auth {
         if new == old {
             return invalid("User not updated. Use grant/revoke/password to update the user.");
         }
-        self.keep_user(new, false)
+        self.save_user(new, false)
     }
 
-    fn keep_user(&mut self, user: User, created: bool) -> Result<(AuthOutcome, u64), Refusal> {
-        if !fits_user(&user) {
+    fn save_user(&mut self, user: User, created: bool) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        if !is_valid_user(&user) {
             return invalid("a name or a hash is empty or too long");
         }
         self.put_user(user.clone());
         Ok((AuthOutcome::User { user, created }, 1))
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<(AuthOutcome, u64), Refusal> {
+    fn delete_user(&mut self, name: &str) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if self.enabled && name == ROOT {
             return forbidden("Cannot delete root user while auth is enabled.");
         }
@@ -220,12 +224,12 @@ impl Auth {
         Ok((AuthOutcome::Done, 1))
     }
 
-    fn create_role(&mut self, role: &Role) -> Result<(AuthOutcome, u64), Refusal> {
-        modifiable(&role.name)?;
+    fn create_role(&mut self, role: &Role) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        check_modifiable(&role.name)?;
         if self.roles.contains_key(&role.name) {
             return conflict(format!("Role {} already exists.", role.name));
         }
-        self.keep_role(role.clone(), true)
+        self.save_role(role.clone(), true)
     }
 
     fn update_role(
@@ -233,8 +237,8 @@ impl Auth {
         name: &str,
         grant: Option<&Permissions>,
         revoke: Option<&Permissions>,
-    ) -> Result<(AuthOutcome, u64), Refusal> {
-        modifiable(name)?;
+    ) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        check_modifiable(name)?;
         let Some(old) = self.roles.get(name).cloned() else {
             return missing(format!("Role {name} does not exist."));
         };
@@ -258,19 +262,19 @@ impl Auth {
             name: name.to_owned(),
             permissions,
         };
-        self.keep_role(role, false)
+        self.save_role(role, false)
     }
 
-    fn keep_role(&mut self, role: Role, created: bool) -> Result<(AuthOutcome, u64), Refusal> {
-        if !fits_role(&role) {
+    fn save_role(&mut self, role: Role, created: bool) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        if !is_valid_role(&role) {
             return invalid("a name or a pattern is empty or too long");
         }
         self.put_role(role.clone());
         Ok((AuthOutcome::Role { role, created }, 1))
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<(AuthOutcome, u64), Refusal> {
-        modifiable(name)?;
+    fn delete_role(&mut self, name: &str) -> Result<(AuthOutcome, u64), AuthChangeError> {
+        check_modifiable(name)?;
         if !self.remove_role(name) {
             return missing(format!("Role {name} doesn't exist."));
         }
@@ -278,15 +282,15 @@ impl Auth {
         Ok((AuthOutcome::Done, 1))
     }
 
-    fn enable(&mut self) -> Result<(AuthOutcome, u64), Refusal> {
+    fn enable(&mut self) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if self.enabled {
             return conflict("already enabled");
         }
         if !self.users.contains_key(ROOT) {
             return conflict("No root user available, please create one");
         }
-        let steps = 1 + u64::from(self.switch_on());
-        Ok((AuthOutcome::Done, steps))
+        let indexes = 1 + u64::from(self.enable_with_guest_role());
+        Ok((AuthOutcome::Done, indexes))
     }
 }
 
@@ -295,7 +299,7 @@ fn granted(
     kind: &str,
     list: Option<Vec<String>>,
     more: Option<&[String]>,
-) -> Result<Option<Vec<String>>, Refusal> {
+) -> Result<Option<Vec<String>>, AuthChangeError> {
     let mut patterns: BTreeSet<String> = list.into_iter().flatten().collect();
     for pattern in more.into_iter().flatten() {
         if !patterns.insert(pattern.clone()) {
@@ -315,49 +319,49 @@ fn revoked(list: Option<Vec<String>>, less: Option<&[String]>) -> Option<Vec<Str
 }
 
 /// Whether the texts of a user have sizes that are taken.
-pub(super) fn fits_user(user: &User) -> bool {
+pub(super) fn is_valid_user(user: &User) -> bool {
     let roles = user.roles.iter().flatten();
-    fits_name(&user.name)
+    is_valid_name(&user.name)
         && (1..=MAX_HASH_BYTES).contains(&user.hash.len())
-        && roles.into_iter().all(|role| fits_name(role))
+        && roles.into_iter().all(|role| is_valid_name(role))
 }
 
 /// Whether the texts of a role have sizes that are taken.
-pub(super) fn fits_role(role: &Role) -> bool {
+pub(super) fn is_valid_role(role: &Role) -> bool {
     let Permissions { read, write } = &role.permissions;
     let mut patterns = read.iter().chain(write).flatten();
     role.name != ROOT
-        && fits_name(&role.name)
+        && is_valid_name(&role.name)
         && patterns.all(|pattern| (1..=MAX_PATTERN_BYTES).contains(&pattern.len()))
 }
 
-fn fits_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     (1..=MAX_AUTH_NAME_BYTES).contains(&name.len())
 }
 
-fn modifiable(role: &str) -> Result<(), Refusal> {
+fn check_modifiable(role: &str) -> Result<(), AuthChangeError> {
     if role == ROOT {
         return forbidden(format!("Cannot modify role {role}: is root role."));
     }
     Ok(())
 }
 
-fn refused<T>(code: u16, text: impl std::fmt::Display) -> Result<T, Refusal> {
+fn auth_error<T>(code: u16, text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     Err((code, format!("auth: {text}")))
 }
 
-fn invalid<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    refused(code::AUTH_INVALID, text)
+fn invalid<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+    auth_error(code::AUTH_INVALID, text)
 }
 
-fn forbidden<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    refused(code::AUTH_FORBIDDEN, text)
+fn forbidden<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+    auth_error(code::AUTH_FORBIDDEN, text)
 }
 
-fn missing<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    refused(code::AUTH_NOT_FOUND, text)
+fn missing<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+    auth_error(code::AUTH_NOT_FOUND, text)
 }
 
-fn conflict<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    refused(code::AUTH_CONFLICT, text)
+fn conflict<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+    auth_error(code::AUTH_CONFLICT, text)
 }

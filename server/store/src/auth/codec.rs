@@ -19,7 +19,7 @@ const ENABLE: u8 = 8;
 const DISABLE: u8 = 9;
 
 /// Something that may be missing is there.
-const THERE: u8 = 1;
+const PRESENT: u8 = 1;
 
 pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
     match change {
@@ -103,13 +103,13 @@ pub(crate) fn read_change(from: &mut Reader<'_>) -> Result<AuthChange, CodecErro
 pub(crate) fn auth_record(auth: &Auth) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_AUTH);
-    out.byte(u8::from(auth.is_enabled()) * THERE);
+    out.byte(u8::from(auth.is_enabled()) * PRESENT);
     out.finish()
 }
 
 /// Whether credentials count.
 pub(crate) fn read_auth(from: &mut Reader<'_>) -> Result<bool, CodecError> {
-    Ok(from.flags(THERE)? == THERE)
+    Ok(from.flags(PRESENT)? == PRESENT)
 }
 
 pub(crate) fn user_record(user: &User) -> Vec<u8> {
@@ -166,7 +166,7 @@ fn text(out: &mut Writer, text: &str) {
 }
 
 fn optional<T>(out: &mut Writer, value: Option<&T>, write: impl FnOnce(&mut Writer, &T)) {
-    out.byte(u8::from(value.is_some()) * THERE);
+    out.byte(u8::from(value.is_some()) * PRESENT);
     if let Some(value) = value {
         write(out, value);
     }
@@ -176,14 +176,14 @@ fn read_optional<T>(
     from: &mut Reader<'_>,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, CodecError>,
 ) -> Result<Option<T>, CodecError> {
-    if from.flags(THERE)? == 0 {
+    if from.flags(PRESENT)? == 0 {
         return Ok(None);
     }
     read(from).map(Some)
 }
 
 fn list(out: &mut Writer, texts: &[String]) {
-    out.number(texts.len() as u64);
+    out.varint(texts.len() as u64);
     for each in texts {
         text(out, each);
     }
@@ -191,7 +191,7 @@ fn list(out: &mut Writer, texts: &[String]) {
 
 /// A text takes a byte at least, so that a length that was made up ends with the bytes.
 fn read_list(from: &mut Reader<'_>) -> Result<Vec<String>, CodecError> {
-    let length = from.number()?;
+    let length = from.varint()?;
     let mut texts = Vec::new();
     for _ in 0..length {
         texts.push(from.text()?);

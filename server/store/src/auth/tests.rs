@@ -40,7 +40,7 @@ fn change(store: &mut Store, change: AuthChange) -> Result<AuthOutcome, StoreErr
     Ok(applied.auth.expect("an outcome"))
 }
 
-fn made(changes: Vec<AuthChange>) -> Store {
+fn store_with(changes: Vec<AuthChange>) -> Store {
     let mut store = Store::new();
     for each in changes {
         change(&mut store, each).expect("a change");
@@ -49,12 +49,12 @@ fn made(changes: Vec<AuthChange>) -> Store {
 }
 
 #[test]
-fn patterns_are_those_of_etcd() {
+fn patterns_match_as_in_etcd() {
     let read = ["/foodir/*", "/fookey"];
     let write = ["/bardir/*", "/barkey"];
-    let store = made(vec![role("r", &read, &write), user("u", &["r", "nobody"])]);
+    let store = store_with(vec![role("r", &read, &write), user("u", &["r", "nobody"])]);
     let auth = store.auth();
-    let user = auth.shown_user("u").expect("a user");
+    let user = auth.effective_user("u").expect("a user");
     let may = |path: &str, access, recursive| auth.permits(&user, path.as_bytes(), access, recursive);
     for (path, recursive, access) in [
         ("/foodir/foo/bar", false, Access::Read),
@@ -86,7 +86,7 @@ fn patterns_are_those_of_etcd() {
 }
 
 #[test]
-fn access_to_a_key_goes_by_the_roles() {
+fn key_access_is_determined_by_roles() {
     for (roles, key, below) in [
         (vec![("r", "/foo")], true, false),
         (vec![("r", "/foo*")], true, true),
@@ -100,16 +100,16 @@ fn access_to_a_key_goes_by_the_roles() {
             .map(|(name, pattern)| role(name, &[pattern], &[]))
             .collect();
         changes.push(user("u", &names));
-        let store = made(changes);
-        let user = store.auth().shown_user("u").expect("a user");
+        let store = store_with(changes);
+        let user = store.auth().effective_user("u").expect("a user");
         let may = |recursive| store.auth().permits(&user, b"/foo", Access::Read, recursive);
         assert_eq!((may(false), may(true)), (key, below), "{roles:?}");
     }
-    let root = made(vec![user("root", &["x"])]);
-    let user = root.auth().shown_user("root").expect("a user");
+    let root = store_with(vec![user("root", &["x"])]);
+    let user = root.auth().effective_user("root").expect("a user");
     assert_eq!(user.roles, Some(texts(&["x", "root"])));
     assert!(root.auth().permits(&user, b"", Access::Write, true));
-    let guest = made(vec![role("guest", &["/foo"], &[])]);
+    let guest = store_with(vec![role("guest", &["/foo"], &[])]);
     assert!(guest.auth().permits_guest(b"/foo", Access::Read));
     assert!(
         !guest.auth().permits_guest(b"/foo", Access::Write)
@@ -119,7 +119,7 @@ fn access_to_a_key_goes_by_the_roles() {
 }
 
 #[test]
-fn changes_take_indexes_and_refused_ones_none() {
+fn only_successful_changes_consume_indexes() {
     let mut store = Store::new();
     let refused = change(&mut store, AuthChange::Enable).expect_err("no root");
     assert_eq!((refused.code, store.index()), (code::AUTH_CONFLICT, 0));
@@ -140,7 +140,7 @@ fn changes_take_indexes_and_refused_ones_none() {
 }
 
 #[test]
-fn a_store_without_users_is_what_it_was_before_there_were_any() {
+fn store_without_auth_keeps_snapshot_version_1() {
     let mut touched = Store::new();
     change(&mut touched, role("r", &[], &[])).expect("a role");
     let bytes = |store: &Store| store.chunks().flat_map(|(_, chunk)| chunk).collect::<Vec<u8>>();
@@ -149,7 +149,7 @@ fn a_store_without_users_is_what_it_was_before_there_were_any() {
 }
 
 #[test]
-fn there_are_limits() {
+fn size_limits_are_enforced() {
     let mut store = Store::new();
     let long = "n".repeat(MAX_AUTH_NAME_BYTES + 1);
     for refused in [

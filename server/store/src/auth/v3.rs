@@ -1,7 +1,9 @@
 //! Users and roles as the v3 API changes and shows them. The table is that of v2; a role has permissions on ranges of v3 keys
 //! beside its patterns of v2 keys.
 
-use super::{Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, change, cost};
+use super::{
+    Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, accounted_size, change,
+};
 use crate::apply::Store;
 use crate::digest::{mix, mix_bytes};
 use berth_etcd3::auth::Permission;
@@ -114,20 +116,20 @@ impl Auth {
     /// Makes a change, or none.
     pub(crate) fn change_v3(&mut self, change: &UserChange) -> Result<(), Error> {
         let mut auth = self.clone();
-        auth.make(change)?;
+        auth.apply_user_change(change)?;
         if auth.bytes > MAX_AUTH_BYTES && auth.bytes > self.bytes {
             return Err(Error::TooManyUsers);
         }
-        (auth.made, auth.revision) = (true, self.revision + 1);
+        (auth.initialized, auth.revision) = (true, self.revision + 1);
         *self = auth;
         Ok(())
     }
 
-    fn make(&mut self, change: &UserChange) -> Result<(), Error> {
+    fn apply_user_change(&mut self, change: &UserChange) -> Result<(), Error> {
         match change {
             UserChange::AddUser { name, .. } if name.is_empty() => Err(Error::UserEmpty),
             UserChange::AddUser { name, .. } if self.users.contains_key(name) => Err(Error::UserExists),
-            UserChange::AddUser { name, hash } => self.keep(User {
+            UserChange::AddUser { name, hash } => self.save_v3_user(User {
                 name: name.clone(),
                 hash: hash.clone(),
                 roles: None,
@@ -137,8 +139,8 @@ impl Auth {
             }
             UserChange::DeleteUser(name) => self.remove_user(name).then_some(()).ok_or(Error::UserNotFound),
             UserChange::ChangePassword { name, hash } => {
-                let (hash, user) = (hash.clone(), self.stored(name)?);
-                self.keep(User { hash, ..user })
+                let (hash, user) = (hash.clone(), self.cloned_user(name)?);
+                self.save_v3_user(User { hash, ..user })
             }
             UserChange::GrantRole { user, role } => self.grant_role(user, role),
             UserChange::RevokeRole { user, role } if self.enabled && user == ROOT && role == ROOT => {
@@ -170,7 +172,7 @@ impl Auth {
                 if !root.roles.iter().flatten().any(|role| role == ROOT) {
                     return Err(Error::RootRoleMissing);
                 }
-                self.switch_on();
+                self.enable_with_guest_role();
                 Ok(())
             }
             UserChange::Disable => {
@@ -180,14 +182,14 @@ impl Auth {
         }
     }
 
-    fn stored(&self, name: &str) -> Result<User, Error> {
+    fn cloned_user(&self, name: &str) -> Result<User, Error> {
         self.user(name)
             .map(|user| User::clone(user))
             .ok_or(Error::UserNotFound)
     }
 
-    fn keep(&mut self, user: User) -> Result<(), Error> {
-        if !change::fits_user(&user) {
+    fn save_v3_user(&mut self, user: User) -> Result<(), Error> {
+        if !change::is_valid_user(&user) {
             return Err(Error::NameTooLong);
         }
         self.put_user(user);
@@ -195,7 +197,7 @@ impl Auth {
     }
 
     fn grant_role(&mut self, name: &str, role: &str) -> Result<(), Error> {
-        let mut user = self.stored(name)?;
+        let mut user = self.cloned_user(name)?;
         if role != ROOT {
             self.permissions_of(role)?;
         }
@@ -206,17 +208,17 @@ impl Auth {
             .chain([role.to_owned()])
             .collect();
         user.roles = Some(roles.into_iter().collect());
-        self.keep(user)
+        self.save_v3_user(user)
     }
 
     fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), Error> {
-        let mut user = self.stored(name)?;
+        let mut user = self.cloned_user(name)?;
         let roles = user.roles.get_or_insert_default();
         if !roles.iter().any(|held| held == role) {
             return Err(Error::RoleNotGranted);
         }
         roles.retain(|held| held != role);
-        self.keep(user)
+        self.save_v3_user(user)
     }
 
     fn add_role(&mut self, name: &str) -> Result<(), Error> {
@@ -257,11 +259,11 @@ impl Auth {
 
     pub(super) fn set_permissions(&mut self, role: &str, list: Option<Vec<Permission>>) {
         if let Some(old) = self.permissions.remove(role) {
-            let (bytes, digest) = weigh(role, &old);
+            let (bytes, digest) = size_and_digest(role, &old);
             (self.bytes, self.hash) = (self.bytes - bytes, self.hash.wrapping_sub(digest));
         }
         if let Some(list) = list {
-            let (bytes, digest) = weigh(role, &list);
+            let (bytes, digest) = size_and_digest(role, &list);
             (self.bytes, self.hash) = (self.bytes + bytes, self.hash.wrapping_add(digest));
             self.permissions.insert(role.to_owned(), list.into());
         }
@@ -275,7 +277,7 @@ impl Auth {
     /// Restores the revision of a snapshot; `false` if it cannot be a part of one.
     pub(crate) fn restore_revision(&mut self, revision: u64) -> bool {
         self.revision = revision;
-        revision == 0 || self.made && revision < u64::MAX >> 1
+        revision == 0 || self.initialized && revision < u64::MAX >> 1
     }
 
     /// Restores the permissions of a role of a snapshot; `false` if they cannot be a part of one.
@@ -287,8 +289,11 @@ impl Auth {
 }
 
 /// What the permissions of a role cost, and their digest.
-fn weigh(role: &str, list: &[Permission]) -> (usize, u64) {
-    let start = (cost(role), mix_bytes(mix(4, list.len() as u64), role.as_bytes()));
+fn size_and_digest(role: &str, list: &[Permission]) -> (usize, u64) {
+    let start = (
+        accounted_size(role),
+        mix_bytes(mix(4, list.len() as u64), role.as_bytes()),
+    );
     list.iter().fold(start, |(bytes, digest), permission| {
         let encoded = permission.encode_to_vec();
         (

@@ -12,10 +12,11 @@ const COMMAND_VERSION: u8 = 1;
 impl Command {
     /// The bytes for the log.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out =
-            Writer::with_capacity(ENCODE_GUESS + self.kind.key().map_or(0, |key| key.as_bytes().len()));
+        let mut out = Writer::with_capacity(
+            INITIAL_ENCODE_CAPACITY + self.kind.key().map_or(0, |key| key.as_bytes().len()),
+        );
         out.byte(COMMAND_VERSION);
-        out.number(self.cluster_ms);
+        out.varint(self.cluster_ms);
         write_kind(&mut out, &self.kind);
         out.finish()
     }
@@ -35,7 +36,7 @@ impl Command {
                 version: u64::from(version),
             });
         }
-        let cluster_ms = from.number()?;
+        let cluster_ms = from.varint()?;
         let kind = match from.byte()? {
             TAG_TICK => Kind::Tick,
             TAG_IN_ORDER => Kind::CreateInOrder(read_put(&mut from)?),
@@ -43,7 +44,7 @@ impl Command {
             TAG_AUTH => Kind::Auth(read_change(&mut from)?),
             TAG_TRANSACTION => Kind::Transaction(read_transaction(&mut from)?),
             TAG_V3 => Kind::V3(v3::read_command(&mut from)?),
-            tag => read_write(&mut from, tag)?,
+            tag => read_key_write(&mut from, tag)?,
         };
         from.end()?;
         Ok(Command { cluster_ms, kind })
@@ -71,7 +72,7 @@ const FLAG_LEASE: u8 = 16;
 const FLAG_PREV_VALUE: u8 = 1;
 
 /// Room for everything but a key of v2 in a command with a small value, so that most encode in one allocation.
-const ENCODE_GUESS: usize = 256;
+const INITIAL_ENCODE_CAPACITY: usize = 256;
 
 /// A kind behind its tag.
 pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
@@ -112,7 +113,7 @@ pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
 }
 
 /// A write of one key that is named in it, behind its tag; no other kind.
-pub(crate) fn read_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, CodecError> {
+pub(crate) fn read_key_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, CodecError> {
     Ok(match tag {
         TAG_SET => Kind::Set(read_put(from)?),
         TAG_CREATE => Kind::Create(read_put(from)?),
@@ -145,7 +146,7 @@ fn write_put(out: &mut Writer, tag: u8, put: &Put) {
             + u8::from(put.lease.is_some()) * FLAG_LEASE,
     );
     if let Some(ttl) = put.ttl {
-        out.number(ttl);
+        out.varint(ttl);
     }
     if let Some(lease) = &put.lease {
         out.bytes(lease.as_bytes());
@@ -157,7 +158,7 @@ fn read_put(from: &mut Reader<'_>) -> Result<Put, CodecError> {
     let key = from.key()?;
     let flags = from.flags(FLAG_DIR | FLAG_REFRESH | FLAG_TTL | FLAG_LEASE)?;
     let ttl = if flags & FLAG_TTL != 0 {
-        Some(from.number()?)
+        Some(from.varint()?)
     } else {
         None
     };
@@ -178,7 +179,7 @@ fn read_put(from: &mut Reader<'_>) -> Result<Put, CodecError> {
 }
 
 pub(crate) fn write_condition(out: &mut Writer, condition: &Condition) {
-    out.number(condition.prev_index);
+    out.varint(condition.prev_index);
     out.byte(u8::from(condition.prev_value.is_some()) * FLAG_PREV_VALUE);
     if let Some(value) = &condition.prev_value {
         out.bytes(value);
@@ -186,7 +187,7 @@ pub(crate) fn write_condition(out: &mut Writer, condition: &Condition) {
 }
 
 pub(crate) fn read_condition(from: &mut Reader<'_>) -> Result<Condition, CodecError> {
-    let prev_index = from.number()?;
+    let prev_index = from.varint()?;
     let flags = from.flags(FLAG_PREV_VALUE)?;
     let prev_value = if flags & FLAG_PREV_VALUE != 0 {
         Some(from.bytes()?.into())

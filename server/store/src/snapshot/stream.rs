@@ -9,7 +9,7 @@ use crate::digest::mix_bytes;
 pub(crate) struct RecordStream {
     bytes: Writer,
     /// Up to here the bytes have been handed out.
-    at: usize,
+    consumed: usize,
     /// Of all records so far.
     hash: u64,
     /// The last record of [`RecordStream::write`]; kept for its memory.
@@ -20,7 +20,7 @@ impl RecordStream {
     /// Adds a record.
     pub(crate) fn push(&mut self, record: &[u8]) {
         self.hash = mix_bytes(self.hash, record);
-        self.bytes.buffer().drain(..std::mem::take(&mut self.at));
+        self.bytes.buffer().drain(..std::mem::take(&mut self.consumed));
         self.bytes.bytes(record);
     }
 
@@ -40,13 +40,13 @@ impl RecordStream {
 
     /// Whether a whole chunk waits.
     pub(crate) fn has_chunk(&self) -> bool {
-        self.bytes.len() - self.at >= CHUNK_BYTES
+        self.bytes.len() - self.consumed >= CHUNK_BYTES
     }
 
     /// The next chunk, which is shorter if no more bytes wait.
     pub(super) fn take_chunk(&mut self) -> Option<Vec<u8>> {
-        let chunk = self.bytes.buffer()[self.at..].chunks(CHUNK_BYTES).next()?;
-        self.at += chunk.len();
+        let chunk = self.bytes.buffer()[self.consumed..].chunks(CHUNK_BYTES).next()?;
+        self.consumed += chunk.len();
         Some(chunk.to_vec())
     }
 }

@@ -15,7 +15,7 @@ const COMPACT: u8 = 2;
 const GRANT: u8 = 3;
 const REVOKE: u8 = 4;
 const EXPIRE: u8 = 5;
-const HOLD_LEARNER: u8 = 6;
+const MARK_MANUAL_LEARNER: u8 = 6;
 const ADD_USER: u8 = 7;
 const DELETE_USER: u8 = 8;
 const CHANGE_PASSWORD: u8 = 9;
@@ -35,15 +35,18 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
         Caller::Anonymous => out.byte(ANONYMOUS),
         Caller::Cluster => out.byte(CLUSTER),
         Caller::Certified(name) => texts(out, CERTIFIED, &[name]),
-        Caller::LoggedIn { name, password } => {
+        Caller::LoggedIn {
+            name,
+            password_fingerprint: password,
+        } => {
             texts(out, LOGGED_IN, &[name]);
-            out.number(*password);
+            out.varint(*password);
         }
     }
     match &command.write {
         V3Write::Txn(txn) => {
             out.byte(TXN);
-            out.number(txn.encoded_len() as u64);
+            out.varint(txn.encoded_len() as u64);
             txn.encode_raw(out.buffer());
         }
         V3Write::LimitedTxn {
@@ -53,8 +56,8 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
         } => {
             out.byte(LIMITED_TXN);
             out.bytes(&txn.encode_to_vec());
-            out.number(*max_steps);
-            out.number(*quota);
+            out.varint(*max_steps);
+            out.varint(*quota);
         }
         V3Write::SetTokenKey(key) => {
             out.byte(SET_TOKEN_KEY);
@@ -65,13 +68,13 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
         V3Write::Revoke(id) => numbers(out, REVOKE, &[*id]),
         V3Write::Expire(leases) => {
             out.byte(EXPIRE);
-            out.number(leases.len() as u64);
+            out.varint(leases.len() as u64);
             for (id, serial) in leases {
                 out.signed(*id);
-                out.number(*serial);
+                out.varint(*serial);
             }
         }
-        V3Write::HoldLearner(id) => numbers(out, HOLD_LEARNER, &[id.cast_signed()]),
+        V3Write::MarkManualLearner(id) => numbers(out, MARK_MANUAL_LEARNER, &[id.cast_signed()]),
         V3Write::Users(change) => write_users(out, change),
     }
 }
@@ -115,18 +118,18 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
         CERTIFIED => Caller::Certified(from.text()?),
         LOGGED_IN => Caller::LoggedIn {
             name: from.text()?,
-            password: from.number()?,
+            password_fingerprint: from.varint()?,
         },
         tag => return Err(CodecError::Tag { tag }),
     };
     let write = match from.byte()? {
-        TXN => V3Write::Txn(message(from)?),
+        TXN => V3Write::Txn(read_message(from)?),
         LIMITED_TXN => V3Write::LimitedTxn {
-            txn: message(from)?,
-            max_steps: from.number()?,
-            quota: from.number()?,
+            txn: read_message(from)?,
+            max_steps: from.varint()?,
+            quota: from.varint()?,
         },
-        SET_TOKEN_KEY => V3Write::SetTokenKey(token_key(from)?),
+        SET_TOKEN_KEY => V3Write::SetTokenKey(read_token_key(from)?),
         COMPACT => V3Write::Compact(from.signed()?),
         GRANT => V3Write::Grant {
             id: from.signed()?,
@@ -135,10 +138,10 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
         REVOKE => V3Write::Revoke(from.signed()?),
         EXPIRE => {
             // Each takes bytes, so that a count that was made up ends with them.
-            let leases = (0..from.number()?).map(|_| Ok((from.signed()?, from.number()?)));
+            let leases = (0..from.varint()?).map(|_| Ok((from.signed()?, from.varint()?)));
             V3Write::Expire(leases.collect::<Result<_, CodecError>>()?)
         }
-        HOLD_LEARNER => V3Write::HoldLearner(from.number()?),
+        MARK_MANUAL_LEARNER => V3Write::MarkManualLearner(from.varint()?),
         tag => V3Write::Users(read_users(from, tag)?),
     };
     Ok(V3Command { caller, write })
@@ -165,19 +168,19 @@ fn read_users(from: &mut Reader<'_>, tag: u8) -> Result<UserChange, CodecError> 
         },
         ADD_ROLE => UserChange::AddRole(from.text()?),
         DELETE_ROLE => UserChange::DeleteRole(from.text()?),
-        GRANT_PERMISSION => UserChange::GrantPermission(from.text()?, message(from)?),
-        REVOKE_PERMISSION => UserChange::RevokePermission(from.text()?, message(from)?),
+        GRANT_PERMISSION => UserChange::GrantPermission(from.text()?, read_message(from)?),
+        REVOKE_PERMISSION => UserChange::RevokePermission(from.text()?, read_message(from)?),
         ENABLE => UserChange::Enable,
         DISABLE => UserChange::Disable,
         tag => return Err(CodecError::Tag { tag }),
     })
 }
 
-pub(super) fn message<M: Message + Default>(from: &mut Reader<'_>) -> Result<M, CodecError> {
+pub(super) fn read_message<M: Message + Default>(from: &mut Reader<'_>) -> Result<M, CodecError> {
     M::decode(from.bytes()?).map_err(|_| CodecError::Message)
 }
 
-pub(super) fn token_key(from: &mut Reader<'_>) -> Result<TokenKey, CodecError> {
+pub(super) fn read_token_key(from: &mut Reader<'_>) -> Result<TokenKey, CodecError> {
     from.bytes()?
         .try_into()
         .map(TokenKey)

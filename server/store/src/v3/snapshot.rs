@@ -1,7 +1,7 @@
 //! What v3 adds to a snapshot: a header, the permissions of roles, the held learners, the key for tokens, the leases, the
 //! versions of keys.
 
-use super::codec::{message, token_key};
+use super::codec::{read_message, read_token_key};
 use crate::apply::Store;
 use crate::codec::Reader;
 use crate::snapshot::{RecordStream, SnapshotError};
@@ -24,24 +24,24 @@ pub(crate) fn is_record(tag: u8) -> bool {
 
 /// How far the writing has come.
 #[derive(Debug)]
-pub(crate) enum Records {
+pub(crate) enum RecordCursor {
     Header,
     LeasesAfter(Option<i64>),
     Versions(Versions),
 }
 
-impl Records {
+impl RecordCursor {
     /// Adds some records, and tells how to go on; none after the last.
-    pub(crate) fn fill(self, store: &Store, records: &mut RecordStream) -> Option<Records> {
+    pub(crate) fn fill(self, store: &Store, records: &mut RecordStream) -> Option<RecordCursor> {
         let keyspace = store.v3();
         match self {
-            Records::Header => {
+            RecordCursor::Header => {
                 records.write(TAG_HEADER, |out| {
                     out.signed(keyspace.revision());
                     out.signed(keyspace.compacted());
-                    out.number(keyspace.grants());
-                    out.number(store.auth.revision());
-                    out.number(keyspace.digest());
+                    out.varint(keyspace.grants());
+                    out.varint(store.auth.revision());
+                    out.varint(keyspace.digest());
                 });
                 for (role, permissions) in store.auth.stored_permissions() {
                     let list = AuthRoleGetResponse {
@@ -53,38 +53,38 @@ impl Records {
                         out.bytes(&list.encode_to_vec());
                     });
                 }
-                for id in &store.v3.held_learners {
-                    records.write(TAG_LEARNER, |out| out.number(*id));
+                for id in &store.v3.manual_learners {
+                    records.write(TAG_LEARNER, |out| out.varint(*id));
                 }
                 if let Some(key) = &store.v3.token_key {
                     records.write(TAG_TOKEN_KEY, |out| out.bytes(&key.0));
                 }
-                Some(Records::LeasesAfter(None))
+                Some(RecordCursor::LeasesAfter(None))
             }
-            Records::LeasesAfter(after) => {
+            RecordCursor::LeasesAfter(after) => {
                 let filled = keyspace.leases_after(after).find(|(id, lease)| {
                     records.write(TAG_LEASE, |out| {
                         out.signed(*id);
                         out.signed(lease.ttl);
-                        out.number(lease.serial);
+                        out.varint(lease.serial);
                     });
                     records.has_chunk()
                 });
                 Some(filled.map_or_else(
-                    || Records::Versions(keyspace.stored()),
-                    |(id, _)| Records::LeasesAfter(Some(id)),
+                    || RecordCursor::Versions(keyspace.stored_versions()),
+                    |(id, _)| RecordCursor::LeasesAfter(Some(id)),
                 ))
             }
-            Records::Versions(mut versions) => {
+            RecordCursor::Versions(mut versions) => {
                 while !records.has_chunk() {
                     let version = versions.next()?;
                     records.write(TAG_VERSION, |out| {
-                        out.number(version.order().into());
-                        out.number(version.message_len() as u64);
+                        out.varint(version.sub_revision().into());
+                        out.varint(version.message_len() as u64);
                         version.append_message(out.buffer());
                     });
                 }
-                Some(Records::Versions(versions))
+                Some(RecordCursor::Versions(versions))
             }
         }
     }
@@ -92,11 +92,11 @@ impl Records {
 
 /// What was read of these records so far: the keyspace, and the digest that it has to come to.
 #[derive(Debug, Default)]
-pub(crate) struct Restoring(Option<(Builder, u64)>);
+pub(crate) struct KeyspaceRestorer(Option<(Builder, u64)>);
 
-impl Restoring {
+impl KeyspaceRestorer {
     /// Takes a record, behind its tag.
-    pub(crate) fn take(
+    pub(crate) fn restore_record(
         &mut self,
         tag: u8,
         from: &mut Reader<'_>,
@@ -104,27 +104,27 @@ impl Restoring {
     ) -> Result<(), SnapshotError> {
         match (tag, &mut self.0) {
             (TAG_HEADER, None) => {
-                let builder = Builder::new(from.signed()?, from.signed()?, from.number()?)?;
-                if !store.auth.restore_revision(from.number()?) {
+                let builder = Builder::new(from.signed()?, from.signed()?, from.varint()?)?;
+                if !store.auth.restore_revision(from.varint()?) {
                     return Err(SnapshotError::Auth);
                 }
-                self.0 = Some((builder, from.number()?));
+                self.0 = Some((builder, from.varint()?));
             }
             (TAG_PERMISSIONS, Some(_)) => {
                 let role = from.text()?;
-                let list: AuthRoleGetResponse = message(from)?;
+                let list: AuthRoleGetResponse = read_message(from)?;
                 if !store.auth.restore_permissions(&role, list.perm) {
                     return Err(SnapshotError::Auth);
                 }
             }
-            (TAG_TOKEN_KEY, Some(_)) => store.v3.token_key = Some(token_key(from)?),
-            (TAG_LEARNER, Some(_)) => drop(store.v3.held_learners.insert(from.number()?)),
+            (TAG_TOKEN_KEY, Some(_)) => store.v3.token_key = Some(read_token_key(from)?),
+            (TAG_LEARNER, Some(_)) => drop(store.v3.manual_learners.insert(from.varint()?)),
             (TAG_LEASE, Some((builder, _))) => {
-                builder.lease(from.signed()?, from.signed()?, Some(from.number()?))?
+                builder.lease(from.signed()?, from.signed()?, Some(from.varint()?))?
             }
             (TAG_VERSION, Some((builder, _))) => {
-                let order = u32::try_from(from.number()?).map_err(|_| crate::codec::CodecError::Number)?;
-                builder.version(&message(from)?, order)?;
+                let order = u32::try_from(from.varint()?).map_err(|_| crate::codec::CodecError::Number)?;
+                builder.version(&read_message(from)?, order)?;
             }
             _ => return Err(SnapshotError::Order { tag }),
         }

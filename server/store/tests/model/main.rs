@@ -8,7 +8,7 @@
 mod naive;
 
 use berth_store::{
-    Applied, Command, Condition, Event, Key, Kind, NodeView, Put, Registered, Requirement, Store,
+    Applied, Command, Condition, Event, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Store,
     Transaction, WatchId, Watches, restore,
 };
 use naive::{Naive, NaiveWatch, path};
@@ -202,7 +202,7 @@ impl Run {
                 let wanted: Vec<&Event> = events.iter().map(|(event, _)| event).collect();
                 assert_eq!(found, wanted);
                 assert!(!applied.more_due);
-                self.hear(applied, events);
+                self.check_notifications(applied, events);
             }
             (Err(error), Err((code, cause))) => {
                 assert_eq!(
@@ -222,24 +222,24 @@ impl Run {
         );
     }
 
-    fn hear(&mut self, applied: &Applied, events: &[(Event, naive::Entry)]) {
-        let mut wanted = Vec::new();
+    fn check_notifications(&mut self, applied: &Applied, events: &[(Event, naive::Entry)]) {
+        let mut expected = Vec::new();
         for (event, before) in events {
             for (id, watch) in self.open.clone() {
-                if watch.hears(event, before) {
-                    wanted.push((id, event.clone(), !watch.stream));
+                if watch.matches_live(event, before) {
+                    expected.push((id, event.clone(), !watch.stream));
                     if !watch.stream {
                         self.open.remove(&id);
                     }
                 }
             }
         }
-        let notices = self.watches.hear(applied);
-        let heard: Vec<_> = notices
+        let notifications = self.watches.dispatch(applied);
+        let actual: Vec<_> = notifications
             .iter()
             .map(|n| (n.watch, n.event.as_ref().clone(), n.last))
             .collect();
-        assert_eq!(heard, wanted);
+        assert_eq!(actual, expected);
     }
 
     fn watch(&mut self, key: &Key, recursive: bool, stream: bool, since: Option<u64>) {
@@ -256,7 +256,7 @@ impl Run {
             .model
             .events
             .iter()
-            .filter(|event| watch.finds(event))
+            .filter(|event| watch.matches_historical(event))
             .cloned()
             .collect();
         if !stream {
@@ -269,7 +269,7 @@ impl Run {
             .watches
             .register(id, key.clone(), recursive, stream, since, &self.store)
         {
-            Registered::Now(events) => {
+            RegisterOutcome::FromHistory(events) => {
                 assert!(!events.is_empty());
                 assert_eq!(
                     events
@@ -279,8 +279,8 @@ impl Run {
                     past
                 );
             }
-            Registered::Waiting => assert_eq!(past, []),
-            Registered::Cleared { .. } => panic!("the history is not cut so soon"),
+            RegisterOutcome::Waiting => assert_eq!(past, []),
+            RegisterOutcome::Cleared { .. } => panic!("the history is not cut so soon"),
         }
     }
 
@@ -316,7 +316,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_does_what_the_model_does(steps in prop::collection::vec(steps(), 1..80)) {
+    fn store_matches_the_model(steps in prop::collection::vec(steps(), 1..80)) {
         let mut run = Run::default();
         for step in &steps {
             run.step(step);

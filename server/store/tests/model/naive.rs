@@ -5,7 +5,7 @@ use berth_store::{
 };
 use std::collections::BTreeMap;
 
-pub(crate) type Refusal = (u16, String);
+pub(crate) type ModelError = (u16, String);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
@@ -15,12 +15,12 @@ pub(crate) struct Entry {
     created: u64,
     modified: u64,
     deadline: Option<u64>,
-    lease: Option<Hold>,
+    lease: Option<LeaseRef>,
 }
 
 /// What an entry hangs on.
 #[derive(Clone, Debug, PartialEq)]
-struct Hold {
+struct LeaseRef {
     /// Where the lease is; none once it is gone.
     lease: Option<Vec<String>>,
     /// The index of the write that made it a lease.
@@ -78,7 +78,7 @@ fn directory(index: u64) -> Entry {
 }
 
 impl Entry {
-    fn find(&self, path: &[String]) -> Result<&Entry, Refusal> {
+    fn find(&self, path: &[String]) -> Result<&Entry, ModelError> {
         let mut entry = self;
         for (depth, name) in path.iter().enumerate() {
             if entry.value.is_some() {
@@ -100,7 +100,7 @@ impl Entry {
         entry
     }
 
-    fn shown(&self, path: &[String]) -> EventNode {
+    fn event_node(&self, path: &[String]) -> EventNode {
         EventNode {
             key: Key::parse(text(path)).unwrap(),
             value: self.value.clone(),
@@ -125,7 +125,7 @@ impl Entry {
             deadline,
             modified,
             created,
-        } = self.shown(path);
+        } = self.event_node(path);
         NodeView {
             key,
             value,
@@ -138,34 +138,34 @@ impl Entry {
     }
 
     /// Looks at the entry and all below it.
-    fn walk<'a>(&'a self, path: &mut Vec<String>, look: &mut impl FnMut(&[String], &'a Entry)) {
-        look(path, self);
+    fn walk<'a>(&'a self, path: &mut Vec<String>, visit: &mut impl FnMut(&[String], &'a Entry)) {
+        visit(path, self);
         for (name, child) in &self.children {
             path.push(name.clone());
-            child.walk(path, look);
+            child.walk(path, visit);
             path.pop();
         }
     }
 
     /// Gives all that hangs on a lease a new end; that is now if the lease is gone.
-    fn renew(&mut self, lease: &[String], deadline: Option<u64>, is_gone: bool) {
-        if let Some(hold) = &mut self.lease
-            && hold.lease.as_deref() == Some(lease)
+    fn renew(&mut self, lease: &[String], deadline: Option<u64>, is_removed: bool) {
+        if let Some(lease_ref) = &mut self.lease
+            && lease_ref.lease.as_deref() == Some(lease)
         {
             self.deadline = deadline;
-            if is_gone {
-                hold.lease = None;
+            if is_removed {
+                lease_ref.lease = None;
             }
         }
         for child in self.children.values_mut() {
-            child.renew(lease, deadline, is_gone);
+            child.renew(lease, deadline, is_removed);
         }
     }
 }
 
 impl Naive {
     /// The events, each with the tree before it.
-    pub(crate) fn apply(&mut self, command: &Command) -> Result<Vec<(Event, Entry)>, Refusal> {
+    pub(crate) fn apply(&mut self, command: &Command) -> Result<Vec<(Event, Entry)>, ModelError> {
         self.now = self.now.max(command.cluster_ms);
         let Kind::Transaction(transaction) = &command.kind else {
             return self.write(&command.kind);
@@ -178,20 +178,20 @@ impl Naive {
         done
     }
 
-    fn transact(&mut self, transaction: &Transaction) -> Result<Vec<(Event, Entry)>, Refusal> {
+    fn transact(&mut self, transaction: &Transaction) -> Result<Vec<(Event, Entry)>, ModelError> {
         for requirement in &transaction.conditions {
-            let named = |refusal| naming(&requirement.key, refusal);
+            let named = |error| with_key(&requirement.key, error);
             self.require(requirement).map_err(named)?;
         }
         let mut events = Vec::new();
         for kind in &transaction.writes {
-            let named = |refusal| naming(kind.key().unwrap(), refusal);
+            let named = |error| with_key(kind.key().unwrap(), error);
             events.extend(self.write(kind).map_err(named)?);
         }
         Ok(events)
     }
 
-    fn require(&self, requirement: &Requirement) -> Result<(), Refusal> {
+    fn require(&self, requirement: &Requirement) -> Result<(), ModelError> {
         let path = path(&requirement.key);
         let found = self.root.find(&path);
         let Condition {
@@ -210,11 +210,11 @@ impl Naive {
                     compare(&requirement.condition, &value, entry.modified)
                 }
             },
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         }
     }
 
-    fn write(&mut self, kind: &Kind) -> Result<Vec<(Event, Entry)>, Refusal> {
+    fn write(&mut self, kind: &Kind) -> Result<Vec<(Event, Entry)>, ModelError> {
         if let Some(put) = kind.put() {
             self.check_lease(put)?;
         }
@@ -246,7 +246,7 @@ impl Naive {
         Ok(vec![(event, before)])
     }
 
-    pub(crate) fn get(&self, key: &Key, recursive: bool) -> Result<NodeView, Refusal> {
+    pub(crate) fn get(&self, key: &Key, recursive: bool) -> Result<NodeView, ModelError> {
         let path = path(key);
         Ok(self
             .root
@@ -255,15 +255,15 @@ impl Naive {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.next_end().map(|((deadline, ..), _)| deadline)
+        self.next_expiry().map(|((deadline, ..), _)| deadline)
     }
 
     /// What goes next: first what lost its lease, by the number of that, then what has a time of its own.
-    fn next_end(&self) -> Option<((u64, u64, String), Vec<String>)> {
+    fn next_expiry(&self) -> Option<((u64, u64, String), Vec<String>)> {
         let mut ends = Vec::new();
         self.root.walk(&mut Vec::new(), &mut |path, entry| {
             let end = match &entry.lease {
-                Some(Hold { lease: None, number }) => Some((0, *number)),
+                Some(LeaseRef { lease: None, number }) => Some((0, *number)),
                 Some(_) => None,
                 None => entry.deadline.map(|deadline| (deadline, u64::MAX)),
             };
@@ -273,16 +273,16 @@ impl Naive {
     }
 
     /// What an entry that hangs on a lease says of it.
-    fn hold_on(&self, lease: &[String]) -> Option<Hold> {
+    fn find_lease_ref(&self, lease: &[String]) -> Option<LeaseRef> {
         let mut found = None;
         self.root.walk(&mut Vec::new(), &mut |_, entry| {
-            let hold = entry.lease.as_ref();
-            found = found.or(hold.filter(|hold| hold.lease.as_deref() == Some(lease)));
+            let lease_ref = entry.lease.as_ref();
+            found = found.or(lease_ref.filter(|lease_ref| lease_ref.lease.as_deref() == Some(lease)));
         });
         found.cloned()
     }
 
-    fn check_lease(&self, put: &Put) -> Result<(), Refusal> {
+    fn check_lease(&self, put: &Put) -> Result<(), ModelError> {
         let Some(lease) = &put.lease else { return Ok(()) };
         let invalid = |why: &str| Err((209, format!("lease {lease} {why}")));
         let found = self.root.find(&path(lease)).ok().filter(|_| !lease.is_root());
@@ -292,7 +292,7 @@ impl Naive {
             Some(entry) if entry.value.is_none() => invalid("is a directory"),
             Some(entry) if entry.lease.is_some() => invalid("hangs on a lease itself"),
             Some(entry) if entry.deadline.is_none() => invalid("has no ttl"),
-            Some(_) if self.hold_on(&path(&put.key)).is_some() => {
+            Some(_) if self.find_lease_ref(&path(&put.key)).is_some() => {
                 invalid("cannot hold a key that is a lease itself")
             }
             Some(_) => Ok(()),
@@ -300,20 +300,20 @@ impl Naive {
     }
 
     /// When something ends that is written now, and what it hangs on.
-    fn life(&self, put: &Put) -> (Option<u64>, Option<Hold>) {
+    fn deadline_and_lease(&self, put: &Put) -> (Option<u64>, Option<LeaseRef>) {
         let Some(lease) = &put.lease else {
             return (put.ttl.map(|ttl| self.now + 1000 * ttl), None);
         };
         let lease = path(lease);
         let deadline = self.root.find(&lease).unwrap().deadline;
-        let hold = self.hold_on(&lease).unwrap_or(Hold {
+        let lease_ref = self.find_lease_ref(&lease).unwrap_or(LeaseRef {
             lease: Some(lease),
             number: self.index + 1,
         });
-        (deadline, Some(hold))
+        (deadline, Some(lease_ref))
     }
 
-    fn set(&mut self, put: &Put) -> Result<Event, Refusal> {
+    fn set(&mut self, put: &Put) -> Result<Event, ModelError> {
         let path = path(&put.key);
         if path.is_empty() {
             return Err((107, "/".to_owned()));
@@ -322,28 +322,28 @@ impl Naive {
             Ok(old) if old.value.is_none() => return Err((102, text(&path))),
             Ok(old) => Some(old),
             Err((100, _)) if !put.refresh => None,
-            Err(refusal) => return Err(refusal),
+            Err(error) => return Err(error),
         };
         let value = match &old {
             Some(old) if put.refresh => old.value.clone().unwrap(),
             _ => put.value.clone(),
         };
-        Ok(self.place(Action::Set, path, put, value, old, put.refresh))
+        Ok(self.insert(Action::Set, path, put, value, old, put.refresh))
     }
 
-    fn create(&mut self, path: Vec<String>, put: &Put) -> Result<Event, Refusal> {
+    fn create(&mut self, path: Vec<String>, put: &Put) -> Result<Event, ModelError> {
         if path.is_empty() {
             return Err((107, "/".to_owned()));
         }
         match self.root.find(&path) {
             Ok(_) => return Err((105, text(&path))),
             Err((100, _)) => {}
-            Err(refusal) => return Err(refusal),
+            Err(error) => return Err(error),
         }
-        Ok(self.place(Action::Create, path, put, put.value.clone(), None, false))
+        Ok(self.insert(Action::Create, path, put, put.value.clone(), None, false))
     }
 
-    fn place(
+    fn insert(
         &mut self,
         action: Action,
         path: Vec<String>,
@@ -352,19 +352,19 @@ impl Naive {
         old: Option<Entry>,
         refresh: bool,
     ) -> Event {
-        let (deadline, lease) = self.life(put);
+        let (deadline, lease) = self.deadline_and_lease(put);
         self.index += 1;
         let mut entry = directory(self.index);
         entry.value = (!put.dir).then_some(value);
         (entry.deadline, entry.lease) = (deadline, lease);
-        let node = entry.shown(&path);
+        let node = entry.event_node(&path);
         let name = path.last().unwrap().clone();
         self.root
             .parent_of(&path, self.index)
             .children
             .insert(name, entry);
         self.root.renew(&path, deadline, false);
-        let prev = old.map(|old| old.shown(&path));
+        let prev = old.map(|old| old.event_node(&path));
         Event {
             action,
             index: self.index,
@@ -375,7 +375,12 @@ impl Naive {
         }
     }
 
-    fn update(&mut self, action: Action, put: &Put, condition: Option<&Condition>) -> Result<Event, Refusal> {
+    fn update(
+        &mut self,
+        action: Action,
+        put: &Put,
+        condition: Option<&Condition>,
+    ) -> Result<Event, ModelError> {
         let path = path(&put.key);
         if path.is_empty() {
             return Err((107, "/".to_owned()));
@@ -387,7 +392,7 @@ impl Naive {
             (None, None) if !put.value.is_empty() => return Err((102, text(&path))),
             (None, _) => {}
         }
-        let (deadline, lease) = self.life(put);
+        let (deadline, lease) = self.deadline_and_lease(put);
         self.index += 1;
         let name = path.last().unwrap();
         let entry = self
@@ -405,10 +410,10 @@ impl Naive {
         (entry.deadline, entry.lease) = (deadline, lease);
         let node = EventNode {
             modified: self.index,
-            ..entry.shown(&path)
+            ..entry.event_node(&path)
         };
         self.root.renew(&path, deadline, false);
-        let prev = Some(old.shown(&path));
+        let prev = Some(old.event_node(&path));
         Ok(Event {
             action,
             index: self.index,
@@ -419,7 +424,7 @@ impl Naive {
         })
     }
 
-    fn delete(&mut self, path: &[String], dir: bool, recursive: bool) -> Result<Event, Refusal> {
+    fn delete(&mut self, path: &[String], dir: bool, recursive: bool) -> Result<Event, ModelError> {
         if path.is_empty() {
             return Err((107, "/".to_owned()));
         }
@@ -435,7 +440,7 @@ impl Naive {
         Ok(self.remove(Action::Delete, path))
     }
 
-    fn compare_and_delete(&mut self, path: &[String], condition: &Condition) -> Result<Event, Refusal> {
+    fn compare_and_delete(&mut self, path: &[String], condition: &Condition) -> Result<Event, ModelError> {
         let old = self.root.find(path)?;
         let Some(value) = &old.value else {
             let cause = if path.is_empty() {
@@ -462,7 +467,7 @@ impl Naive {
             let end = gone.deadline.map_or(now, |deadline| deadline.min(now));
             root.renew(path, Some(end), true);
         });
-        let prev = old.shown(path);
+        let prev = old.event_node(path);
         let node = EventNode {
             value: None,
             deadline: None,
@@ -481,7 +486,7 @@ impl Naive {
 
     fn tick(&mut self) -> Vec<(Event, Entry)> {
         let mut expired = Vec::new();
-        while let Some(((deadline, number, _), path)) = self.next_end() {
+        while let Some(((deadline, number, _), path)) = self.next_expiry() {
             // What lost its lease is due whatever the time.
             if deadline >= self.now && number == u64::MAX {
                 break;
@@ -496,7 +501,7 @@ impl Naive {
 }
 
 /// The refusal of one of several, with its key.
-fn naming(key: &Key, (code, cause): Refusal) -> Refusal {
+fn with_key(key: &Key, (code, cause): ModelError) -> ModelError {
     let key = key.to_string();
     if code != 104 && key.starts_with(&cause) {
         return (code, key);
@@ -504,7 +509,7 @@ fn naming(key: &Key, (code, cause): Refusal) -> Refusal {
     (code, format!("{key}: {cause}"))
 }
 
-fn compare(condition: &Condition, value: &Value, modified: u64) -> Result<(), Refusal> {
+fn compare(condition: &Condition, value: &Value, modified: u64) -> Result<(), ModelError> {
     let wanted = condition.prev_value.as_deref().unwrap_or_default();
     let value_wrong = !wanted.is_empty() && wanted != &value[..];
     let index_wrong = condition.prev_index != 0 && condition.prev_index != modified;
@@ -520,16 +525,16 @@ fn compare(condition: &Condition, value: &Value, modified: u64) -> Result<(), Re
 
 impl NaiveWatch {
     /// Whether an event in the history is for this watch.
-    pub(crate) fn finds(&self, event: &Event) -> bool {
-        self.concerns(event, true)
+    pub(crate) fn matches_historical(&self, event: &Event) -> bool {
+        self.matches(event, true)
     }
 
     /// Whether an event is for this watch, given the tree before it.
-    pub(crate) fn hears(&self, event: &Event, before: &Entry) -> bool {
-        self.concerns(event, before.find(&self.path).is_ok())
+    pub(crate) fn matches_live(&self, event: &Event, before: &Entry) -> bool {
+        self.matches(event, before.find(&self.path).is_ok())
     }
 
-    fn concerns(&self, event: &Event, existed: bool) -> bool {
+    fn matches(&self, event: &Event, existed: bool) -> bool {
         let key = path(&event.node.key);
         let removes = matches!(event.action, Action::Delete | Action::Expire) && event.node.dir;
         let own = key == self.path;

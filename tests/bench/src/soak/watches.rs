@@ -12,17 +12,17 @@ use berth_harness::until;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
-use crate::soak::clients::BEAT;
+use crate::soak::clients::HEARTBEAT_KEY;
 
 /// What they do, for people.
-pub(super) const WHAT: &str = "500 watches of a key that is written every second";
+pub(super) const DESCRIPTION: &str = "500 watches of a key that is written every second";
 
 const WATCHES: usize = 500;
 /// A member that takes no watch in this time is left alone for a while.
-const PATIENCE: Duration = Duration::from_millis(500);
-const LEFT_ALONE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
+const MEMBER_BACKOFF: Duration = Duration::from_secs(5);
 /// How long the last event may take to reach all.
-const SETTLED: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A watch.
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Watch {
     socket: Option<TcpStream>,
     text: String,
     /// The last index it told of.
-    seen: u64,
+    last_index: u64,
 }
 
 /// All watches.
@@ -57,11 +57,11 @@ impl Watches {
 
     pub(super) fn start(self: &Arc<Self>) -> JoinHandle<anyhow::Result<()>> {
         let own = Arc::clone(self);
-        std::thread::spawn(move || own.watch_on())
+        std::thread::spawn(move || own.watch_loop())
     }
 
     /// The counts, for people.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         format!(
             "{} events, {} watches opened",
@@ -73,7 +73,7 @@ impl Watches {
     /// Waits until every watch has seen the last event.
     pub(super) fn finish(&self, last: u64) -> anyhow::Result<()> {
         self.last.store(last, Ordering::Relaxed);
-        until("the last event at all watches", SETTLED, || {
+        until("the last event at all watches", SETTLE_TIMEOUT, || {
             let done = self.done.load(Ordering::Relaxed);
             (done >= u64::try_from(WATCHES).unwrap_or(u64::MAX)).then_some(())
         });
@@ -82,10 +82,10 @@ impl Watches {
     }
 
     /// Until all have seen the last event.
-    fn watch_on(&self) -> anyhow::Result<()> {
+    fn watch_loop(&self) -> anyhow::Result<()> {
         let epoll = Epoll::new(EpollCreateFlags::empty())?;
         let mut watches: Vec<Watch> = (0..WATCHES).map(|_| Watch::default()).collect();
-        let mut alone = vec![None; self.members.len()];
+        let mut backoff_until = vec![None; self.members.len()];
         let mut ready = vec![EpollEvent::empty(); 256];
         loop {
             for (number, watch) in watches.iter_mut().enumerate() {
@@ -93,19 +93,19 @@ impl Watches {
                     continue;
                 }
                 // A socket that is closed is no longer waited for.
-                if let Some(socket) = self.open(watch.seen, number, &mut alone)? {
+                if let Some(socket) = self.open(watch.last_index, number, &mut backoff_until)? {
                     let events = EpollEvent::new(EpollFlags::EPOLLIN, number as u64);
                     epoll.add(&socket, events)?;
                     watch.socket = Some(socket);
                     watch.text.clear();
                 }
             }
-            let happened = match epoll.wait(&mut ready, EpollTimeout::from(200_u16)) {
+            let ready_count = match epoll.wait(&mut ready, EpollTimeout::from(200_u16)) {
                 // As after a process was stopped and goes on.
                 Err(Errno::EINTR) => 0,
                 waited => waited?,
             };
-            for event in &ready[..happened] {
+            for event in &ready[..ready_count] {
                 let number = usize::try_from(event.data())?;
                 watches
                     .get_mut(number)
@@ -113,7 +113,7 @@ impl Watches {
                     .read(&self.events)?;
             }
             let last = self.last.load(Ordering::Relaxed);
-            let done = watches.iter().filter(|watch| watch.seen >= last).count();
+            let done = watches.iter().filter(|watch| watch.last_index >= last).count();
             self.done.store(u64::try_from(done)?, Ordering::Relaxed);
             if done == WATCHES {
                 return Ok(());
@@ -124,22 +124,22 @@ impl Watches {
     /// Opens a watch from an index on, at one of the members that take it.
     fn open(
         &self,
-        seen: u64,
+        last_index: u64,
         number: usize,
-        alone: &mut [Option<Instant>],
+        backoff_until: &mut [Option<Instant>],
     ) -> anyhow::Result<Option<TcpStream>> {
         for step in 0..self.members.len() {
             let member = (number + step) % self.members.len();
-            if alone[member].is_some_and(|until| Instant::now() < until) {
+            if backoff_until[member].is_some_and(|until| Instant::now() < until) {
                 continue;
             }
-            match open_at(self.members[member], seen) {
+            match open_at(self.members[member], last_index) {
                 Ok(socket) => {
                     self.opened.fetch_add(1, Ordering::Relaxed);
                     socket.set_nonblocking(true)?;
                     return Ok(Some(socket));
                 }
-                Err(_) => alone[member] = Some(Instant::now() + LEFT_ALONE),
+                Err(_) => backoff_until[member] = Some(Instant::now() + MEMBER_BACKOFF),
             }
         }
         Ok(None)
@@ -147,27 +147,27 @@ impl Watches {
 }
 
 /// Sends the request and waits for the head of its answer.
-fn open_at(address: SocketAddr, seen: u64) -> anyhow::Result<TcpStream> {
-    let mut socket = TcpStream::connect_timeout(&address, PATIENCE)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    let from = match seen {
+fn open_at(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream> {
+    let mut socket = TcpStream::connect_timeout(&address, OPEN_TIMEOUT)?;
+    socket.set_read_timeout(Some(OPEN_TIMEOUT))?;
+    let from = match last_index {
         0 => String::new(),
-        seen => format!("&waitIndex={}", seen + 1),
+        last_index => format!("&waitIndex={}", last_index + 1),
     };
     write!(
         socket,
-        "GET /v2/keys{BEAT}?wait=true&stream=true{from} HTTP/1.1\r\nHost: soak\r\n\r\n"
+        "GET /v2/keys{HEARTBEAT_KEY}?wait=true&stream=true{from} HTTP/1.1\r\nHost: soak\r\n\r\n"
     )?;
-    let mut head = Vec::new();
+    let mut header = Vec::new();
     let mut byte = [0];
-    while !head.ends_with(b"\r\n\r\n") {
+    while !header.ends_with(b"\r\n\r\n") {
         socket.read_exact(&mut byte)?;
-        head.push(byte[0]);
+        header.push(byte[0]);
     }
     ensure!(
-        head.starts_with(b"HTTP/1.1 200"),
+        header.starts_with(b"HTTP/1.1 200"),
         "{}",
-        String::from_utf8_lossy(&head)
+        String::from_utf8_lossy(&header)
     );
     Ok(socket)
 }
@@ -187,16 +187,16 @@ impl Watch {
         while let Some((line, rest)) = self.text.split_once('\n') {
             // The sizes of the chunks are lines of their own.
             if line.starts_with('{') {
-                let told: serde_json::Value = serde_json::from_str(line)?;
-                let index = told["node"]["modifiedIndex"]
+                let event: serde_json::Value = serde_json::from_str(line)?;
+                let index = event["node"]["modifiedIndex"]
                     .as_u64()
                     .context("no index in an event")?;
                 ensure!(
-                    index > self.seen,
+                    index > self.last_index,
                     "a watch was told of {index} after {}",
-                    self.seen
+                    self.last_index
                 );
-                self.seen = index;
+                self.last_index = index;
                 events.fetch_add(1, Ordering::Relaxed);
             }
             self.text = rest.to_owned();

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use berth_etcd3::kv::{PutResponse, RangeRequest, RangeResponse};
 use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Bytes, Message};
-use berth_grpc::{Messages, framed};
+use berth_grpc::{MessageReader, framed};
 use futures_util::future::try_join_all;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -25,15 +25,15 @@ const WRITES: usize = 2_000;
 /// Writes on their way at a time: to the watched key, and of new keys.
 const WRITERS: usize = 16;
 const FILLERS: usize = 64;
-const LONGEST: Duration = Duration::from_secs(300);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The number of the field `events` of a `WatchResponse`.
-const EVENTS: u32 = 11;
+const EVENTS_FIELD: u32 = 11;
 
 #[derive(Clone)]
 struct Connection(http2::SendRequest<Full<Bytes>>);
 
 impl Connection {
-    async fn to(address: SocketAddr) -> anyhow::Result<Connection> {
+    async fn connect(address: SocketAddr) -> anyhow::Result<Connection> {
         let socket = tokio::net::TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
@@ -41,27 +41,27 @@ impl Connection {
         Ok(Connection(sender))
     }
 
-    async fn call(&mut self, method: &str, messages: Bytes) -> anyhow::Result<Messages<Incoming>> {
+    async fn call(&mut self, method: &str, messages: Bytes) -> anyhow::Result<MessageReader<Incoming>> {
         let request = hyper::Request::post(format!("http://bench/etcdserverpb.{method}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
-        let answer = self.0.send_request(request.body(Full::new(messages))?).await?;
-        Ok(Messages::new(answer.into_body()))
+        let response = self.0.send_request(request.body(Full::new(messages))?).await?;
+        Ok(MessageReader::new(response.into_body()))
     }
 
     /// Writes keys, some at a time.
-    async fn write(&self, writes: usize, at_a_time: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
-        let writers = (0..at_a_time).map(async |first| {
-            let mut own = self.clone();
-            for number in (first..writes).step_by(at_a_time) {
-                let mut answer = own.call("KV/Put", framed(&put(key(number)))).await?;
-                next::<PutResponse>(&mut answer).await?;
+    async fn write(&self, writes: usize, concurrency: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
+        let writers = (0..concurrency).map(async |first| {
+            let mut connection = self.clone();
+            for number in (first..writes).step_by(concurrency) {
+                let mut response = connection.call("KV/Put", framed(&put(key(number)))).await?;
+                next::<PutResponse>(&mut response).await?;
                 // An answer that is dropped before its end would be cancelled.
-                drop(answer.next::<PutResponse>().await);
+                drop(response.next::<PutResponse>().await);
             }
             anyhow::Ok(())
         });
-        tokio::time::timeout(LONGEST, try_join_all(writers)).await??;
+        tokio::time::timeout(LOAD_TIMEOUT, try_join_all(writers)).await??;
         Ok(())
     }
 }
@@ -74,13 +74,13 @@ pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyh
     runtime.block_on(load)
 }
 
-async fn next<M: Message + Default>(messages: &mut Messages<Incoming>) -> anyhow::Result<M> {
+async fn next<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> anyhow::Result<M> {
     let message = messages.next().await.map_err(anyhow::Error::msg)?;
     message.context("a call has failed")
 }
 
 pub(super) async fn fill(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
-    let connection = Connection::to(address).await?;
+    let connection = Connection::connect(address).await?;
     connection
         .write(keys, FILLERS, |number| format!("/bench/{number:08}"))
         .await
@@ -93,11 +93,11 @@ pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
         range_end: "\0".into(),
         ..RangeRequest::default()
     };
-    let mut answer = Connection::to(address)
+    let mut response = Connection::connect(address)
         .await?
         .call("KV/Range", framed(&all))
         .await?;
-    Ok(next::<RangeResponse>(&mut answer).await?.kvs.len())
+    Ok(next::<RangeResponse>(&mut response).await?.kvs.len())
 }
 
 /// Events a second that reach the watchers of one key, from the first write to the last event.
@@ -111,20 +111,20 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     };
     let mut readers = Vec::new();
     for _ in 0..WATCHERS.0 {
-        let mut connection = Connection::to(address).await?;
-        let mut answers = connection
+        let mut connection = Connection::connect(address).await?;
+        let mut responses = connection
             .call("Watch/Watch", framed(&create).repeat(WATCHERS.1).into())
             .await?;
         for _ in 0..WATCHERS.1 {
             ensure!(
-                next::<WatchResponse>(&mut answers).await?.created,
+                next::<WatchResponse>(&mut responses).await?.created,
                 "a watch was not made"
             );
         }
         readers.push(tokio::spawn(async move {
             let mut events = 0;
             while events < WRITES * WATCHERS.1 {
-                events += next::<Counted>(&mut answers).await?.0;
+                events += next::<EventCount>(&mut responses).await?.0;
             }
             anyhow::Ok(connection)
         }));
@@ -132,23 +132,23 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     // The writer has a thread of its own, so that it does not wait while the readers read.
     let writer = tokio::task::spawn_blocking(move || {
         block_on(async {
-            let (writer, begun) = (Connection::to(address).await?, Instant::now());
+            let (writer, started) = (Connection::connect(address).await?, Instant::now());
             writer.write(WRITES, WRITERS, |_| "key".to_owned()).await?;
-            anyhow::Ok(begun)
+            anyhow::Ok(started)
         })
     });
-    let begun = writer.await??;
-    for read in tokio::time::timeout(LONGEST, try_join_all(readers)).await?? {
+    let started = writer.await??;
+    for read in tokio::time::timeout(LOAD_TIMEOUT, try_join_all(readers)).await?? {
         read?;
     }
-    Ok((WRITES * WATCHERS.0 * WATCHERS.1) as f64 / begun.elapsed().as_secs_f64())
+    Ok((WRITES * WATCHERS.0 * WATCHERS.1) as f64 / started.elapsed().as_secs_f64())
 }
 
 /// An answer on a watch whose events are counted and not read, so that the client costs less than the server.
 #[derive(Default)]
-struct Counted(usize);
+struct EventCount(usize);
 
-impl Message for Counted {
+impl Message for EventCount {
     fn merge_field(
         &mut self,
         tag: u32,
@@ -156,7 +156,7 @@ impl Message for Counted {
         from: &mut impl Buf,
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
-        self.0 += usize::from(tag == EVENTS);
+        self.0 += usize::from(tag == EVENTS_FIELD);
         skip_field(kind, tag, from, context)
     }
 

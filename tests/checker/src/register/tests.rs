@@ -1,34 +1,34 @@
 //! The checker against histories written by hand, and against trying every order.
 
-use super::{Answer, Call, Cell, Compare, NEVER, Op, State, Verdict, check};
+use super::{Call, CallResult, Compare, NEVER, Op, RegisterValue, State, Verdict, check};
 use crate::prng::Prng;
 
-fn op(invoke: u64, back: u64, call: Call, answer: Answer) -> Op {
+fn op(invoke: u64, returned_at: u64, call: Call, response: CallResult) -> Op {
     Op {
         invoke,
-        back,
+        returned_at,
         call,
-        answer,
+        response,
     }
 }
 
-fn done(modified: u64, prev: Option<(u64, u64)>) -> Answer {
-    Answer::Done {
+fn done(modified: u64, prev: Option<(u64, u64)>) -> CallResult {
+    CallResult::Done {
         modified,
         prev: prev.map(cell),
     }
 }
 
-fn cell((value, modified): (u64, u64)) -> Cell {
-    Cell { value, modified }
+fn cell((value, modified): (u64, u64)) -> RegisterValue {
+    RegisterValue { value, modified }
 }
 
-fn found(value: u64, modified: u64) -> Answer {
-    Answer::Found(cell((value, modified)))
+fn found(value: u64, modified: u64) -> CallResult {
+    CallResult::Found(cell((value, modified)))
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn detects_stale_read() {
     let writes = [
         op(0, 1, Call::Set(7), done(1, None)),
         op(2, 3, Call::Set(8), done(2, Some((7, 1)))),
@@ -38,11 +38,14 @@ fn a_stale_read_is_found() {
     assert_eq!(with(op(4, 5, Call::Read, found(7, 1))), Verdict::Violation);
     assert_eq!(with(op(2, 5, Call::Read, found(7, 1))), Verdict::Linearizable);
     assert_eq!(with(op(4, 5, Call::Read, found(8, 3))), Verdict::Violation);
-    assert_eq!(with(op(4, 5, Call::Read, Answer::Missing)), Verdict::Violation);
+    assert_eq!(
+        with(op(4, 5, Call::Read, CallResult::Missing)),
+        Verdict::Violation
+    );
 }
 
 #[test]
-fn a_lost_write_and_a_double_swap_are_found() {
+fn detects_lost_write_and_double_swap() {
     let set = op(0, 1, Call::Set(7), done(1, None));
     let lost = op(2, 3, Call::Create(8), done(2, None));
     assert_eq!(check(&[set, lost]), Verdict::Violation);
@@ -60,30 +63,33 @@ fn a_lost_write_and_a_double_swap_are_found() {
 #[test]
 fn an_operation_without_a_return_may_happen_late_or_never_but_not_undo_itself() {
     let open = op(0, NEVER, Call::Set(7), done(3, None));
-    let read = |at, answer| op(at, at + 1, Call::Read, answer);
-    assert_eq!(check(&[open, read(5, Answer::Missing)]), Verdict::Linearizable);
+    let read = |at, response| op(at, at + 1, Call::Read, response);
+    assert_eq!(
+        check(&[open, read(5, CallResult::Missing)]),
+        Verdict::Linearizable
+    );
     assert_eq!(check(&[open, read(5, found(7, 3))]), Verdict::Linearizable);
-    let late = [open, read(5, Answer::Missing), read(8, found(7, 3))];
+    let late = [open, read(5, CallResult::Missing), read(8, found(7, 3))];
     assert_eq!(check(&late), Verdict::Linearizable);
-    let undone = [open, read(5, found(7, 3)), read(8, Answer::Missing)];
+    let undone = [open, read(5, found(7, 3)), read(8, CallResult::Missing)];
     assert_eq!(check(&undone), Verdict::Violation);
 }
 
 /// Every order, one after the other.
 fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
     let open = |done: &[bool], at: usize| !done[at];
-    if (0..ops.len()).all(|at| done[at] || ops[at].back == NEVER) {
+    if (0..ops.len()).all(|at| done[at] || ops[at].returned_at == NEVER) {
         return true;
     }
     for at in 0..ops.len() {
-        let bound = (0..ops.len())
+        let earliest_return = (0..ops.len())
             .filter(|other| open(done, *other))
-            .map(|other| ops[other].back)
+            .map(|other| ops[other].returned_at)
             .min();
-        if done[at] || Some(ops[at].invoke) > bound {
+        if done[at] || Some(ops[at].invoke) > earliest_return {
             continue;
         }
-        if let Some(next) = state.after(ops[at].call, ops[at].answer) {
+        if let Some(next) = state.after(ops[at].call, ops[at].response) {
             done[at] = true;
             let works = brute_force(ops, next, done);
             done[at] = false;
@@ -99,7 +105,7 @@ fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
 fn real_history(prng: &mut Prng) -> Vec<Op> {
     let mut moments: Vec<u64> = (0..prng.between(2, 7)).map(|_| prng.below(60)).collect();
     moments.sort_unstable();
-    let mut state: Option<Cell> = None;
+    let mut state: Option<RegisterValue> = None;
     let mut index = 0;
     let mut ops = Vec::new();
     for (value, moment) in moments.into_iter().enumerate() {
@@ -117,44 +123,44 @@ fn real_history(prng: &mut Prng) -> Vec<Op> {
             6 => Call::Delete,
             _ => Call::CompareDelete(compare),
         };
-        let answer = answer(call, &mut state, &mut index);
-        let (invoke, back) = (moment.saturating_sub(prng.below(15)), moment + prng.below(15));
+        let response = apply_call(call, &mut state, &mut index);
+        let (invoke, returned_at) = (moment.saturating_sub(prng.below(15)), moment + prng.below(15));
         if prng.below(6) == 0 && call != Call::Read {
-            ops.push(op(invoke, NEVER, call, answer));
+            ops.push(op(invoke, NEVER, call, response));
         } else {
-            ops.push(op(invoke, back, call, answer));
+            ops.push(op(invoke, returned_at, call, response));
         }
     }
     ops
 }
 
-fn answer(call: Call, state: &mut Option<Cell>, index: &mut u64) -> Answer {
+fn apply_call(call: Call, state: &mut Option<RegisterValue>, index: &mut u64) -> CallResult {
     let prev = *state;
     let (value, compare) = match call {
-        Call::Read => return prev.map_or(Answer::Missing, Answer::Found),
-        Call::Create(_) if prev.is_some() => return Answer::Exists,
+        Call::Read => return prev.map_or(CallResult::Missing, CallResult::Found),
+        Call::Create(_) if prev.is_some() => return CallResult::Exists,
         Call::Set(value) | Call::Create(value) => (Some(value), None),
-        _ if prev.is_none() => return Answer::Missing,
+        _ if prev.is_none() => return CallResult::Missing,
         Call::Update(value) => (Some(value), None),
         Call::Swap { value, prev } => (Some(value), Some(prev)),
         Call::CompareDelete(prev) => (None, Some(prev)),
         Call::Delete | Call::Expire => (None, None),
     };
-    if let (Some(cell), Some(wanted)) = (prev, compare)
-        && !cell.meets(wanted)
+    if let (Some(cell), Some(expected)) = (prev, compare)
+        && !cell.meets(expected)
     {
-        return Answer::CompareFailed;
+        return CallResult::CompareFailed;
     }
     *index += 1;
     *state = value.map(|value| cell((value, *index)));
-    Answer::Done {
+    CallResult::Done {
         modified: *index,
         prev,
     }
 }
 
 #[test]
-fn real_histories_pass_and_every_verdict_is_that_of_brute_force() {
+fn valid_histories_pass_and_verdicts_match_brute_force() {
     let mut prng = Prng::new(11, "histories");
     let mut violations = 0;
     for round in 0..3_000 {
@@ -164,11 +170,11 @@ fn real_histories_pass_and_every_verdict_is_that_of_brute_force() {
         let (a, b) = (prng.below(ops.len() as u64), prng.below(ops.len() as u64));
         let [a, b] = [a, b].map(|at| usize::try_from(at).expect("small"));
         if prng.coin() {
-            ops[a].answer = ops[b].answer;
+            ops[a].response = ops[b].response;
         } else {
             let shift = prng.below(40);
             ops[a].invoke += shift;
-            ops[a].back = ops[a].back.saturating_add(shift);
+            ops[a].returned_at = ops[a].returned_at.saturating_add(shift);
         }
         let truth = brute_force(&ops, State::default(), &mut vec![false; ops.len()]);
         let expected = if truth {

@@ -21,7 +21,7 @@ pub(super) struct Program {
 
 impl Program {
     /// The test program that a message of cargo is about.
-    fn of(message: &Value) -> Option<Self> {
+    fn from_message(message: &Value) -> Option<Self> {
         if message["profile"]["test"] != true {
             return None;
         }
@@ -102,14 +102,14 @@ impl Test {
 
 /// All tests of the workspace. Every selection builds the same programs, so that they share their artifacts.
 pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
-    let messages = cargo::built_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
+    let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
     // Cargo repeats the warnings of crates that it need not compile again.
     let has_warnings = messages
         .iter()
         .any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
     let mut tests = Vec::new();
-    for program in messages.iter().filter_map(Program::of) {
+    for program in messages.iter().filter_map(Program::from_message) {
         tests.extend(program.list().context("cannot list tests")?);
     }
     tests.sort_by_cached_key(Test::full_name);
@@ -132,7 +132,7 @@ mod tests {
                 "profile": {"test": test},
                 "executable": "/here/x",
             });
-            Program::of(&message).map(|program| program.name)
+            Program::from_message(&message).map(|program| program.name)
         };
         let store = "store#berth-store@0.1.0";
         assert_eq!(name(store, "lib", true).as_deref(), Some("berth-store"));

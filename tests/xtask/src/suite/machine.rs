@@ -9,13 +9,13 @@ use anyhow::Context;
 
 /// One line for each of them.
 #[derive(Debug)]
-pub(super) struct Machine(BTreeSet<String>);
+pub(super) struct ResourceSnapshot(BTreeSet<String>);
 
-impl Machine {
-    pub(super) fn observe() -> anyhow::Result<Self> {
-        let mut found = BTreeSet::new();
+impl ResourceSnapshot {
+    pub(super) fn capture() -> anyhow::Result<Self> {
+        let mut resources = BTreeSet::new();
         let mut add = |kind: &str, paths: Vec<PathBuf>| {
-            found.extend(paths.iter().map(|path| format!("{kind} {}", path.display())));
+            resources.extend(paths.iter().map(|path| format!("{kind} {}", path.display())));
         };
         add("service", entries("/etc/systemd/system".as_ref(), 2));
         add("service", entries("/etc/init.d".as_ref(), 1));
@@ -30,8 +30,8 @@ impl Machine {
         add("mount", points.map(PathBuf::from).collect());
         let tables = Command::new("/usr/sbin/nft").args(["list", "tables"]).output();
         let tables = String::from_utf8(tables.context("cannot run nft")?.stdout)?;
-        found.extend(tables.lines().map(|table| format!("nftables {table}")));
-        Ok(Self(found))
+        resources.extend(tables.lines().map(|table| format!("nftables {table}")));
+        Ok(Self(resources))
     }
 
     /// What is there now and was not before.

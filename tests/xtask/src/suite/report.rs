@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::ensure;
 
 /// A test that does not run, wholly or in part, prints this and the reason.
-const SKIPPED: &str = "skipped: ";
+const SKIP_PREFIX: &str = "skipped: ";
 /// How many of the slowest tests are listed.
-const SLOWEST: usize = 20;
+const SLOWEST_TESTS_SHOWN: usize = 20;
 /// How much of the end of a failed test's output is shown.
 const MAX_LINES: usize = 150;
 
@@ -21,11 +21,11 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    pub(super) fn of(succeeded: bool, output: String) -> Self {
+    pub(super) fn from_output(succeeded: bool, output: String) -> Self {
         if !succeeded {
             return Self::Failed(output);
         }
-        if let Some((_, reason)) = output.lines().find_map(|line| line.split_once(SKIPPED)) {
+        if let Some((_, reason)) = output.lines().find_map(|line| line.split_once(SKIP_PREFIX)) {
             return Self::Skipped(reason.to_owned());
         }
         if output.contains("test result: ok. 1 passed") {
@@ -40,14 +40,14 @@ impl Outcome {
 }
 
 #[derive(Debug)]
-pub(super) struct Finished {
+pub(super) struct TestResult {
     pub(super) name: String,
     pub(super) outcome: Outcome,
     pub(super) time: Duration,
     pub(super) cpu: Duration,
 }
 
-impl Finished {
+impl TestResult {
     fn line(&self) -> String {
         let result = match self.outcome {
             Outcome::Passed => "ok",
@@ -60,10 +60,10 @@ impl Finished {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Report(Vec<Finished>);
+pub(super) struct Report(Vec<TestResult>);
 
 impl Report {
-    pub(super) fn add(&mut self, test: Finished) {
+    pub(super) fn add(&mut self, test: TestResult) {
         println!("{}", test.line());
         self.0.push(test);
     }
@@ -72,7 +72,7 @@ impl Report {
     pub(super) fn finish(mut self, leftovers: &[String], time: Duration) -> anyhow::Result<()> {
         self.0.sort_by_key(|test| std::cmp::Reverse(test.time));
         println!("\n== the slowest tests");
-        for test in self.0.iter().take(SLOWEST) {
+        for test in self.0.iter().take(SLOWEST_TESTS_SHOWN) {
             println!("{}", test.line());
         }
         println!();
@@ -116,15 +116,18 @@ mod tests {
     fn only_a_test_that_ran_has_passed() {
         let result = "test result: ok. 1 passed; 0 failed; 0 ignored";
         let skipped = format!("running 1 test\nskipped: no etcd\n{result}");
-        assert_eq!(Outcome::of(true, result.to_owned()), Outcome::Passed);
+        assert_eq!(Outcome::from_output(true, result.to_owned()), Outcome::Passed);
         assert_eq!(
-            Outcome::of(true, skipped.clone()),
+            Outcome::from_output(true, skipped.clone()),
             Outcome::Skipped("no etcd".to_owned())
         );
-        let ignored = Outcome::of(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
+        let ignored = Outcome::from_output(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
         assert!(matches!(ignored, Outcome::Skipped(_)));
         for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned())] {
-            assert!(matches!(Outcome::of(succeeded, output), Outcome::Failed(_)));
+            assert!(matches!(
+                Outcome::from_output(succeeded, output),
+                Outcome::Failed(_)
+            ));
         }
     }
 }

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::catalog::Test;
 use super::load::Load;
-use super::report::{Finished, Outcome, Report};
+use super::report::{Outcome, Report, TestResult};
 use super::sandbox;
 use super::schedule::{self, Group, Queue};
 
@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the tests of one run share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct RunContext {
     pub(super) logs: PathBuf,
     /// A folder for results that hold for the whole run.
     pub(super) cache: PathBuf,
@@ -53,7 +53,7 @@ pub(super) struct Shared {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningTest {
     name: String,
     group: Group,
     log: PathBuf,
@@ -76,7 +76,7 @@ pub(super) fn prepare(steps: &[Test]) -> anyhow::Result<()> {
 }
 
 /// Runs all tests; returns the processes that they left behind, which are killed.
-pub(super) fn run(tests: Vec<Test>, shared: &Shared, report: &mut Report) -> anyhow::Result<Vec<String>> {
+pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) -> anyhow::Result<Vec<String>> {
     // Processes whose parent has ended become children of this one.
     nix::sys::prctl::set_child_subreaper(true)?;
     let timeout = if crate::is_full_run() {
@@ -86,7 +86,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &Shared, report: &mut Report) -> any
     };
     let mut queue = Queue::new(tests, thread::available_parallelism()?.get());
     let mut load = Load::new();
-    let mut running: BTreeMap<Pid, Running> = BTreeMap::new();
+    let mut running: BTreeMap<Pid, RunningTest> = BTreeMap::new();
     while !(queue.is_empty() && running.is_empty()) {
         let ages: Vec<(Group, Duration)> = running
             .values()
@@ -110,9 +110,9 @@ pub(super) fn run(tests: Vec<Test>, shared: &Shared, report: &mut Report) -> any
         };
         if let Some(test) = running.remove(&pid) {
             let output = String::from_utf8_lossy(&fs::read(&test.log)?).into_owned();
-            report.add(Finished {
+            report.add(TestResult {
                 name: test.name,
-                outcome: Outcome::of(succeeded, output),
+                outcome: Outcome::from_output(succeeded, output),
                 time: test.started.elapsed(),
                 cpu,
             });
@@ -121,7 +121,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &Shared, report: &mut Report) -> any
     kill_orphans()
 }
 
-fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Running)> {
+fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid, RunningTest)> {
     let name = test.full_name();
     let log = shared
         .logs
@@ -138,9 +138,7 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
         command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
     }
     if !schedule::is_in("defaults", test) && !crate::is_full_run() {
-        command
-            .envs(HIDDEN_SETTINGS)
-            .env("TMPDIR", sandbox::MEMORY_DIRECTORY);
+        command.envs(HIDDEN_SETTINGS).env("TMPDIR", sandbox::TMPFS_DIR);
         // Go's programs spend a seventh of a short run on the collector and on idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
         // docker-compose spends a third of its start on importing setuptools.
@@ -159,7 +157,7 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
         // It takes the processor time that waiting tests leave.
         rustix::process::setpriority_process(Some(rustix::process::Pid::from_child(&child)), HEAVY_NICENESS)?;
     }
-    let running = Running {
+    let running = RunningTest {
         name,
         group,
         log,

@@ -17,12 +17,12 @@ use crate::servers;
 const NONE: Option<&str> = None;
 const CGROUPS: &str = "/sys/fs/cgroup";
 /// Where `ip netns` keeps its names.
-const NAMED_NETWORKS: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 /// Each test has an empty tmpfs here. The directory exists on every Debian, and nothing that a test runs looks into it.
-pub(super) const MEMORY_DIRECTORY: &str = "/run/lock";
+pub(super) const TMPFS_DIR: &str = "/run/lock";
 
 /// Without an address other than 127.0.0.1, the C library resolves no names to IPv4 addresses.
-const LOOPBACK: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
+const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
 
 /// A sealed copy of the binary in memory. Each engine would otherwise make its own, for its keeper.
 pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
@@ -40,9 +40,12 @@ pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
 }
 
 /// Runs `work` on a thread that has a private copy of the mounts, and these further new namespaces.
-fn isolated<T: Send>(more: CloneFlags, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+fn isolated<T: Send>(
+    extra_flags: CloneFlags,
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
     let inside = || {
-        unshare(CloneFlags::CLONE_NEWNS | more).context("cannot make namespaces")?;
+        unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot make namespaces")?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
         work()
     };
@@ -51,13 +54,13 @@ fn isolated<T: Send>(more: CloneFlags, work: impl FnOnce() -> anyhow::Result<T> 
 
 /// Runs `work` where the unpacked servers appear to be installed.
 pub(super) fn with_servers<T: Send>(
-    folder: &Path,
+    dir: &Path,
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
-    fs::create_dir_all(NAMED_NETWORKS)?;
-    fs::create_dir_all(MEMORY_DIRECTORY)?;
+    fs::create_dir_all(NETNS_DIR)?;
+    fs::create_dir_all(TMPFS_DIR)?;
     isolated(CloneFlags::empty(), || {
-        servers::overlay(folder)?;
+        servers::overlay(dir)?;
         work()
     })
 }
@@ -68,15 +71,15 @@ pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
         // A sysfs shows the interfaces of the namespace that mounted it. The cgroups are carried over to the new one.
         mount(
             Some(CGROUPS),
-            NAMED_NETWORKS,
+            NETNS_DIR,
             NONE,
             MsFlags::MS_BIND | MsFlags::MS_REC,
             NONE,
         )?;
         nix::mount::umount2("/sys", nix::mount::MntFlags::MNT_DETACH)?;
         mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NONE)?;
-        mount(Some(NAMED_NETWORKS), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;
-        for directory in [NAMED_NETWORKS, MEMORY_DIRECTORY] {
+        mount(Some(NETNS_DIR), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;
+        for directory in [NETNS_DIR, TMPFS_DIR] {
             mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), NONE)?;
         }
         let mut ip = Command::new("/sbin/ip")
@@ -86,7 +89,7 @@ pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
         ip.stdin
             .take()
             .context("no pipe")?
-            .write_all(LOOPBACK.as_bytes())?;
+            .write_all(LOOPBACK_SETUP.as_bytes())?;
         ensure!(ip.wait()?.success(), "cannot set loopback up");
         Ok(command.spawn()?)
     })

@@ -13,7 +13,7 @@ const RULES: &str = include_str!("../../../schedule.txt");
 /// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
 const TARGET_LOAD: f32 = 3.5;
 /// Tests for each processor, however idle the machine is.
-const MAX_TESTS: usize = 12;
+const MAX_TESTS_PER_CPU: usize = 12;
 /// A younger test does not show in the load yet, and counts as one busy thread.
 const WARM_UP: Duration = Duration::from_millis(500);
 
@@ -107,17 +107,17 @@ impl Queue {
 
     /// The test to start now, given the groups and ages of those that run, and the machine's load.
     pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
-        let count = |wanted: Group| running.iter().filter(|(group, _)| *group == wanted).count();
+        let count = |kind: Group| running.iter().filter(|(group, _)| *group == kind).count();
         if count(Group::Alone) > 0 {
             return None;
         }
         let (heavy, election) = (count(Group::Heavy), count(Group::Election));
-        let young = running.iter().filter(|(_, age)| *age < WARM_UP).count();
+        let warming_up = running.iter().filter(|(_, age)| *age < WARM_UP).count();
         // Heavy tests yield to the others.
-        let has_capacity = (load + young as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
+        let has_capacity = (load + warming_up as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
         // Other programs may keep the load high.
         if running.len() - heavy > self.processors && !has_capacity
-            || running.len() >= MAX_TESTS * self.processors
+            || running.len() >= MAX_TESTS_PER_CPU * self.processors
         {
             return None;
         }

@@ -14,30 +14,30 @@ use berth_sdk::{EtcdClient, V3Error};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::source::Source;
+use super::source::SourceEtcd;
 
 /// Leases that are copied or renewed at the same time; the next one waits.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_LEASES: usize = 32;
 
 /// Between two looks for leases that are due. The shortest is due after two thirds of a second.
-const TICK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Renewals in one life of a lease.
-const RENEWALS: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 
 /// Longest time between two renewals, whatever the time to live.
-const LONGEST_PERIOD: Duration = Duration::from_secs(3600);
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]
-pub(super) struct Leases {
-    source: Source,
+pub(super) struct LeaseMirror {
+    source: SourceEtcd,
     target: EtcdClient,
     /// The leases that both have, each with the time of its next renewal.
     due: Arc<Mutex<BTreeMap<i64, Instant>>>,
 }
 
-impl Leases {
-    pub(super) fn new(source: Source, target: EtcdClient) -> Self {
+impl LeaseMirror {
+    pub(super) fn new(source: SourceEtcd, target: EtcdClient) -> Self {
         Self {
             source,
             target,
@@ -54,7 +54,7 @@ impl Leases {
         let new: BTreeSet<i64> = ids
             .filter(|id| *id != 0 && !self.due().contains_key(id))
             .collect();
-        self.each(new).await
+        self.sync_leases(new).await
     }
 
     /// The same for all leases of etcd, also those without keys.
@@ -71,7 +71,7 @@ impl Leases {
     /// Renews each lease when it is due, until that fails for good.
     pub(super) async fn keep_alive(&self) -> anyhow::Error {
         loop {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
             let now = Instant::now();
             let due = self
                 .due()
@@ -79,43 +79,43 @@ impl Leases {
                 .filter(|(_, at)| **at <= now)
                 .map(|(id, _)| *id)
                 .collect();
-            match self.each(due).await {
+            match self.sync_leases(due).await {
                 Err(error) if !error.downcast_ref().is_some_and(V3Error::may_pass) => return error,
                 Ok(_) | Err(_) => {}
             }
         }
     }
 
-    async fn each(&self, ids: BTreeSet<i64>) -> anyhow::Result<BTreeSet<i64>> {
-        let (mut waiting, mut running, mut ended) = (ids.into_iter(), JoinSet::new(), BTreeSet::new());
+    async fn sync_leases(&self, ids: BTreeSet<i64>) -> anyhow::Result<BTreeSet<i64>> {
+        let (mut waiting, mut running, mut expired) = (ids.into_iter(), JoinSet::new(), BTreeSet::new());
         loop {
-            while running.len() < AT_ONCE
+            while running.len() < MAX_CONCURRENT_LEASES
                 && let Some(id) = waiting.next()
             {
                 let leases = self.clone();
-                running.spawn(async move { (id, leases.carry(id).await) });
+                running.spawn(async move { (id, leases.sync_lease(id).await) });
             }
             let Some(done) = running.join_next().await else {
-                return Ok(ended);
+                return Ok(expired);
             };
-            let (id, carried) = done?;
-            if !carried.with_context(|| format!("cannot copy the lease {id:016x}"))? {
-                ended.insert(id);
+            let (id, is_alive) = done?;
+            if !is_alive.with_context(|| format!("cannot copy the lease {id:016x}"))? {
+                expired.insert(id);
             }
         }
     }
 
     /// Gives a lease its whole time in the store. False if it has ended in etcd: then it runs out here too.
-    async fn carry(&self, id: i64) -> anyhow::Result<bool> {
+    async fn sync_lease(&self, id: i64) -> anyhow::Result<bool> {
         let is_known = self.due().contains_key(&id);
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let theirs = match self.source.call("lease/timetolive", &request).await {
+        let source_ttl = match self.source.call("lease/timetolive", &request).await {
             Ok(LeaseTimeToLiveResponse { granted_ttl, .. }) => Some(granted_ttl),
             // Nobody loses a key while etcd elects a leader.
             Err(error) if is_known && error.may_pass() => None,
             Err(error) => return Err(error.into()),
         };
-        if theirs.is_some_and(|ttl| ttl <= 0) {
+        if source_ttl.is_some_and(|ttl| ttl <= 0) {
             self.due().remove(&id);
             return Ok(false);
         }
@@ -128,12 +128,12 @@ impl Leases {
                 !is_known,
                 "it has ended in the store with its keys, but not in etcd: run the import again"
             );
-            ttl = theirs.unwrap_or_default();
+            ttl = source_ttl.unwrap_or_default();
             let request = LeaseGrantRequest { ttl, id };
             let _: Done = self.target.v3("lease/grant", &request).await?;
         }
-        let period = Duration::from_secs(ttl.unsigned_abs()) / RENEWALS;
-        self.due().insert(id, now + period.min(LONGEST_PERIOD));
+        let period = Duration::from_secs(ttl.unsigned_abs()) / RENEWALS_PER_TTL;
+        self.due().insert(id, now + period.min(MAX_RENEWAL_INTERVAL));
         Ok(true)
     }
 }

@@ -11,23 +11,23 @@ use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Bytes, ResponseHeader};
 use berth_sdk::{ClientTls, EtcdClient, TlsFiles, V3Error, V3Stream};
 
-use super::{ALL, probe};
-use crate::args::ImportWords;
+use super::{ALL_KEYS, probe};
+use crate::args::ImportCommandArgs;
 use crate::exit::Failure;
-use crate::keys::kv::{Style, users};
+use crate::keys::kv::{CliStyle, users};
 
 /// Longest wait for an answer: a large etcd takes seconds for a page.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
-pub(super) struct Source {
+pub(super) struct SourceEtcd {
     client: EtcdClient,
     user: Option<Credentials>,
     token: Arc<Mutex<Option<String>>>,
 }
 
-impl Source {
-    pub(super) fn new(args: &ImportWords) -> Result<Self, Failure> {
+impl SourceEtcd {
+    pub(super) fn new(args: &ImportCommandArgs) -> Result<Self, Failure> {
         let files = TlsFiles {
             ca: args.etcd_cacert.clone(),
             cert: args.etcd_cert.clone(),
@@ -39,14 +39,17 @@ impl Source {
         let user = args.etcd_user.as_deref().map(|user| {
             let (name, password) = match user.split_once(':') {
                 Some((name, password)) => (name.to_owned(), password.to_owned()),
-                None => (user.to_owned(), users::ask(Style::Berth, "Password at etcd: ")?),
+                None => (
+                    user.to_owned(),
+                    users::prompt_password(CliStyle::Berth, "Password at etcd: ")?,
+                ),
             };
             Ok::<_, Failure>(Credentials { name, password })
         });
         Ok(Self {
             client: client
                 .with_tls(tls)
-                .with_limit(ANSWER_LIMIT)
+                .with_limit(REQUEST_TIMEOUT)
                 .keeping_connections(),
             user: user.transpose()?,
             token: Arc::default(),
@@ -65,12 +68,12 @@ impl Source {
             }
             Err(error) => return Err(error),
         };
-        let is_wanted = token.is_some();
+        let auth_enabled = token.is_some();
         *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
-        Ok(is_wanted)
+        Ok(auth_enabled)
     }
 
-    fn logged_in(&self) -> EtcdClient {
+    fn authenticated_client(&self) -> EtcdClient {
         match &*self.token.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(token) => self.client.clone().with_token(token),
             None => self.client.clone(),
@@ -79,25 +82,25 @@ impl Source {
 
     /// Calls a method; etcd's tokens expire, so a refused one is replaced once.
     pub(super) async fn call<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
-        match self.logged_in().v3(path, request).await {
+        match self.authenticated_client().v3(path, request).await {
             Err(error) if error.is_token_refused() => {}
-            answer => return answer,
+            response => return response,
         }
         self.log_in().await?;
-        self.logged_in().v3(path, request).await
+        self.authenticated_client().v3(path, request).await
     }
 
     /// Its cluster, and its revision now.
     pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
-        let answer = self.call::<RangeResponse>("kv/range", &probe()).await;
-        let hint = match &answer {
+        let response = self.call::<RangeResponse>("kv/range", &probe()).await;
+        let hint = match &response {
             Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => {
                 " without --etcd-user"
             }
             Ok(_) | Err(_) => "",
         };
-        let answer = answer.with_context(|| format!("cannot read from etcd{hint}"))?;
-        Ok(answer.header.unwrap_or_default())
+        let response = response.with_context(|| format!("cannot read from etcd{hint}"))?;
+        Ok(response.header.unwrap_or_default())
     }
 
     /// The next answer of a watch on all keys, which is opened at `from` if there is none. After an error there is none.
@@ -112,8 +115,8 @@ impl Source {
                 // It finds a member that answers, and renews the token.
                 self.call::<RangeResponse>("kv/range", &probe()).await?;
                 let create_request = Some(WatchCreateRequest {
-                    key: Bytes::from_static(ALL),
-                    range_end: Bytes::from_static(ALL),
+                    key: Bytes::from_static(ALL_KEYS),
+                    range_end: Bytes::from_static(ALL_KEYS),
                     start_revision: from,
                     fragment: true,
                     ..Default::default()
@@ -122,13 +125,13 @@ impl Source {
                     create_request,
                     ..WatchRequest::default()
                 };
-                watch.insert(self.logged_in().v3_stream("watch", &request).await?)
+                watch.insert(self.authenticated_client().v3_stream("watch", &request).await?)
             }
         };
-        let answer = stream.next().await;
-        if answer.is_err() {
+        let response = stream.next().await;
+        if response.is_err() {
             *watch = None;
         }
-        answer
+        response
     }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_relay::RelayPlaces;
+use berth_relay::RelaySlots;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -11,38 +11,38 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::ambassador::balance::{PortRule, Target};
-use crate::ambassador::route::Bounds;
+use crate::ambassador::balancer::{PortRule, Target};
+use crate::ambassador::route::RouteTimeouts;
 use crate::services::SharedServices;
 
 /// Nothing here takes so long on a machine that works.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct World {
+struct Fixture {
     services: SharedServices,
     at: SocketAddr,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl World {
-    async fn new(patience: Duration) -> Self {
+impl Fixture {
+    async fn new(connect_timeout: Duration) -> Self {
         let services = SharedServices::new("/services");
         let target = Target {
             service: "db".to_owned(),
             port: PortRule::Exactly(1),
             protocol: "tcp",
         };
-        let bounds = Bounds {
-            patience,
-            drain: PATIENCE,
+        let timeouts = RouteTimeouts {
+            connect: connect_timeout,
+            drain: TIMEOUT,
         };
         let route = Route::new(
             services.clone(),
             target,
             String::new(),
-            bounds,
-            RelayPlaces::of_process().tcp,
+            timeouts,
+            RelaySlots::from_rlimit().tcp,
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = listener.local_addr().expect("an address");
@@ -81,7 +81,7 @@ async fn instance() -> (TcpListener, SocketAddr) {
 }
 
 /// An address that nobody listens on, as long as the socket is there.
-fn nobody() -> (TcpSocket, SocketAddr) {
+fn closed_port() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket
         .bind("127.0.0.1:0".parse().expect("an address"))
@@ -92,60 +92,60 @@ fn nobody() -> (TcpSocket, SocketAddr) {
 
 async fn text(stream: &mut TcpStream) -> String {
     let mut text = String::new();
-    let read = timeout(PATIENCE, stream.read_to_string(&mut text)).await;
+    let read = timeout(TIMEOUT, stream.read_to_string(&mut text)).await;
     read.expect("in time").expect("read");
     text
 }
 
 #[tokio::test]
-async fn half_closed_connections_go_on_and_the_end_waits_for_them() {
-    let world = World::new(PATIENCE).await;
+async fn half_closed_connections_keep_relaying_and_shutdown_waits() {
+    let fixture = Fixture::new(TIMEOUT).await;
     let (listener, at) = instance().await;
-    world.register(&[at]);
-    let mut client = world.client().await;
-    let question = "question".repeat(100_000);
+    fixture.register(&[at]);
+    let mut client = fixture.client().await;
+    let request = "question".repeat(100_000);
     let (mut service, _) = listener.accept().await.expect("accepted");
-    let ask = async {
-        client.write_all(question.as_bytes()).await.expect("written");
+    let send = async {
+        client.write_all(request.as_bytes()).await.expect("written");
         client.shutdown().await.expect("closed");
     };
-    let (asked, ()) = tokio::join!(text(&mut service), ask);
-    assert!(asked == question, "{} bytes", asked.len());
-    world.stop.send_replace(true);
+    let (received, ()) = tokio::join!(text(&mut service), send);
+    assert!(received == request, "{} bytes", received.len());
+    fixture.stop.send_replace(true);
     service.write_all(b"answer").await.expect("still open");
     drop(service);
     assert_eq!(text(&mut client).await, "answer");
-    timeout(PATIENCE, world.task)
+    timeout(TIMEOUT, fixture.task)
         .await
         .expect("in time")
         .expect("ended");
 }
 
 #[tokio::test]
-async fn a_client_gets_the_instance_that_takes_it() {
-    let world = World::new(PATIENCE).await;
-    let (_socket, refuses) = nobody();
+async fn client_fails_over_to_working_instance() {
+    let fixture = Fixture::new(TIMEOUT).await;
+    let (_socket, refuses) = closed_port();
     let ((silent, hangs_up), (listener, talks)) = (instance().await, instance().await);
-    world.register(&[refuses, hangs_up]);
-    let mut client = world.client().await;
-    let accepted = timeout(PATIENCE, silent.accept()).await.expect("in time");
-    world.register(&[refuses, hangs_up, talks]);
+    fixture.register(&[refuses, hangs_up]);
+    let mut client = fixture.client().await;
+    let accepted = timeout(TIMEOUT, silent.accept()).await.expect("in time");
+    fixture.register(&[refuses, hangs_up, talks]);
     drop(accepted);
-    let accepted = timeout(PATIENCE, listener.accept()).await.expect("in time");
+    let accepted = timeout(TIMEOUT, listener.accept()).await.expect("in time");
     let (mut service, _) = accepted.expect("accepted");
     service.write_all(b"welcome").await.expect("written");
     drop(service);
     assert_eq!(text(&mut client).await, "welcome");
-    world.task.abort();
+    fixture.task.abort();
 }
 
 #[tokio::test]
-async fn a_client_is_sent_away_when_nobody_comes() {
-    let world = World::new(Duration::from_millis(50)).await;
-    let (_socket, at) = nobody();
+async fn client_is_disconnected_when_no_instance_accepts() {
+    let fixture = Fixture::new(Duration::from_millis(50)).await;
+    let (_socket, at) = closed_port();
     for instances in [&[][..], &[at]] {
-        world.register(instances);
-        assert_eq!(text(&mut world.client().await).await, "");
+        fixture.register(instances);
+        assert_eq!(text(&mut fixture.client().await).await, "");
     }
-    world.task.abort();
+    fixture.task.abort();
 }

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use super::super::decide::{Batch, Wanted, decide};
+use super::super::diff::{Batch, DesiredKeys, plan_writes};
 use super::super::instances::Instance;
-use super::super::known::{KnownKeys, Ours, StoredKey};
+use super::super::key_cache::ContainerKeys;
+use super::super::known_keys::{KnownKeys, StoredKey, WrittenKey};
 use super::super::layouts::OwnKey;
-use super::super::made::ContainerKeys;
 
 /// `NAME[+SERVICE]=ADDRESS@CONTAINER` for each container with one port.
-fn wanted(containers: &str) -> Wanted {
+fn wanted(containers: &str) -> DesiredKeys {
     let mut wanted = ContainerKeys::default();
     for container in containers.split_whitespace() {
-        let (names, place) = container.split_once('=').expect("an address");
-        let (address, id) = place.split_once('@').expect("a container");
+        let (names, endpoint) = container.split_once('=').expect("an address");
+        let (address, id) = endpoint.split_once('@').expect("a container");
         for (at, name) in names.split('+').enumerate() {
             let key = format!("/s/{name}/80-tcp");
             wanted.instances.push(Instance {
-                beside: format!("{key}.{id}"),
+                secondary_key: format!("{key}.{id}"),
                 key,
                 value: address.to_owned(),
                 container: id.to_owned(),
@@ -30,17 +30,17 @@ fn wanted(containers: &str) -> Wanted {
             container: id.to_owned(),
         });
     }
-    Wanted::new(vec![Arc::new(wanted)], None)
+    DesiredKeys::new(vec![Arc::new(wanted)], None)
 }
 
 /// `KEY=VALUE@CONTAINER` for keys of this engine, with `~` behind for one without the lease, and `KEY=VALUE` for those of others.
-fn known(keys: &str, leases: bool) -> KnownKeys {
+fn known_keys(keys: &str, leases: bool) -> KnownKeys {
     let mut known = KnownKeys {
         leases,
         ..KnownKeys::default()
     };
-    for word in keys.split_whitespace() {
-        let (key, value) = word.split_once('=').expect("a value");
+    for entry in keys.split_whitespace() {
+        let (key, value) = entry.split_once('=').expect("a value");
         let key = format!("/s/{key}");
         let Some((value, id)) = value.split_once('@') else {
             let found = StoredKey {
@@ -50,11 +50,11 @@ fn known(keys: &str, leases: bool) -> KnownKeys {
             known.others.insert(key, found);
             continue;
         };
-        let ours = Ours {
+        let ours = WrittenKey {
             value: value.to_owned(),
             container: id.trim_end_matches('~').to_owned(),
             leased: leases && !id.ends_with('~'),
-            ..Ours::default()
+            ..WrittenKey::default()
         };
         known.ours.insert(key, ours);
     }
@@ -62,17 +62,17 @@ fn known(keys: &str, leases: bool) -> KnownKeys {
 }
 
 /// `CONTAINER: KEY FROM>TO, …` for each batch; `!` marks what is left to another host.
-fn shown(batches: &[Batch]) -> String {
+fn format_batches(batches: &[Batch]) -> String {
     let batch = |batch: &Batch| {
         let writes = batch.writes.iter().map(|write| {
             let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
-            let left = if write.to.is_some() && write.container.is_none() {
+            let handover_mark = if write.to.is_some() && write.container.is_none() {
                 "!"
             } else {
                 ""
             };
             let key = write.key.trim_start_matches("/s/").replace("80-tcp", "80");
-            format!("{key} {}>{}{left}", text(&write.from), text(&write.to))
+            format!("{key} {}>{}{handover_mark}", text(&write.from), text(&write.to))
         });
         format!("{}: {}", batch.container, writes.collect::<Vec<_>>().join(", "))
     };
@@ -80,10 +80,10 @@ fn shown(batches: &[Batch]) -> String {
 }
 
 #[test]
-fn the_difference_is_written_in_one_batch_for_each_container() {
+fn diff_is_written_in_one_batch_per_container() {
     let one = "one/80-tcp=a@A api/80-tcp=a@A _instances/A=a@A";
     let two = "two/80-tcp=b@B api/80-tcp.B=b@B _instances/B=b@B";
-    for (what, containers, keys, batches) in [
+    for (description, containers, keys, batches) in [
         (
             "a start",
             "one+api=a@A",
@@ -135,19 +135,19 @@ fn the_difference_is_written_in_one_batch_for_each_container() {
         ),
     ] {
         assert_eq!(
-            shown(&decide(&wanted(containers), &known(keys, true))),
+            format_batches(&plan_writes(&wanted(containers), &known_keys(keys, true))),
             batches,
-            "{what}"
+            "{description}"
         );
     }
 }
 
 #[test]
-fn whoever_goes_comes_first_and_leaves_its_place() {
+fn removed_container_is_processed_first_and_hands_over_primary_key() {
     let one = "one/80-tcp=a@A api/80-tcp=a@A _instances/A=a@A";
     let two = "two/80-tcp=b@B api/80-tcp.B=b@B _instances/B=b@B";
     let both = format!("{one} {two}");
-    for (what, containers, keys, batches) in [
+    for (description, containers, keys, batches) in [
         (
             "to another one here",
             "two+api=b@B",
@@ -174,29 +174,32 @@ fn whoever_goes_comes_first_and_leaves_its_place() {
         ),
     ] {
         assert_eq!(
-            shown(&decide(&wanted(containers), &known(&keys, true))),
+            format_batches(&plan_writes(&wanted(containers), &known_keys(&keys, true))),
             batches,
-            "{what}"
+            "{description}"
         );
     }
 }
 
 #[test]
-fn without_leases_nothing_is_hung_on_one() {
+fn keys_are_not_leased_without_lease_support() {
     let keys = "one/80-tcp=a@A _instances/A=a@A";
-    assert_eq!(shown(&decide(&wanted("one=a@A"), &known(keys, false))), "");
+    assert_eq!(
+        format_batches(&plan_writes(&wanted("one=a@A"), &known_keys(keys, false))),
+        ""
+    );
     // The store has forgotten what transactions are: each key gets a time of its own.
-    let mut before = known(keys, true);
+    let mut before = known_keys(keys, true);
     before.leases = false;
     assert_eq!(
-        shown(&decide(&wanted("one=a@A"), &before)),
+        format_batches(&plan_writes(&wanted("one=a@A"), &before)),
         "A: one/80 a>a, _instances/A a>a"
     );
 }
 
 #[test]
-fn what_is_decided_settles() {
-    let mut state = known("api/80-tcp=x", true);
+fn applying_planned_writes_converges() {
+    let mut state = known_keys("api/80-tcp=x", true);
     for containers in [
         "one+api=a@A",
         "one+api=a@A two+api=b@B api=c@C",
@@ -204,14 +207,14 @@ fn what_is_decided_settles() {
         "",
     ] {
         let wanted = wanted(containers);
-        for batch in decide(&wanted, &state) {
+        for batch in plan_writes(&wanted, &state) {
             for write in &batch.writes {
-                let there = state.value(&write.key).map(str::to_owned);
-                assert_eq!(there, write.from, "{containers}: {write:?}");
-                state.done(write, 2);
+                let current = state.value(&write.key).map(str::to_owned);
+                assert_eq!(current, write.from, "{containers}: {write:?}");
+                state.confirm(write, 2);
             }
         }
-        assert_eq!(shown(&decide(&wanted, &state)), "", "{containers}");
+        assert_eq!(format_batches(&plan_writes(&wanted, &state)), "", "{containers}");
     }
     assert!(state.ours.is_empty() && state.others.len() == 1, "{state:?}");
 }

@@ -4,14 +4,14 @@ use super::*;
 
 /// The document of a container, as an engine in the network `a:1` writes it.
 fn document(container: &Registration, advertised: Option<&str>) -> InstanceDocument {
-    let surroundings = HostSettings {
+    let host_settings = HostSettings {
         prefix: "/services",
         advertised,
         hostname: "h1",
         engine: "",
         network: "a:1",
     };
-    let documents = instance_documents(std::slice::from_ref(container), surroundings);
+    let documents = instance_documents(std::slice::from_ref(container), host_settings);
     let [document] = documents.as_slice() else {
         panic!("one document: {documents:?}")
     };
@@ -19,7 +19,7 @@ fn document(container: &Registration, advertised: Option<&str>) -> InstanceDocum
 }
 
 #[test]
-fn one_long_label_costs_no_other() {
+fn oversized_label_does_not_drop_other_labels() {
     let mut web = container("web", "10.0.0.2");
     let port = web.endpoints[0].clone();
     let ports = (81..140).map(|number| RegisteredPort {
@@ -36,10 +36,10 @@ fn one_long_label_costs_no_other() {
     assert_eq!(whole.attributes["rule"].len(), 8 << 10);
     assert_eq!(whole.reason, "");
     web.labels.insert("SERVICE_CERT".to_owned(), "x".repeat(20 << 10));
-    let cut = document(&web, None);
-    assert_eq!((cut.tags.len(), cut.attributes.len()), (1, 1));
+    let truncated = document(&web, None);
+    assert_eq!((truncated.tags.len(), truncated.attributes.len()), (1, 1));
     assert_eq!(
-        cut.reason,
+        truncated.reason,
         "SERVICE_CERT of 20480 bytes is too long and is left out"
     );
     web.labels.clear();
@@ -48,17 +48,19 @@ fn one_long_label_costs_no_other() {
         ..port.clone()
     });
     web.endpoints.extend(more);
-    let cut = document(&web, None);
-    assert_eq!(cut.ports.len(), 1000);
+    let truncated = document(&web, None);
+    assert_eq!(truncated.ports.len(), 1000);
     assert!(
-        cut.reason.starts_with("of its 1060 ports only 1000 are told"),
+        truncated
+            .reason
+            .starts_with("of its 1060 ports only 1000 are told"),
         "{}",
-        cut.reason
+        truncated.reason
     );
 }
 
 #[test]
-fn addresses_on_bridges_are_told_from_others() {
+fn bridge_addresses_are_flagged() {
     let mut web = container("web", "10.0.0.2");
     let found = document(&web, Some("192.0.2.1"));
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", true));

@@ -4,7 +4,7 @@ use super::*;
 use crate::announce::layouts::OwnKey;
 
 /// Texts that would lead elsewhere in a path, a query, a document or a terminal.
-const TEXTS: [&str; 14] = [
+const INJECTION_PAYLOADS: [&str; 14] = [
     "..",
     "../../config",
     "/etc",
@@ -21,8 +21,8 @@ const TEXTS: [&str; 14] = [
     " ",
 ];
 
-fn containers() -> Vec<Registration> {
-    let words = [
+fn hostile_containers() -> Vec<Registration> {
+    let settings = [
         "SERVICE_NAME",
         "SERVICE_80_NAME",
         "SERVICE_TAGS",
@@ -32,14 +32,16 @@ fn containers() -> Vec<Registration> {
         "com.docker.compose.service",
     ];
     let mut containers = Vec::new();
-    for text in TEXTS {
-        for word in words {
+    for text in INJECTION_PAYLOADS {
+        for setting in settings {
             let mut hostile = container("web", "10.0.0.2");
             hostile.image = text.to_owned();
-            hostile.labels.insert(word.to_owned(), text.to_owned());
+            hostile.labels.insert(setting.to_owned(), text.to_owned());
             containers.push(hostile.clone());
             hostile.labels.clear();
-            hostile.service_variables.insert(word.to_owned(), text.to_owned());
+            hostile
+                .service_variables
+                .insert(setting.to_owned(), text.to_owned());
             hostile.reason = text.to_owned();
             containers.push(hostile);
         }
@@ -48,28 +50,28 @@ fn containers() -> Vec<Registration> {
 }
 
 #[test]
-fn no_text_leaves_its_directory() {
+fn keys_never_escape_their_directory() {
     let layouts = [
         RegistryLayout::Json,
         RegistryLayout::Skydns,
         RegistryLayout::Registrator,
         RegistryLayout::Traefik,
     ];
-    let surroundings = HostSettings {
+    let host_settings = HostSettings {
         prefix: "/services",
         advertised: None,
         hostname: "host1",
         engine: "",
         network: "",
     };
-    for hostile in containers() {
+    for hostile in hostile_containers() {
         let hostile = [hostile];
-        let own = own_keys(&hostile, &layouts, surroundings).into_iter();
-        let own = own.chain(instance_documents(&hostile, surroundings));
-        let shared = wanted(&hostile, "/services", None).into_iter();
+        let own = own_keys(&hostile, &layouts, host_settings).into_iter();
+        let own = own.chain(instance_documents(&hostile, host_settings));
+        let shared = desired_instances(&hostile, "/services", None).into_iter();
         let keys = own
             .map(|OwnKey { key, .. }| key)
-            .chain(shared.flat_map(|instance| [instance.key, instance.beside]));
+            .chain(shared.flat_map(|instance| [instance.key, instance.secondary_key]));
         for key in keys {
             let depths = [
                 ("/services/_json/", 2),
@@ -79,44 +81,44 @@ fn no_text_leaves_its_directory() {
                 ("/traefik/frontends/", 2),
                 ("/services/", 2),
             ];
-            let place = depths
+            let matched = depths
                 .iter()
                 .find_map(|(directory, depth)| Some((key.strip_prefix(directory)?, *depth)));
-            let (below, depth) = place.unwrap_or_else(|| panic!("{key:?} of {hostile:?}"));
+            let (below, depth) = matched.unwrap_or_else(|| panic!("{key:?} of {hostile:?}"));
             let parts: Vec<&str> = below.split('/').collect();
             let is_rule = key.ends_with("/routes/berth/rule");
             assert_eq!(parts.len(), if is_rule { 4 } else { depth }, "{key:?}");
             for part in parts {
-                assert!(why_no_segment(part).is_none(), "{key:?} has {part:?}");
+                assert!(key_segment_error(part).is_none(), "{key:?} has {part:?}");
             }
         }
     }
 }
 
 #[test]
-fn traefik_gets_no_text_that_ends_a_string() {
-    let surroundings = HostSettings {
+fn traefik_keys_contain_no_string_delimiters() {
+    let host_settings = HostSettings {
         prefix: "/services",
         advertised: None,
         hostname: "host1",
         engine: "",
         network: "",
     };
-    for hostile in containers() {
-        for OwnKey { key, value, .. } in own_keys(&[hostile], &[RegistryLayout::Traefik], surroundings) {
+    for hostile in hostile_containers() {
+        for OwnKey { key, value, .. } in own_keys(&[hostile], &[RegistryLayout::Traefik], host_settings) {
             for text in [key, value] {
-                let ends = |letter: char| letter.is_control() || letter == '"' || letter == '\\';
-                assert!(!text.contains(ends), "{text:?}");
+                let is_unsafe = |c: char| c.is_control() || c == '"' || c == '\\';
+                assert!(!text.contains(is_unsafe), "{text:?}");
             }
         }
     }
 }
 
 #[test]
-fn traefik_finds_servers_and_rules() {
+fn traefik_layout_writes_servers_and_rules() {
     let mut web = container("web", "10.0.0.2");
     let rule = ("traefik.frontend.rule".to_owned(), "Host:web.example".to_owned());
-    let surroundings = HostSettings {
+    let host_settings = HostSettings {
         prefix: "/services",
         advertised: None,
         hostname: "host1",
@@ -127,7 +129,7 @@ fn traefik_finds_servers_and_rules() {
         let keys = own_keys(
             std::slice::from_ref(web),
             &[RegistryLayout::Traefik],
-            surroundings,
+            host_settings,
         );
         let keys = keys.into_iter().map(|own| format!("{}={}", own.key, own.value));
         keys.map(|key| key.replace(&web.container_id[..12], "ID"))

@@ -1,100 +1,100 @@
 //! Containers under the names of their services, several of them on one host.
 
 use super::*;
-use crate::announce::instances::refused_names;
+use crate::announce::instances::invalid_service_names;
 
 const API: &str = "/services/api/80-tcp";
 
 /// A container of the service `api`.
-fn member(name: &str, address: &str) -> Registration {
+fn api_instance(name: &str, address: &str) -> Registration {
     let mut member = container(name, address);
     let service = ("SERVICE_NAME".to_owned(), "api".to_owned());
     member.service_variables.extend([service]);
     member
 }
 
-fn beside(container: &Registration) -> String {
+fn secondary_key(container: &Registration) -> String {
     format!("{API}.{}", &container.container_id[..12])
 }
 
 /// Waits until these are all keys of the service, the first one in its place.
-async fn until_served(store: &FakeStore, members: &[(&str, &str)]) {
+async fn wait_for_service_keys(store: &FakeStore, members: &[(&str, &str)]) {
     let wanted: Vec<(String, String)> = members
         .iter()
         .map(|(key, value)| ((*key).to_owned(), format!("{value}:80")))
         .collect();
     let keys = || -> Vec<(String, String)> {
-        let shelf = store.shelf.lock().expect("the shelf");
-        let keys = shelf.keys.iter().filter(|(key, _)| key.starts_with(API));
+        let state = store.state.lock().expect("the shelf");
+        let keys = state.keys.iter().filter(|(key, _)| key.starts_with(API));
         keys.map(|(key, value)| (key.clone(), value.clone())).collect()
     };
-    until(&format!("{wanted:?}"), || keys() == wanted).await;
+    wait_until(&format!("{wanted:?}"), || keys() == wanted).await;
 }
 
 #[tokio::test]
-async fn containers_of_one_service_stand_side_by_side() {
+async fn each_container_of_a_service_gets_a_key() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("side-by-side");
-    let bench = Bench::start(store.address, &place.0);
-    let (one, two) = (member("one", "10.0.0.2"), member("two", "10.0.0.3"));
-    bench.runs(&[one.clone(), two.clone()]);
-    until_served(&store, &[(API, "10.0.0.2"), (&beside(&two), "10.0.0.3")]).await;
+    let keys_path = KeysPath::new("side-by-side");
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    let (one, two) = (api_instance("one", "10.0.0.2"), api_instance("two", "10.0.0.3"));
+    harness.set_containers(&[one.clone(), two.clone()]);
+    wait_for_service_keys(&store, &[(API, "10.0.0.2"), (&secondary_key(&two), "10.0.0.3")]).await;
     for (name, address) in [("one", "10.0.0.2:80"), ("two", "10.0.0.3:80")] {
         let own = format!("/services/{name}/80-tcp");
-        until("own name", || store.value(&own).as_deref() == Some(address)).await;
+        wait_until("own name", || store.value(&own).as_deref() == Some(address)).await;
     }
     // Each keeps its place over a restart, also of the engine, and in whatever order the containers are told.
-    let mut again = member("one", "10.0.0.4");
+    let mut again = api_instance("one", "10.0.0.4");
     again.container_id.clone_from(&one.container_id);
-    bench.runs(&[two.clone(), again.clone()]);
-    until_served(&store, &[(API, "10.0.0.4"), (&beside(&two), "10.0.0.3")]).await;
-    bench.announcer.abort();
-    let bench = Bench::start(store.address, &place.0);
-    bench.runs(&[two.clone(), again]);
+    harness.set_containers(&[two.clone(), again.clone()]);
+    wait_for_service_keys(&store, &[(API, "10.0.0.4"), (&secondary_key(&two), "10.0.0.3")]).await;
+    harness.announcer.abort();
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    harness.set_containers(&[two.clone(), again]);
     let before = store.count("refresh=true");
-    until("refresh", || store.count("refresh=true") > before + 8).await;
-    until_served(&store, &[(API, "10.0.0.4"), (&beside(&two), "10.0.0.3")]).await;
-    bench.runs(std::slice::from_ref(&two));
-    until_served(&store, &[(API, "10.0.0.3")]).await;
+    wait_until("refresh", || store.count("refresh=true") > before + 8).await;
+    wait_for_service_keys(&store, &[(API, "10.0.0.4"), (&secondary_key(&two), "10.0.0.3")]).await;
+    harness.set_containers(std::slice::from_ref(&two));
+    wait_for_service_keys(&store, &[(API, "10.0.0.3")]).await;
     assert_eq!(store.count(&format!("DELETE /v2/keys{API}?")), 0);
-    bench.stop().await;
-    until_served(&store, &[]).await;
+    harness.stop().await;
+    wait_for_service_keys(&store, &[]).await;
 }
 
 #[tokio::test]
-async fn a_key_is_first_that_of_the_container_with_its_name() {
+async fn container_named_after_service_gets_primary_key() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("own-name");
-    let bench = Bench::start(store.address, &place.0);
-    let (other, own) = (member("other", "10.0.0.2"), container("api", "10.0.0.3"));
-    bench.runs(std::slice::from_ref(&other));
-    until_served(&store, &[(API, "10.0.0.2")]).await;
-    bench.runs(&[other.clone(), own]);
-    until_served(&store, &[(API, "10.0.0.3"), (&beside(&other), "10.0.0.2")]).await;
-    bench.runs(std::slice::from_ref(&other));
-    until_served(&store, &[(API, "10.0.0.2")]).await;
-    bench.stop().await;
+    let keys_path = KeysPath::new("own-name");
+    let harness = AnnouncerHarness::start(store.address, &keys_path.0);
+    let (other, own) = (api_instance("other", "10.0.0.2"), container("api", "10.0.0.3"));
+    harness.set_containers(std::slice::from_ref(&other));
+    wait_for_service_keys(&store, &[(API, "10.0.0.2")]).await;
+    harness.set_containers(&[other.clone(), own]);
+    wait_for_service_keys(&store, &[(API, "10.0.0.3"), (&secondary_key(&other), "10.0.0.2")]).await;
+    harness.set_containers(std::slice::from_ref(&other));
+    wait_for_service_keys(&store, &[(API, "10.0.0.2")]).await;
+    harness.stop().await;
 }
 
 #[tokio::test]
-async fn the_place_of_a_service_is_left_to_another_host_once() {
+async fn primary_key_is_handed_over_once_on_shutdown() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let (place, other_place) = (KeysPath::new("leaves"), KeysPath::new("stays"));
-    let leaves = Bench::start(store.address, &place.0);
-    let (one, two) = (member("one", "10.0.0.2"), member("two", "10.0.0.3"));
-    leaves.runs(&[one, two.clone()]);
-    until_served(&store, &[(API, "10.0.0.2"), (&beside(&two), "10.0.0.3")]).await;
-    let stays = Bench::start(store.address, &other_place.0);
-    let far = member("far", "10.0.1.2");
-    stays.runs(std::slice::from_ref(&far));
+    let (keys_path, other_keys_path) = (KeysPath::new("leaves"), KeysPath::new("stays"));
+    let leaves = AnnouncerHarness::start(store.address, &keys_path.0);
+    let (one, two) = (api_instance("one", "10.0.0.2"), api_instance("two", "10.0.0.3"));
+    leaves.set_containers(&[one, two.clone()]);
+    wait_for_service_keys(&store, &[(API, "10.0.0.2"), (&secondary_key(&two), "10.0.0.3")]).await;
+    let stays = AnnouncerHarness::start(store.address, &other_keys_path.0);
+    let remote = api_instance("far", "10.0.1.2");
+    stays.set_containers(std::slice::from_ref(&remote));
     let all = [
         (API, "10.0.0.2"),
-        (&beside(&two), "10.0.0.3"),
-        (&beside(&far), "10.0.1.2"),
+        (&secondary_key(&two), "10.0.0.3"),
+        (&secondary_key(&remote), "10.0.1.2"),
     ];
-    until_served(&store, &all).await;
+    wait_for_service_keys(&store, &all).await;
     leaves.stop().await;
-    until_served(&store, &[(API, "10.0.1.2")]).await;
+    wait_for_service_keys(&store, &[(API, "10.0.1.2")]).await;
     // Nobody was sent to the second one, which was about to go too.
     assert_eq!(
         store.count(&format!(
@@ -106,23 +106,23 @@ async fn the_place_of_a_service_is_left_to_another_host_once() {
 }
 
 #[tokio::test]
-async fn the_next_engine_may_have_another_layout() {
+async fn layout_can_change_across_engine_restarts() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let place = KeysPath::new("layout");
-    let one = member("one", "10.0.0.2");
+    let keys_path = KeysPath::new("layout");
+    let one = api_instance("one", "10.0.0.2");
     let json = format!("/services/_json/api/{}-80-tcp", &one.container_id[..12]);
-    for (layout, there, gone) in [
+    for (layout, present, gone) in [
         (RegistryLayout::Plain, API, json.as_str()),
         (RegistryLayout::Json, &json, API),
         (RegistryLayout::Plain, API, &json),
     ] {
-        let bench = Bench::with_layout(store.address, &place.0, layout);
-        bench.runs(std::slice::from_ref(&one));
-        until(there, || {
-            store.value(there).is_some() && store.value(gone).is_none()
+        let harness = AnnouncerHarness::with_layout(store.address, &keys_path.0, layout);
+        harness.set_containers(std::slice::from_ref(&one));
+        wait_until(present, || {
+            store.value(present).is_some() && store.value(gone).is_none()
         })
         .await;
-        bench.announcer.abort();
+        harness.announcer.abort();
     }
 }
 
@@ -131,12 +131,12 @@ fn a_service_may_have_the_name_of_its_container() {
     let mut same = container("api", "10.0.0.2");
     let label = ("com.docker.compose.service".to_owned(), "api".to_owned());
     same.labels.extend([label]);
-    assert_eq!(wanted(&[same], "/services", None).len(), 1);
-    let mut outside = member("one", "10.0.0.2");
+    assert_eq!(desired_instances(&[same], "/services", None).len(), 1);
+    let mut outside = api_instance("one", "10.0.0.2");
     let name = ("SERVICE_NAME".to_owned(), "../../config".to_owned());
     outside.service_variables.extend([name]);
-    let keys = wanted(std::slice::from_ref(&outside), "/services", None);
+    let keys = desired_instances(std::slice::from_ref(&outside), "/services", None);
     let keys: Vec<_> = keys.iter().map(|found| found.key.as_str()).collect();
     assert_eq!(keys, ["/services/one/80-tcp"]);
-    assert_eq!(refused_names(&[outside]).len(), 1);
+    assert_eq!(invalid_service_names(&[outside]).len(), 1);
 }

@@ -10,11 +10,11 @@ use berth_sdk::DeleteOptions;
 use super::*;
 
 /// What the relay does with transactions.
-pub(super) const PASSES: u8 = 0;
+pub(super) const FORWARD_ALL: u8 = 0;
 /// As a store that has none.
-const KNOWS_NONE: u8 = 1;
+const NO_TRANSACTIONS: u8 = 1;
 /// Carries one out, and loses its answer.
-const LOSES_ONE: u8 = 2;
+const DROP_ONE_RESPONSE: u8 = 2;
 /// Passes them, but is a store without v3.
 pub(super) const LACKS_V3: u8 = 3;
 /// Passes them, but never answers in v3.
@@ -39,14 +39,14 @@ impl RealStore {
         };
         let member = Member::start(config).await.expect("a store");
         let client = EtcdClient::from_list(&member.client_urls().join(",")).expect("an address");
-        let (mode, there) = (Arc::new(AtomicU8::new(PASSES)), member.client_addrs()[0]);
+        let (mode, upstream) = (Arc::new(AtomicU8::new(FORWARD_ALL)), member.client_addrs()[0]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let shared = Arc::clone(&mode);
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.expect("a connection");
-                tokio::spawn(relay(stream, there, Arc::clone(&shared)));
+                tokio::spawn(relay(stream, upstream, Arc::clone(&shared)));
             }
         });
         Self {
@@ -63,8 +63,8 @@ impl RealStore {
             recursive: true,
             ..GetOptions::default()
         };
-        let answer = self.client.get(key, options).await.ok()?;
-        Some(answer.event.node)
+        let response = self.client.get(key, options).await.ok()?;
+        Some(response.event.node)
     }
 
     async fn value(&self, key: &str) -> Option<String> {
@@ -80,8 +80,8 @@ impl RealStore {
     }
 
     /// Waits until a key has a value; none: until it is gone.
-    pub(super) async fn until(&self, key: &str, value: Option<&str>) {
-        let deadline = Instant::now() + PATIENCE;
+    pub(super) async fn wait_for_value(&self, key: &str, value: Option<&str>) {
+        let deadline = Instant::now() + TIMEOUT;
         while self.value(key).await.as_deref() != value {
             let found = self.get("/").await;
             assert!(Instant::now() < deadline, "no {value:?} in {key}: {found:#?}");
@@ -89,32 +89,32 @@ impl RealStore {
         }
     }
 
-    pub(super) async fn end(self) {
+    pub(super) async fn shutdown(self) {
         self.member.shutdown().await;
         drop(std::fs::remove_dir_all(&self.data_dir));
     }
 }
 
-async fn relay(mut stream: TcpStream, there: SocketAddr, mode: Arc<AtomicU8>) -> Option<()> {
+async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>) -> Option<()> {
     let mut first = [0; 24];
     // A request comes in one piece.
     let length = stream.peek(&mut first).await.ok()?;
     let is_transaction = first[..length].starts_with(b"POST /berth/transaction ");
     let is_v3 = first[..length].starts_with(b"POST /v3/");
-    let now = mode.load(Ordering::SeqCst);
-    if is_v3 && now == HANGS_IN_V3 {
+    let current_mode = mode.load(Ordering::SeqCst);
+    if is_v3 && current_mode == HANGS_IN_V3 {
         return std::future::pending().await;
     }
-    if is_transaction && now == KNOWS_NONE || is_v3 && now == LACKS_V3 {
-        let answer = b"HTTP/1.1 404 Not StoredKey\r\nContent-Length: 4\r\nConnection: close\r\n\r\nnone";
-        return stream.write_all(answer).await.ok();
+    if is_transaction && current_mode == NO_TRANSACTIONS || is_v3 && current_mode == LACKS_V3 {
+        let response = b"HTTP/1.1 404 Not StoredKey\r\nContent-Length: 4\r\nConnection: close\r\n\r\nnone";
+        return stream.write_all(response).await.ok();
     }
-    let mut store = TcpStream::connect(there).await.ok()?;
-    let loses = is_transaction
+    let mut store = TcpStream::connect(upstream).await.ok()?;
+    let drop_response = is_transaction
         && mode
-            .compare_exchange(LOSES_ONE, PASSES, Ordering::SeqCst, Ordering::SeqCst)
+            .compare_exchange(DROP_ONE_RESPONSE, FORWARD_ALL, Ordering::SeqCst, Ordering::SeqCst)
             .is_ok();
-    if loses {
+    if drop_response {
         store.write_all(&request(&mut stream).await?).await.ok()?;
         // The answer says that it was carried out; nobody else hears of it.
         store.read_u8().await.ok()?;
@@ -133,10 +133,10 @@ async fn request(stream: &mut TcpStream) -> Option<Vec<u8>> {
             .ok()
             .filter(|read| *read > 0)?;
         let text = String::from_utf8_lossy(&request).to_lowercase();
-        let Some((head, body)) = text.split_once("\r\n\r\n") else {
+        let Some((headers, body)) = text.split_once("\r\n\r\n") else {
             continue;
         };
-        let length = head
+        let length = headers
             .lines()
             .find_map(|line| line.strip_prefix("content-length: "));
         if body.len() >= length?.parse::<usize>().ok()? {
@@ -145,21 +145,21 @@ async fn request(stream: &mut TcpStream) -> Option<Vec<u8>> {
     }
 }
 
-fn short(container: &Registration) -> &str {
+fn short_id(container: &Registration) -> &str {
     &container.container_id[..12]
 }
 
 #[tokio::test]
-async fn one_step_writes_a_container_and_one_write_keeps_all() {
+async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
     let store = RealStore::start("step").await;
-    let place = KeysPath::new("step");
-    let bench = Bench::lasting(store.address, &place.0);
+    let keys_path = KeysPath::new("step");
+    let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     let mut web = container("web", "10.0.0.2");
     web.service_variables
         .extend([("SERVICE_NAME".to_owned(), "api".to_owned())]);
-    bench.runs(std::slice::from_ref(&web));
-    let document = format!("/services/_instances/api/{}", short(&web));
-    store.until(WEB, Some("10.0.0.2:80")).await;
+    harness.set_containers(std::slice::from_ref(&web));
+    let document = format!("/services/_instances/api/{}", short_id(&web));
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     let mut indexes = Vec::new();
     for key in ["/services/api/80-tcp", WEB, &document, "/services/_changes/api"] {
         let node = store.get(key).await.expect("a key of the same step");
@@ -173,9 +173,11 @@ async fn one_step_writes_a_container_and_one_write_keeps_all() {
     let many: Vec<Registration> = (2..42)
         .map(|at| container(&format!("c{at}"), &format!("10.0.1.{at}")))
         .collect();
-    bench.runs(&many);
-    store.until("/services/c41/80-tcp", Some("10.0.1.41:80")).await;
-    store.until(WEB, None).await;
+    harness.set_containers(&many);
+    store
+        .wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80"))
+        .await;
+    store.wait_for_value(WEB, None).await;
     // The clock is a key that lives longer than they would.
     let clock = berth_sdk::SetOptions {
         ttl: Some(4),
@@ -187,7 +189,7 @@ async fn one_step_writes_a_container_and_one_write_keeps_all() {
         .await
         .expect("a clock")
         .index;
-    store.until("/clock", None).await;
+    store.wait_for_value("/clock", None).await;
     assert!(store.value("/services/c41/80-tcp").await.is_some());
     let after = store
         .client
@@ -196,7 +198,7 @@ async fn one_step_writes_a_container_and_one_write_keeps_all() {
         .expect("a clock")
         .index;
     assert!(after - before < 40, "{} writes for 40 containers", after - before);
-    bench.stop().await;
+    harness.stop().await;
     assert_eq!(store.get("/services/c41").await, None);
     assert!(
         store
@@ -204,129 +206,135 @@ async fn one_step_writes_a_container_and_one_write_keeps_all() {
             .await
             .is_none_or(|leases| leases.nodes.is_empty())
     );
-    store.end().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn who_comes_back_late_finds_its_place_taken() {
+async fn host_returning_after_expiry_gets_secondary_key() {
     let store = RealStore::start("late").await;
-    let (place, other_place) = (KeysPath::new("late"), KeysPath::new("replacement"));
-    let late = Bench::lasting(store.address, &place.0);
+    let (keys_path, other_keys_path) = (KeysPath::new("late"), KeysPath::new("replacement"));
+    let late = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     let (old, new) = (container("web", "10.0.0.2"), container("web", "10.0.1.2"));
-    late.runs(std::slice::from_ref(&old));
-    store.until(WEB, Some("10.0.0.2:80")).await;
+    late.set_containers(std::slice::from_ref(&old));
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     // As a host that stands still for longer than its keys live.
     late.announcer.abort();
-    store.until(WEB, None).await;
-    let replacement = Bench::lasting(store.address, &other_place.0);
-    replacement.runs(std::slice::from_ref(&new));
-    store.until(WEB, Some("10.0.1.2:80")).await;
-    let late = Bench::lasting(store.address, &place.0);
-    late.runs(std::slice::from_ref(&old));
+    store.wait_for_value(WEB, None).await;
+    let replacement = AnnouncerHarness::with_long_ttl(store.address, &other_keys_path.0);
+    replacement.set_containers(std::slice::from_ref(&new));
+    store.wait_for_value(WEB, Some("10.0.1.2:80")).await;
+    let late = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
+    late.set_containers(std::slice::from_ref(&old));
     store
-        .until(&format!("{WEB}.{}", short(&old)), Some("10.0.0.2:80"))
+        .wait_for_value(&format!("{WEB}.{}", short_id(&old)), Some("10.0.0.2:80"))
         .await;
     assert_eq!(store.value(WEB).await.as_deref(), Some("10.0.1.2:80"));
     // The first place is left in one step, and given back its name by whoever gets it.
     replacement.stop().await;
-    store.until(WEB, Some("10.0.0.2:80")).await;
-    store.until(&format!("{WEB}.{}", short(&old)), None).await;
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store
+        .wait_for_value(&format!("{WEB}.{}", short_id(&old)), None)
+        .await;
     late.stop().await;
-    store.end().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_copied_data_directory_does_not_fight() {
+async fn engine_with_copied_data_directory_gets_own_lease() {
     let store = RealStore::start("copy").await;
-    let (place, copy) = (KeysPath::new("original"), KeysPath::new("copy"));
-    let original = Bench::lasting(store.address, &place.0);
+    let (keys_path, copy) = (KeysPath::new("original"), KeysPath::new("copy"));
+    let original = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     let (web, other) = (container("web", "10.0.0.2"), container("other", "10.0.1.2"));
-    original.runs(std::slice::from_ref(&web));
-    store.until(WEB, Some("10.0.0.2:80")).await;
-    std::fs::copy(&place.0, &copy.0).expect("a copy");
-    let copied = Bench::lasting(store.address, &copy.0);
-    copied.runs(std::slice::from_ref(&other));
-    store.until("/services/other/80-tcp", Some("10.0.1.2:80")).await;
-    store.until(WEB, Some("10.0.0.2:80")).await;
+    original.set_containers(std::slice::from_ref(&web));
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    std::fs::copy(&keys_path.0, &copy.0).expect("a copy");
+    let copied = AnnouncerHarness::with_long_ttl(store.address, &copy.0);
+    copied.set_containers(std::slice::from_ref(&other));
+    store
+        .wait_for_value("/services/other/80-tcp", Some("10.0.1.2:80"))
+        .await;
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     let leases = || async {
         store
             .get("/_berth/leases")
             .await
             .map_or(0, |leases| leases.nodes.len())
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while leases().await != 2 {
         assert!(Instant::now() < deadline, "no lease for each");
         sleep(Duration::from_millis(2)).await;
     }
     copied.stop().await;
-    store.until("/services/other/80-tcp", None).await;
-    store.until(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value("/services/other/80-tcp", None).await;
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     original.stop().await;
-    store.end().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn transactions_begin_when_the_store_has_learned_them() {
+async fn switches_to_transactions_once_store_supports_them() {
     let store = RealStore::start("learns").await;
-    store.mode.store(KNOWS_NONE, Ordering::SeqCst);
-    let place = KeysPath::new("learns");
-    let bench = Bench::lasting(store.address, &place.0);
+    store.mode.store(NO_TRANSACTIONS, Ordering::SeqCst);
+    let keys_path = KeysPath::new("learns");
+    let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     let web = container("web", "10.0.0.2");
-    bench.runs(std::slice::from_ref(&web));
-    store.until(WEB, Some("10.0.0.2:80")).await;
+    harness.set_containers(std::slice::from_ref(&web));
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
     assert_eq!(store.get("/_berth/leases").await, None);
     assert_eq!(store.get("/services/_instances").await, None);
-    store.mode.store(PASSES, Ordering::SeqCst);
-    let document = format!("/services/_instances/web/{}", short(&web));
-    let deadline = Instant::now() + PATIENCE;
+    store.mode.store(FORWARD_ALL, Ordering::SeqCst);
+    let document = format!("/services/_instances/web/{}", short_id(&web));
+    let deadline = Instant::now() + TIMEOUT;
     while store.value(&document).await.is_none() {
         assert!(Instant::now() < deadline, "no document");
         sleep(Duration::from_millis(2)).await;
     }
     // The key hangs on the lease by now: it goes with that, and comes back.
     let leases = store.get("/_berth/leases").await.expect("a lease").nodes;
-    bench.announcer.abort();
+    harness.announcer.abort();
     let deleted = store
         .client
         .delete(&leases[0].key, &DeleteOptions::default())
         .await;
     deleted.expect("the lease");
-    store.until(WEB, None).await;
-    let bench = Bench::lasting(store.address, &place.0);
-    bench.runs(std::slice::from_ref(&web));
-    store.until(WEB, Some("10.0.0.2:80")).await;
-    bench.stop().await;
-    store.end().await;
+    store.wait_for_value(WEB, None).await;
+    let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
+    harness.set_containers(std::slice::from_ref(&web));
+    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    harness.stop().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn lost_answers_and_foreign_hands_are_made_up_for() {
+async fn recovers_from_lost_responses_and_external_writes() {
     let store = RealStore::start("hands").await;
-    let place = KeysPath::new("hands");
-    let bench = Bench::lasting(store.address, &place.0);
-    bench.runs(&[container("one", "10.0.0.2")]);
-    store.until("/services/one/80-tcp", Some("10.0.0.2:80")).await;
-    store.mode.store(LOSES_ONE, Ordering::SeqCst);
+    let keys_path = KeysPath::new("hands");
+    let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
+    harness.set_containers(&[container("one", "10.0.0.2")]);
+    store
+        .wait_for_value("/services/one/80-tcp", Some("10.0.0.2:80"))
+        .await;
+    store.mode.store(DROP_ONE_RESPONSE, Ordering::SeqCst);
     let mut web = container("web", "10.0.0.3");
-    bench.runs(std::slice::from_ref(&web));
-    store.until(WEB, Some("10.0.0.3:80")).await;
-    store.until("/services/one/80-tcp", None).await;
-    store.mode.store(LOSES_ONE, Ordering::SeqCst);
+    harness.set_containers(std::slice::from_ref(&web));
+    store.wait_for_value(WEB, Some("10.0.0.3:80")).await;
+    store.wait_for_value("/services/one/80-tcp", None).await;
+    store.mode.store(DROP_ONE_RESPONSE, Ordering::SeqCst);
     web.endpoints[0].address = Some("10.0.0.4:80".to_owned());
-    bench.runs(std::slice::from_ref(&web));
-    store.until(WEB, Some("10.0.0.4:80")).await;
-    let beside = format!("{WEB}.{}", short(&web));
+    harness.set_containers(std::slice::from_ref(&web));
+    store.wait_for_value(WEB, Some("10.0.0.4:80")).await;
+    let secondary_key = format!("{WEB}.{}", short_id(&web));
     store.set(WEB, "mine").await;
-    store.until(&beside, Some("10.0.0.4:80")).await;
+    store.wait_for_value(&secondary_key, Some("10.0.0.4:80")).await;
     assert_eq!(store.value(WEB).await.as_deref(), Some("mine"));
     store
         .client
         .delete(WEB, &DeleteOptions::default())
         .await
         .expect("a key");
-    store.until(WEB, Some("10.0.0.4:80")).await;
-    store.until(&beside, None).await;
+    store.wait_for_value(WEB, Some("10.0.0.4:80")).await;
+    store.wait_for_value(&secondary_key, None).await;
     // What is no list of changes is left alone, and costs nobody the key.
     let list = "/services/_changes/web";
     store
@@ -335,7 +343,7 @@ async fn lost_answers_and_foreign_hands_are_made_up_for() {
         .await
         .expect("a list");
     store.set(&format!("{list}/x"), "x").await;
-    bench.stop().await;
-    store.until(WEB, None).await;
-    store.end().await;
+    harness.stop().await;
+    store.wait_for_value(WEB, None).await;
+    store.shutdown().await;
 }

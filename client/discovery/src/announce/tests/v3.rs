@@ -8,29 +8,29 @@ use berth_etcd3::lease::{LeaseId, LeaseLeasesResponse};
 use berth_etcd3::{Done, Empty};
 use berth_wire::transaction::Condition;
 
-use super::transactions::{HANGS_IN_V3, LACKS_V3, PASSES, RealStore};
+use super::transactions::{FORWARD_ALL, HANGS_IN_V3, LACKS_V3, RealStore};
 use super::*;
 
-const ONE: &str = "/skydns/local/skydns/one/100020000000-80-tcp";
-const TWO: &str = "/skydns/local/skydns/two/100030000000-80-tcp";
+const FIRST_KEY: &str = "/skydns/local/skydns/one/100020000000-80-tcp";
+const SECOND_KEY: &str = "/skydns/local/skydns/two/100030000000-80-tcp";
 const RECORD: &str = r#"{"host":"10.0.0.2","port":80}"#;
 
-fn both() -> [Registration; 2] {
+fn two_containers() -> [Registration; 2] {
     [container("one", "10.0.0.2"), container("two", "10.0.0.3")]
 }
 
-fn start(store: &RealStore, path: &KeysPath, ttl: u64) -> Bench {
-    Bench::with(store.address, &path.0, RegistryLayout::Skydns, ttl)
+fn start(store: &RealStore, path: &KeysPath, ttl: u64) -> AnnouncerHarness {
+    AnnouncerHarness::with_layout_and_ttl(store.address, &path.0, RegistryLayout::Skydns, ttl)
 }
 
 /// Waits until v3 has these keys and no others.
-async fn until_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
+async fn wait_for_v3_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
     let all = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
         ..RangeRequest::default()
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let found: RangeResponse = store.client.v3("kv/range", &all).await.expect("an answer");
         if found
@@ -47,51 +47,51 @@ async fn until_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
 }
 
 async fn call(store: &RealStore, path: &str, request: &impl Json) {
-    let answer = store.client.v3::<Done>(path, request).await;
-    answer.expect("an answer");
+    let response = store.client.v3::<Done>(path, request).await;
+    response.expect("an answer");
 }
 
 #[tokio::test]
-async fn keys_in_v3_follow_the_containers_and_come_back() {
+async fn v3_keys_track_containers_and_are_restored() {
     let (store, path) = (RealStore::start("v3").await, KeysPath::new("v3"));
-    let bench = start(&store, &path, 3);
-    bench.runs(&both());
-    let first = until_keys(&store, &[ONE, TWO]).await;
+    let harness = start(&store, &path, 3);
+    harness.set_containers(&two_containers());
+    let first = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     assert_eq!(&first[0].value[..], RECORD.as_bytes());
     let id = first[0].lease;
     assert!(id != 0 && id == first[1].lease);
 
     let removal = DeleteRangeRequest {
-        key: ONE.as_bytes().into(),
+        key: FIRST_KEY.as_bytes().into(),
         ..Default::default()
     };
     call(&store, "kv/deleterange", &removal).await;
-    let second = until_keys(&store, &[ONE, TWO]).await;
+    let second = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     assert_eq!(second[1], first[1], "a renewal writes no key that is there");
     call(&store, "lease/revoke", &LeaseId { id }).await;
-    until_keys(&store, &[ONE, TWO]).await;
+    wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
 
-    bench.runs(&both()[..1]);
-    until_keys(&store, &[ONE]).await;
-    bench.stop().await;
+    harness.set_containers(&two_containers()[..1]);
+    wait_for_v3_keys(&store, &[FIRST_KEY]).await;
+    harness.stop().await;
     let leases = store.client.v3("lease/leases", &Empty {}).await;
     let leases: LeaseLeasesResponse = leases.expect("an answer");
     assert_eq!(leases.leases, []);
-    store.end().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn the_next_engine_finds_the_keys_in_v3_and_leaves_those_of_others() {
+async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
     let (store, path) = (RealStore::start("v3-next").await, KeysPath::new("v3-next"));
-    let bench = start(&store, &path, 60);
-    bench.runs(&both());
-    let first = until_keys(&store, &[ONE, TWO]).await;
-    bench.stop.send(KeysAtShutdown::LeaveKeys).expect("an announcer");
-    bench.announcer.await.expect("an end");
+    let harness = start(&store, &path, 60);
+    harness.set_containers(&two_containers());
+    let first = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
+    harness.stop.send(KeysAtShutdown::Keep).expect("an announcer");
+    harness.announcer.await.expect("an end");
 
-    let bench = start(&store, &path, 60);
-    bench.runs(&both()[..1]);
-    let second = until_keys(&store, &[ONE]).await;
+    let harness = start(&store, &path, 60);
+    harness.set_containers(&two_containers()[..1]);
+    let second = wait_for_v3_keys(&store, &[FIRST_KEY]).await;
     assert_eq!(
         second[0].create_revision, first[0].create_revision,
         "it was never gone"
@@ -99,49 +99,49 @@ async fn the_next_engine_finds_the_keys_in_v3_and_leaves_those_of_others() {
 
     // As the host does to which the container has moved.
     let taken = PutRequest {
-        key: ONE.as_bytes().into(),
+        key: FIRST_KEY.as_bytes().into(),
         ..Default::default()
     };
     call(&store, "kv/put", &taken).await;
-    bench.runs(&both()[1..]);
-    until_keys(&store, &[ONE, TWO]).await;
-    bench.stop().await;
-    until_keys(&store, &[ONE]).await;
-    store.end().await;
+    harness.set_containers(&two_containers()[1..]);
+    wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
+    harness.stop().await;
+    wait_for_v3_keys(&store, &[FIRST_KEY]).await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_store_without_v3_does_not_hold_up_v2() {
+async fn store_without_v3_does_not_block_v2() {
     let (store, path) = (RealStore::start("v3-none").await, KeysPath::new("v3-none"));
     // A call that hangs is given up after five seconds.
     store.mode.store(HANGS_IN_V3, Ordering::SeqCst);
-    let bench = start(&store, &path, 60);
-    let began = Instant::now();
+    let harness = start(&store, &path, 60);
+    let started = Instant::now();
     for (containers, value) in [
-        (&both()[..], Some(RECORD)),
-        (&both()[1..], None),
-        (&both()[..], Some(RECORD)),
+        (&two_containers()[..], Some(RECORD)),
+        (&two_containers()[1..], None),
+        (&two_containers()[..], Some(RECORD)),
     ] {
-        bench.runs(containers);
-        store.until(ONE, value).await;
+        harness.set_containers(containers);
+        store.wait_for_value(FIRST_KEY, value).await;
     }
-    assert!(began.elapsed() < ANSWER_LIMIT);
-    bench.announcer.abort();
-    drop(bench.announcer.await);
+    assert!(started.elapsed() < MAX_REQUEST_TIMEOUT);
+    harness.announcer.abort();
+    drop(harness.announcer.await);
 
     store.mode.store(LACKS_V3, Ordering::SeqCst);
-    let bench = start(&store, &path, 3);
-    bench.runs(&both()[1..]);
-    store.until(ONE, None).await;
-    until_keys(&store, &[]).await;
-    store.mode.store(PASSES, Ordering::SeqCst);
-    until_keys(&store, &[TWO]).await;
-    bench.stop().await;
-    store.end().await;
+    let harness = start(&store, &path, 3);
+    harness.set_containers(&two_containers()[1..]);
+    store.wait_for_value(FIRST_KEY, None).await;
+    wait_for_v3_keys(&store, &[]).await;
+    store.mode.store(FORWARD_ALL, Ordering::SeqCst);
+    wait_for_v3_keys(&store, &[SECOND_KEY]).await;
+    harness.stop().await;
+    store.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_container_whose_fence_does_not_hold_is_not_written_into_v3() {
+async fn fenced_off_container_is_not_written_to_v3() {
     let store = RealStore::start("v3-fence").await;
     store.set("/place", "another host").await;
     let fence = Condition {
@@ -149,10 +149,10 @@ async fn a_container_whose_fence_does_not_hold_is_not_written_into_v3() {
         prev_value: Some("this host".to_owned()),
         ..Condition::default()
     };
-    let fences = Fences::from([(both()[0].container_id.clone(), Some(fence))]);
+    let fences = Fences::from([(two_containers()[0].container_id.clone(), Some(fence))]);
     let (_fences, fences) = watch::channel(Arc::new(fences));
     let fencing = Fencing {
-        note: "/note".to_owned(),
+        lease_pointer_key: "/note".to_owned(),
         fences,
         registered: watch::Sender::new(None),
     };
@@ -161,15 +161,15 @@ async fn a_container_whose_fence_does_not_hold_is_not_written_into_v3() {
         "services",
         3,
         None,
-        RegisteredKeys::of_this_process(),
+        RegisteredKeys::in_memory(),
     )
     .with_layouts(vec![RegistryLayout::Skydns])
-    .fenced(Some(fencing));
-    let (_running, running) = watch::channel(Arc::new(both().map(Arc::new).to_vec()));
+    .with_fencing(Some(fencing));
+    let (_running, running) = watch::channel(Arc::new(two_containers().map(Arc::new).to_vec()));
     let (stop, stopped) = oneshot::channel();
     let announcer = tokio::spawn(announcer.run(running, stopped));
-    until_keys(&store, &[TWO]).await;
+    wait_for_v3_keys(&store, &[SECOND_KEY]).await;
     drop(stop);
     announcer.await.expect("an end");
-    store.end().await;
+    store.shutdown().await;
 }

@@ -11,10 +11,10 @@ use berth_etcd3::lease::{
 use berth_sdk::{EtcdClient, V3Error};
 
 /// Keys in one transaction. Stores take 128 operations, those in nested transactions counted on top.
-const MOST_WRITES: usize = 100;
+const MAX_TXN_WRITES: usize = 100;
 
 /// Keys with their values.
-pub(super) type Wanted<'a> = BTreeMap<&'a str, &'a str>;
+pub(super) type DesiredValues<'a> = BTreeMap<&'a str, &'a str>;
 
 /// A key, and its value or none for its removal.
 type Write<'a> = (String, Option<&'a str>);
@@ -24,17 +24,17 @@ pub(super) struct LeasedKeys {
     store: EtcdClient,
     ttl: i64,
     lease: i64,
-    state: State,
+    state: LeaseState,
     /// The keys on the lease, each with its value if that is known.
     written: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum LeaseState {
     /// An earlier engine may have left the lease.
     Inherited,
     /// A call failed, and what it did is not known.
-    Unsure,
+    Unknown,
     Absent,
     /// The lease had its whole time then.
     Renewed(Instant),
@@ -46,67 +46,67 @@ impl LeasedKeys {
             store,
             ttl: i64::try_from(ttl).unwrap_or(i64::MAX),
             lease: 0,
-            state: State::Inherited,
+            state: LeaseState::Inherited,
             written: BTreeMap::new(),
         }
     }
 
     /// Has the lease hold these keys and no others, and renews it if that was last done at least `renew_after` ago. Without keys
     /// there is no lease.
-    pub(super) async fn keep(
+    pub(super) async fn sync(
         &mut self,
         lease: i64,
-        wanted: &Wanted<'_>,
+        wanted: &DesiredValues<'_>,
         renew_after: Duration,
     ) -> Result<(), V3Error> {
         if std::mem::replace(&mut self.lease, lease) != lease {
-            self.state = State::Inherited;
+            self.state = LeaseState::Inherited;
             self.written.clear();
         }
-        let mut kept = self.settle(wanted, renew_after).await;
-        if kept.as_ref().is_err_and(V3Error::is_lease_missing) {
-            self.lost();
-            kept = self.settle(wanted, renew_after).await;
+        let mut result = self.try_sync(wanted, renew_after).await;
+        if result.as_ref().is_err_and(V3Error::is_lease_missing) {
+            self.mark_absent();
+            result = self.try_sync(wanted, renew_after).await;
         }
-        if kept.is_err() && self.state != State::Inherited {
-            self.state = State::Unsure;
+        if result.is_err() && self.state != LeaseState::Inherited {
+            self.state = LeaseState::Unknown;
         }
-        kept
+        result
     }
 
-    async fn settle(&mut self, wanted: &Wanted<'_>, renew_after: Duration) -> Result<(), V3Error> {
+    async fn try_sync(&mut self, wanted: &DesiredValues<'_>, renew_after: Duration) -> Result<(), V3Error> {
         if wanted.is_empty() {
             return self.revoke().await;
         }
         match self.state {
-            State::Absent => {}
-            State::Renewed(at) if at.elapsed() < renew_after => {}
-            State::Inherited | State::Unsure | State::Renewed(_) => self.renew().await?,
+            LeaseState::Absent => {}
+            LeaseState::Renewed(at) if at.elapsed() < renew_after => {}
+            LeaseState::Inherited | LeaseState::Unknown | LeaseState::Renewed(_) => self.renew().await?,
         }
-        if self.state == State::Absent {
+        if self.state == LeaseState::Absent {
             self.grant().await?;
         }
         let writes = self.writes(wanted);
-        let mut refusal = Ok(());
+        let mut result = Ok(());
         // A user may have rights on the keys of one layout only, and the first byte tells the two apart.
         let layouts = writes.chunk_by(|(a, _), (b, _)| a.bytes().next() == b.bytes().next());
         for writes in layouts
-            .flat_map(|writes| writes.chunks(MOST_WRITES))
+            .flat_map(|writes| writes.chunks(MAX_TXN_WRITES))
             .collect::<Vec<_>>()
         {
             match self.write(writes).await {
                 Err(error) if error.may_pass() || error.is_lease_missing() => return Err(error),
-                written => refusal = refusal.and(written),
+                written => result = result.and(written),
             }
         }
-        refusal
+        result
     }
 
     /// What differs, in the order of the keys.
-    fn writes<'a>(&self, wanted: &Wanted<'a>) -> Vec<Write<'a>> {
-        let is_there =
+    fn writes<'a>(&self, wanted: &DesiredValues<'a>) -> Vec<Write<'a>> {
+        let is_current =
             |key: &str, value: &str| self.written.get(key).and_then(Option::as_deref) == Some(value);
-        let puts = wanted.iter().filter(|(key, value)| !is_there(key, value));
+        let puts = wanted.iter().filter(|(key, value)| !is_current(key, value));
         let puts = puts.map(|(key, value)| ((*key).to_owned(), Some(*value)));
         let gone = self
             .written
@@ -145,10 +145,10 @@ impl LeasedKeys {
         let request = LeaseId { id };
         let renewed: LeaseResponse = self.store.v3("lease/keepalive", &request).await?;
         if renewed.ttl <= 0 {
-            self.lost();
+            self.mark_absent();
             return Ok(());
         }
-        if self.state == State::Inherited && renewed.ttl != self.ttl {
+        if self.state == LeaseState::Inherited && renewed.ttl != self.ttl {
             return self.revoke().await;
         }
         let request = LeaseTimeToLiveRequest { id, keys: true };
@@ -157,7 +157,7 @@ impl LeasedKeys {
         for key in listed.keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
             self.written.insert(key.to_owned(), before.remove(key).flatten());
         }
-        self.state = State::Renewed(now);
+        self.state = LeaseState::Renewed(now);
         Ok(())
     }
 
@@ -165,24 +165,24 @@ impl LeasedKeys {
         let (id, ttl, now) = (self.lease, self.ttl, Instant::now());
         let request = LeaseGrantRequest { ttl, id };
         let _: Done = self.store.v3("lease/grant", &request).await?;
-        self.state = State::Renewed(now);
+        self.state = LeaseState::Renewed(now);
         Ok(())
     }
 
     async fn revoke(&mut self) -> Result<(), V3Error> {
-        if self.state == State::Absent {
+        if self.state == LeaseState::Absent {
             return Ok(());
         }
         let request = LeaseId { id: self.lease };
         match self.store.v3::<Done>("lease/revoke", &request).await {
             Err(error) if !error.is_lease_missing() => return Err(error),
-            Ok(_) | Err(_) => self.lost(),
+            Ok(_) | Err(_) => self.mark_absent(),
         }
         Ok(())
     }
 
-    fn lost(&mut self) {
-        self.state = State::Absent;
+    fn mark_absent(&mut self) {
+        self.state = LeaseState::Absent;
         self.written.clear();
     }
 }

@@ -11,7 +11,7 @@ use super::*;
 use crate::services::SharedServices;
 
 /// The keys of some services.
-fn copy() -> SharedServices {
+fn cache() -> SharedServices {
     let mut services = vec![
         ("Web", "80-tcp".to_owned(), "10.0.0.2:80".to_owned()),
         ("Web", "80-tcp.0123".to_owned(), "10.0.0.3:80".to_owned()),
@@ -32,18 +32,18 @@ fn copy() -> SharedServices {
     }
     let nodes: Vec<Value> = services
         .iter()
-        .map(|(name, place, value)| {
-            let node = json!({"key": format!("/services/{name}/{place}"), "value": value});
+        .map(|(name, port_key, value)| {
+            let node = json!({"key": format!("/services/{name}/{port_key}"), "value": value});
             json!({"key": format!("/services/{name}"), "dir": true, "nodes": [node]})
         })
         .collect();
     let directory: Node = serde_json::from_value(json!({"nodes": nodes})).expect("a directory");
-    let copy = SharedServices::new("/services");
-    copy.replace(Some(&directory));
-    copy
+    let cache = SharedServices::new("/services");
+    cache.replace(Some(&directory));
+    cache
 }
 
-fn ask(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
+fn build_query(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
     message.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
     message.edns = payload.map(|payload| {
@@ -55,8 +55,8 @@ fn ask(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
 }
 
 /// The names of hosts that are looked up: one of them has addresses.
-fn hosts() -> Hosts {
-    let hosts = Hosts::default();
+fn hosts() -> HostnameCache {
+    let hosts = HostnameCache::default();
     for (name, addresses) in [
         (
             "a.example.",
@@ -69,36 +69,43 @@ fn hosts() -> Hosts {
     hosts
 }
 
-fn answered(copy: &SharedServices, question: &[u8], stream: bool, reach: Option<&Reach<'_>>) -> Reply {
-    answered_to((true, reach), copy, question, stream)
+fn query_locally(
+    cache: &SharedServices,
+    question: &[u8],
+    is_tcp: bool,
+    reach: Option<&AddressTranslator<'_>>,
+) -> QueryOutcome {
+    query_as((true, reach), cache, question, is_tcp)
 }
 
 /// The answer to somebody who is on this host or not.
-fn answered_to(
-    (is_here, reach): (bool, Option<&Reach<'_>>),
-    copy: &SharedServices,
+fn query_as(
+    (is_local, reach): (bool, Option<&AddressTranslator<'_>>),
+    cache: &SharedServices,
     question: &[u8],
-    stream: bool,
-) -> Reply {
-    let zone = Zone::read("berth").expect("a domain").expect("a domain");
+    is_tcp: bool,
+) -> QueryOutcome {
+    let zone = Zone::parse("berth").expect("a domain").expect("a domain");
     let hosts = hosts();
-    let manner = QuestionContext {
+    let context = QueryContext {
         zone: &zone,
-        stream,
-        turn: None,
+        is_tcp,
+        rotation: None,
         reach,
-        is_here,
-        home: None,
+        is_local,
+        local_containers: None,
         hosts: Some(&hosts),
     };
-    copy.look(|services| answer(services, question, &manner))
+    cache.inspect(|services| answer_query(services, question, &context))
 }
 
-fn reply(copy: &SharedServices, question: &[u8], stream: bool) -> Message {
-    let bytes = match answered(copy, question, stream, None) {
-        Reply::Answer(bytes) => bytes,
-        Reply::Elsewhere => berth_dns::refuse(question, ResponseCode::Refused).expect("a refusal"),
-        Reply::Hosts(_) | Reply::Ignore => panic!("no answer"),
+fn reply(cache: &SharedServices, question: &[u8], is_tcp: bool) -> Message {
+    let bytes = match query_locally(cache, question, is_tcp, None) {
+        QueryOutcome::Answer(bytes) => bytes,
+        QueryOutcome::Forward => {
+            berth_dns::error_response(question, ResponseCode::Refused).expect("a refusal")
+        }
+        QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => panic!("no answer"),
     };
     Message::from_vec(&bytes).expect("a message")
 }
@@ -108,15 +115,15 @@ fn data(records: &[Record]) -> Vec<String> {
 }
 
 /// The code and the answers in a line.
-fn check(copy: &SharedServices, name: &str, kind: RecordType) -> String {
-    let message = reply(copy, &ask(name, kind, None), false);
+fn check(cache: &SharedServices, name: &str, kind: RecordType) -> String {
+    let message = reply(cache, &build_query(name, kind, None), false);
     let code = message.metadata.response_code;
     let is_empty = message.answers.is_empty();
-    let from_here = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
-    assert_eq!(message.metadata.authoritative, from_here);
+    let is_authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
+    assert_eq!(message.metadata.authoritative, is_authoritative);
     assert_eq!(
         message.authorities.len(),
-        usize::from(from_here && is_empty),
+        usize::from(is_authoritative && is_empty),
         "{name}"
     );
     for record in message.answers.iter().chain(&message.authorities) {
@@ -126,8 +133,8 @@ fn check(copy: &SharedServices, name: &str, kind: RecordType) -> String {
 }
 
 #[test]
-fn questions_and_answers() {
-    let copy = copy();
+fn queries_return_expected_records() {
+    let cache = cache();
     for (name, kind, wanted) in [
         ("wEb.berth.", RecordType::A, "NoError 10.0.0.2, 10.0.0.3"),
         ("web.BERTH.", RecordType::A, "NoError 10.0.0.3, 10.0.0.2"),
@@ -167,18 +174,18 @@ fn questions_and_answers() {
         ("web.", RecordType::A, "Refused "),
         (".", RecordType::NS, "Refused "),
     ] {
-        assert_eq!(check(&copy, name, kind), wanted, "{name} {kind}");
+        assert_eq!(check(&cache, name, kind), wanted, "{name} {kind}");
     }
-    assert!(check(&copy, "berth.", RecordType::SOA).ends_with(" 3600 3600 3600 0"));
+    assert!(check(&cache, "berth.", RecordType::SOA).ends_with(" 3600 3600 3600 0"));
     let unread = SharedServices::new("/services");
     assert_eq!(check(&unread, "web.berth.", RecordType::A), "ServFail ");
     assert_eq!(check(&unread, "web.example.", RecordType::A), "Refused ");
 }
 
 #[test]
-fn targets_of_ports_are_answered() {
-    let copy = copy();
-    let message = reply(&copy, &ask("Web.berth.", RecordType::SRV, None), false);
+fn srv_targets_resolve() {
+    let cache = cache();
+    let message = reply(&cache, &build_query("Web.berth.", RecordType::SRV, None), false);
     let wanted = [
         "0 1 80 10-0-0-2.Web.berth.",
         "0 1 80 10-0-0-3.Web.berth.",
@@ -188,71 +195,78 @@ fn targets_of_ports_are_answered() {
     assert_eq!(data(&message.additionals), ["10.0.0.2", "10.0.0.3", "fd00::1"]);
     for record in &message.additionals {
         let alone = reply(
-            &copy,
-            &ask(&record.name.to_ascii(), record.record_type(), None),
+            &cache,
+            &build_query(&record.name.to_ascii(), record.record_type(), None),
             false,
         );
         assert_eq!(data(&alone.answers), [record.data.to_string()]);
     }
-    let question = ask("_80._tcp.web.berth.", RecordType::SRV, None);
+    let question = build_query("_80._tcp.web.berth.", RecordType::SRV, None);
     let first = |message: Message| data(&message.answers)[0].clone();
-    let firsts = [(); 3].map(|()| first(reply(&copy, &question, false)));
+    let firsts = [(); 3].map(|()| first(reply(&cache, &question, false)));
     assert!(firsts[0] != firsts[1] && firsts[0] == firsts[2], "{firsts:?}");
 }
 
 #[test]
-fn what_a_client_understands_is_what_it_gets() {
-    let copy = copy();
+fn responses_fit_the_client_size_limit() {
+    let cache = cache();
     let mut cases = Vec::new();
     for payload in [None, Some(100), Some(1232), Some(4096), Some(65_535)] {
-        let message = reply(&copy, &ask("many.berth.", RecordType::A, payload), false);
+        let message = reply(&cache, &build_query("many.berth.", RecordType::A, payload), false);
         assert_eq!(message.edns.is_some(), payload.is_some());
         cases.push((message.metadata.truncation, message.answers.len()));
     }
     // As many as fit, for those who ask no other way.
     let whole = (false, 200);
     assert_eq!(cases, [(true, 30), (true, 29), (true, 74), whole, whole]);
-    let ports = reply(&copy, &ask("_80._tcp.many.berth.", RecordType::SRV, None), false);
+    let ports = reply(
+        &cache,
+        &build_query("_80._tcp.many.berth.", RecordType::SRV, None),
+        false,
+    );
     assert!(ports.metadata.truncation && ports.answers.len() >= 10);
-    let by_stream = |name, kind| {
-        let message = reply(&copy, &ask(name, kind, None), true);
+    let over_tcp = |name, kind| {
+        let message = reply(&cache, &build_query(name, kind, None), true);
         assert!(!message.metadata.truncation);
         (message.answers.len(), message.additionals.len())
     };
-    assert_eq!(by_stream("many.berth.", RecordType::A), (200, 0));
-    assert_eq!(by_stream("many.berth.", RecordType::SRV), (200, 200));
+    assert_eq!(over_tcp("many.berth.", RecordType::A), (200, 0));
+    assert_eq!(over_tcp("many.berth.", RecordType::SRV), (200, 200));
     // More than a message can hold.
-    let (answers, _) = by_stream("huge.berth.", RecordType::A);
+    let (answers, _) = over_tcp("huge.berth.", RecordType::A);
     assert!((2000..6000).contains(&answers), "{answers}");
-    let (answers, _) = by_stream("huge.berth.", RecordType::SRV);
+    let (answers, _) = over_tcp("huge.berth.", RecordType::SRV);
     assert!((500..6000).contains(&answers), "{answers}");
 }
 
 #[test]
-fn hosts_are_looked_up_before_they_are_answered() {
-    let copy = copy();
-    let zone = Zone::read("berth").expect("a domain").expect("a domain");
-    let ask = |name, kind, hosts: &Hosts| {
-        let manner = QuestionContext {
+fn hostnames_are_resolved_before_responding() {
+    let cache = cache();
+    let zone = Zone::parse("berth").expect("a domain").expect("a domain");
+    let query = |name, kind, hosts: &HostnameCache| {
+        let context = QueryContext {
             zone: &zone,
-            stream: false,
-            turn: None,
+            is_tcp: false,
+            rotation: None,
             reach: None,
-            is_here: true,
-            home: None,
+            is_local: true,
+            local_containers: None,
             hosts: Some(hosts),
         };
-        copy.look(|services| answer(services, &ask(name, kind, None), &manner))
+        cache.inspect(|services| answer_query(services, &build_query(name, kind, None), &context))
     };
     let names = ["a.example.", "b.example."].map(|name| Name::from_ascii(name).expect("a name"));
-    let nobody = Hosts::default();
+    let empty_cache = HostnameCache::default();
     for kind in [RecordType::A, RecordType::AAAA, RecordType::SRV] {
-        assert_eq!(ask("far.berth.", kind, &nobody), Reply::Hosts(names.to_vec()));
+        assert_eq!(
+            query("far.berth.", kind, &empty_cache),
+            QueryOutcome::ResolveHosts(names.to_vec())
+        );
     }
     for (name, kind) in [("far.berth.", RecordType::MX), ("web.berth.", RecordType::A)] {
-        assert!(matches!(ask(name, kind, &nobody), Reply::Answer(_)));
+        assert!(matches!(query(name, kind, &empty_cache), QueryOutcome::Answer(_)));
     }
-    let Reply::Answer(ports) = ask("_80._tcp.far.berth.", RecordType::SRV, &hosts()) else {
+    let QueryOutcome::Answer(ports) = query("_80._tcp.far.berth.", RecordType::SRV, &hosts()) else {
         panic!("no answer")
     };
     let ports = Message::from_vec(&ports).expect("a message");
@@ -260,12 +274,13 @@ fn hosts_are_looked_up_before_they_are_answered() {
 }
 
 #[test]
-fn what_is_no_plain_question_is_refused() {
-    let copy = copy();
-    let question = || Message::from_vec(&ask("web.berth.", RecordType::A, Some(1232))).expect("a question");
+fn unsupported_queries_are_rejected() {
+    let cache = cache();
+    let question =
+        || Message::from_vec(&build_query("web.berth.", RecordType::A, Some(1232))).expect("a question");
     let code = |message: &Message| {
         let bytes = message.to_vec().expect("bytes");
-        u16::from(reply(&copy, &bytes, false).metadata.response_code)
+        u16::from(reply(&cache, &bytes, false).metadata.response_code)
     };
     let mut future = question();
     future.edns.as_mut().expect("EDNS").set_version(1);
@@ -279,15 +294,18 @@ fn what_is_no_plain_question_is_refused() {
     let mut chaos = question();
     chaos.queries[0].query_class = DNSClass::CH;
     assert_eq!(code(&chaos), u16::from(ResponseCode::Refused));
-    let mut answered = question();
-    answered.metadata.message_type = MessageType::Response;
-    let answered = answered.to_vec().expect("bytes");
-    assert_eq!(self::answered(&copy, &answered, false, None), Reply::Ignore);
+    let mut response = question();
+    response.metadata.message_type = MessageType::Response;
+    let response = response.to_vec().expect("bytes");
+    assert_eq!(
+        self::query_locally(&cache, &response, false, None),
+        QueryOutcome::Ignore
+    );
 }
 
 #[test]
 fn instances_are_found_by_name_and_tag() {
-    let copy = copy();
+    let cache = cache();
     let document = |name: &str, last: u8, tags: &[&str]| {
         let ports = json!([{"port": 80, "protocol": "tcp", "address": format!("10.0.0.{last}:80")}]);
         let id = format!("012345678{last:03}");
@@ -301,7 +319,7 @@ fn instances_are_found_by_name_and_tag() {
     ];
     let directory: Node =
         serde_json::from_value(json!({"nodes": [{"nodes": documents}]})).expect("a directory");
-    copy.replace_instances(Some(&directory));
+    cache.replace_instances(Some(&directory));
     for (name, kind, wanted) in [
         ("Web1.web.berth.", RecordType::A, "NoError 10.0.0.2"),
         ("012345678003.web.berth.", RecordType::A, "NoError 10.0.0.3"),
@@ -322,9 +340,9 @@ fn instances_are_found_by_name_and_tag() {
         ),
         ("9.0.0.10.in-addr.arpa.", RecordType::PTR, "Refused "),
     ] {
-        assert_eq!(check(&copy, name, kind), wanted, "{name} {kind}");
+        assert_eq!(check(&cache, name, kind), wanted, "{name} {kind}");
     }
-    let texts = check(&copy, "web1.web.berth.", RecordType::TXT);
+    let texts = check(&cache, "web1.web.berth.", RecordType::TXT);
     for part in ["name=web1", "id=012345678002", "tag=blue", "tag=all", "region=eu"] {
         assert!(texts.contains(part), "{part} in {texts}");
     }
@@ -335,37 +353,42 @@ fn instances_are_found_by_name_and_tag() {
 }
 
 #[test]
-fn the_copy_says_how_old_it_is() {
-    let copy = SharedServices::new("/services");
-    let state = |copy: &SharedServices| check(copy, "_status.berth.", RecordType::TXT);
-    assert!(state(&copy).contains("state=unread"));
-    copy.replace(None);
-    assert!(state(&copy).contains("state=current"));
+fn status_record_reports_cache_staleness() {
+    let cache = SharedServices::new("/services");
+    let state = |cache: &SharedServices| check(cache, "_status.berth.", RecordType::TXT);
+    assert!(state(&cache).contains("state=unread"));
+    cache.replace(None);
+    assert!(state(&cache).contains("state=current"));
     let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
-    assert!(copy.set_old(Some(since)));
-    assert!(!copy.set_old(Some(std::time::SystemTime::now())));
-    let old = state(&copy);
+    assert!(cache.set_stale(Some(since)));
+    assert!(!cache.set_stale(Some(std::time::SystemTime::now())));
+    let old = state(&cache);
     assert!(
         old.contains("state=old") && old.contains("since=2001-09-09T01:46:40Z"),
         "{old}"
     );
-    assert!(copy.set_old(None));
-    assert!(state(&copy).contains("state=current"));
+    assert!(cache.set_stale(None));
+    assert!(state(&cache).contains("state=current"));
 }
 
 #[test]
-fn only_what_the_asker_reaches_is_answered() {
-    let copy = copy();
+fn only_addresses_reachable_by_the_client_are_returned() {
+    let cache = cache();
     // The first is elsewhere for the asker, the second at another port, the others are nowhere.
-    let reach = |place: SocketAddr| match place.to_string().as_str() {
+    let reach = |address: SocketAddr| match address.to_string().as_str() {
         "10.0.0.2:80" => Some(SocketAddr::from(([10, 9, 0, 2], 80))),
         "10.0.0.3:80" => Some(SocketAddr::from(([10, 9, 0, 1], 8000))),
         _ => None,
     };
-    let ask = |name: &str, kind| match answered(&copy, &ask(name, kind, None), false, Some(&reach)) {
-        Reply::Answer(bytes) => data(&Message::from_vec(&bytes).expect("a message").answers).join(", "),
-        other @ (Reply::Elsewhere | Reply::Hosts(_) | Reply::Ignore) => format!("{other:?}"),
-    };
+    let ask =
+        |name: &str, kind| match query_locally(&cache, &build_query(name, kind, None), false, Some(&reach)) {
+            QueryOutcome::Answer(bytes) => {
+                data(&Message::from_vec(&bytes).expect("a message").answers).join(", ")
+            }
+            other @ (QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore) => {
+                format!("{other:?}")
+            }
+        };
     assert_eq!(ask("web.berth.", RecordType::A), "10.9.0.2");
     assert_eq!(ask("web.berth.", RecordType::AAAA), "");
     assert_eq!(
@@ -377,7 +400,7 @@ fn only_what_the_asker_reaches_is_answered() {
 }
 
 #[test]
-fn an_address_on_a_bridge_of_another_host_is_none_here() {
+fn remote_bridge_address_is_hidden_from_local_clients() {
     let document = |host: &str, network: &str, address: &str| {
         let ports = json!([{"port": 80, "protocol": "tcp", "address": address, "bridge": true}]);
         let document = json!({"name": "db", "id": "0123456789ab", "host": host, "network": network, "image": "app",
@@ -389,23 +412,23 @@ fn an_address_on_a_bridge_of_another_host_is_none_here() {
     let listed = |nodes: Value| -> Node {
         serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory")
     };
-    let copy = SharedServices::new("/services");
-    copy.replace(Some(&listed(json!([key]))));
-    let own = crate::reach::own_network();
-    for (network, is_here, wanted) in [
+    let cache = SharedServices::new("/services");
+    cache.replace(Some(&listed(json!([key]))));
+    let own = crate::reachability::own_network();
+    for (network, is_local, wanted) in [
         ("far:1", true, ""),
         ("far:1", false, "127.0.0.9"),
         (own, true, "127.0.0.9"),
         ("", true, "127.0.0.9"),
     ] {
-        copy.replace_instances(Some(&listed(json!([document("h2", network, "127.0.0.9:80")]))));
-        let question = ask("db.berth.", RecordType::A, Some(1232));
-        let Reply::Answer(bytes) = answered_to((is_here, None), &copy, &question, false) else {
+        cache.replace_instances(Some(&listed(json!([document("h2", network, "127.0.0.9:80")]))));
+        let question = build_query("db.berth.", RecordType::A, Some(1232));
+        let QueryOutcome::Answer(bytes) = query_as((is_local, None), &cache, &question, false) else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("a message");
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
-        assert_eq!(data(&message.answers).join(" "), wanted, "{network} {is_here}");
+        assert_eq!(data(&message.answers).join(" "), wanted, "{network} {is_local}");
         let remark = message.edns.expect("EDNS").option(EXTENDED_ERROR.into()).cloned();
         let says = |text: &[u8]| String::from_utf8_lossy(text).contains("only h2 reaches 127.0.0.9:80");
         let is_explained = matches!(remark, Some(EdnsOption::Unknown(_, text)) if says(&text));
@@ -415,12 +438,12 @@ fn an_address_on_a_bridge_of_another_host_is_none_here() {
 
 /// Whatever is sent, nothing panics, and what is answered is an answer.
 #[test]
-fn noise_does_no_harm() {
-    let copy = copy();
+fn random_input_never_panics() {
+    let cache = cache();
     let seeds = [
-        ask("web.berth.", RecordType::A, None),
-        ask("_80._tcp.web.berth.", RecordType::SRV, Some(1232)),
-        ask("10-0-0-2.web.berth.", RecordType::ANY, None),
+        build_query("web.berth.", RecordType::A, None),
+        build_query("_80._tcp.web.berth.", RecordType::SRV, Some(1232)),
+        build_query("10-0-0-2.web.berth.", RecordType::ANY, None),
         Vec::new(),
         vec![0xff; 64],
         vec![0; 12],
@@ -437,7 +460,7 @@ fn noise_does_no_harm() {
                 bytes.truncate(random.usize(..16));
             }
         }
-        if let Reply::Answer(answer) = answered(&copy, &bytes, round % 2 == 0, None) {
+        if let QueryOutcome::Answer(answer) = query_locally(&cache, &bytes, round % 2 == 0, None) {
             Message::from_vec(&answer).expect("an answer");
         }
     }

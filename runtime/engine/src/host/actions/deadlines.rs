@@ -63,20 +63,20 @@ async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<St
     deadlines.mark_changed();
     while deadlines.changed().await.is_ok() {
         let Some(shared) = shared.upgrade() else { return };
-        let present = deadlines.borrow_and_update().clone();
-        let lifted = std::mem::replace(&mut before, present.clone()).into_keys();
+        let current = deadlines.borrow_and_update().clone();
+        let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
         // One that has started since the last renewal was in no list yet.
         changes.extend(without_deadline(&shared).into_iter().map(|id| (id, None)));
-        changes.extend(present.into_iter().map(|(id, deadline)| (id, Some(deadline))));
-        let telling = tokio::task::spawn_blocking(move || {
+        changes.extend(current.into_iter().map(|(id, deadline)| (id, Some(deadline))));
+        let update = tokio::task::spawn_blocking(move || {
             for (id, deadline) in changes {
-                if let Err(error) = shared.launcher.postpone(&id, deadline) {
+                if let Err(error) = shared.launcher.extend_deadline(&id, deadline) {
                     tracing::warn!(container = id, %error, "the keeper has not heard of a later deadline");
                 }
             }
         });
-        drop(telling.await);
+        drop(update.await);
     }
 }
 

@@ -14,14 +14,14 @@ const UPPER: &str = "upper";
 
 impl Actions {
     /// Bytes of the files that a container has changed or made.
-    pub(crate) async fn changed_size(&self, id: &str) -> Result<u64, Failure> {
+    pub(crate) async fn writable_layer_size(&self, id: &str) -> Result<u64, Failure> {
         let (actions, id) = (self.clone(), id.to_owned());
         self.blocking(move || size(&actions.directory(&id).join(UPPER)))
             .await
     }
 
     /// The same for several.
-    pub(crate) async fn changed_sizes(&self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
+    pub(crate) async fn writable_layer_sizes(&self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
         let actions = self.clone();
         self.blocking(move || {
             let sizes = ids.iter().map(|id| size(&actions.directory(id).join(UPPER)));
@@ -32,7 +32,7 @@ impl Actions {
 
     /// Bytes of every image by its id.
     pub(crate) async fn image_sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
-        let images = self.with_images(ImageStore::present).await?;
+        let images = self.with_images(ImageStore::list_existing).await?;
         Ok(images.into_iter().map(|image| (image.id, image.size)).collect())
     }
 

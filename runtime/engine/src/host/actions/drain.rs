@@ -8,18 +8,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Actions, report};
 use crate::model::container::Container;
-use crate::model::drain::{open_connections, time};
+use crate::model::drain::{drain_time, open_connections};
 use crate::model::inputs::Input;
 use crate::model::registration::{Confirmed, InstanceState, Registration};
 
 /// Longest wait for the announcer. A store that is away must not hold up a stop; the keys go later then, or by their TTL.
-const LONGEST_CONFIRMATION: Duration = Duration::from_millis(200);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Between two looks at the connections.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long nobody has to be connected before the rest of the time is let go: whoever has just read the address comes within it.
-const QUIET: Duration = Duration::from_secs(1);
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 impl Actions {
     /// Waits until the announcer has taken the container out, and then for its connections, as long as its label says;
@@ -33,18 +33,20 @@ impl Actions {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
         self.shared.runtime.spawn(async move {
             let id = &container.id;
-            let is_out =
-                |one: &Arc<Registration>| one.container_id == *id && one.state == InstanceState::Draining;
-            let told = confirmed.wait_for(|told| {
-                told.as_ref()
-                    .is_none_or(|told| told.registrations.iter().any(is_out))
+            let is_draining = |registration: &Arc<Registration>| {
+                registration.container_id == *id && registration.state == InstanceState::Draining
+            };
+            let announced = confirmed.wait_for(|announced| {
+                announced
+                    .as_ref()
+                    .is_none_or(|announced| announced.registrations.iter().any(is_draining))
             });
-            if timeout(LONGEST_CONFIRMATION, told).await.is_err() {
+            if timeout(DEREGISTER_TIMEOUT, announced).await.is_err() {
                 tracing::warn!(container = id, "stopping before its keys are known to be gone");
             }
-            let time = time(&container.config.labels).unwrap_or_default();
+            let time = drain_time(&container.config.labels).unwrap_or_default();
             if !time.is_zero() {
-                connections_end(&container, time).await;
+                wait_until_idle(&container, time).await;
             }
             let id = id.clone();
             report(&inputs, Input::Drained { id, number }).await;
@@ -54,18 +56,18 @@ impl Actions {
 
 /// Returns when nobody has been connected for a while, the time is over, or the container has ended. Only TCP has connections
 /// that can be seen: a container with other ports has all of the time.
-async fn connections_end(container: &Container, time: Duration) {
+async fn wait_until_idle(container: &Container, time: Duration) {
     let ports = container.ports();
-    let all_seen = ports.iter().all(|(_, protocol)| protocol == "tcp");
+    let tcp_only = ports.iter().all(|(_, protocol)| protocol == "tcp");
     let ports: Vec<u16> = ports.into_iter().map(|(port, _)| port).collect();
-    let end = Instant::now() + time;
+    let deadline = Instant::now() + time;
     let mut last_seen = Instant::now();
     loop {
         let now = Instant::now();
-        if now >= end || (all_seen && now >= last_seen + QUIET) {
+        if now >= deadline || (tcp_only && now >= last_seen + IDLE_PERIOD) {
             return;
         }
-        sleep(LOOK.min(end - now)).await;
+        sleep(POLL_INTERVAL.min(deadline - now)).await;
         match connections(container.run.pid, &ports).await {
             None => return,
             Some(0) => {}

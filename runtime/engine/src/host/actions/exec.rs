@@ -32,7 +32,7 @@ impl Actions {
         report(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
         launched.map(drop).map_err(|failure| {
             // The end of the container may have been quicker than the news of it.
-            if failure.kind == LaunchFailureKind::Host && has_ended(pid) {
+            if failure.kind == LaunchFailureKind::Host && has_exited(pid) {
                 Failure::ContainerNotRunning { id: container_id }
             } else {
                 Failure::Launch(failure)
@@ -51,11 +51,11 @@ impl Actions {
             group: accounts.group,
             cgroup_parent: shared.cgroup_parent.clone(),
         };
-        let plan = berth_plan::plan_exec(&container.spec, &shared.facts_now(), spec, &placement);
+        let plan = berth_plan::plan_exec(&container.spec, &shared.current_host_info(), spec, &placement);
         let plan = plan.map_err(plan_failure)?;
-        let folder = spec.working_dir.as_ref().unwrap_or(&container.spec.working_dir);
-        let started = shared.launcher.add(&plan);
-        let started = started.map_err(|error| exec_failure(error, &plan, folder, &root))?;
+        let directory = spec.working_dir.as_ref().unwrap_or(&container.spec.working_dir);
+        let started = shared.launcher.exec(&plan);
+        let started = started.map_err(|error| exec_failure(error, &plan, directory, &root))?;
         Ok(i64::from(started.pid))
     }
 
@@ -68,7 +68,7 @@ impl Actions {
 }
 
 /// Nothing is left of a process but its exit code, if that.
-fn has_ended(pid: i64) -> bool {
+fn has_exited(pid: i64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').map_or("", |(_, rest)| rest.trim_start());
     state.is_empty() || state.starts_with(['Z', 'X'])

@@ -10,7 +10,7 @@ use crate::model::lifecycle::Ticket;
 impl Actions {
     /// Stops all processes of a container where they are; `Froze` comes back.
     pub(crate) fn freeze(&self, container: &Container, ticket: Ticket) {
-        let (id, group) = (container.id.clone(), self.group(container));
+        let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {
             let frozen = actions.shared.launcher.freeze(&group);
             let done = frozen.inspect_err(|error| {
@@ -26,7 +26,7 @@ impl Actions {
 
     /// Lets them go on; `Thawed` comes back.
     pub(crate) fn thaw(&self, container: &Container, ticket: Option<Ticket>) {
-        let (id, group) = (container.id.clone(), self.group(container));
+        let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {
             let thawed = actions.shared.launcher.thaw(&group);
             let done = thawed.inspect_err(|error| {
@@ -42,11 +42,11 @@ impl Actions {
 
     /// Whether a container that runs is frozen. May block.
     pub(crate) fn is_frozen(&self, container: &Container) -> bool {
-        self.shared.launcher.is_frozen(&self.group(container))
+        self.shared.launcher.is_frozen(&self.cgroup(container))
     }
 
     /// The control group of a container, relative to the mount points.
-    pub(crate) fn group(&self, container: &Container) -> PathBuf {
+    pub(crate) fn cgroup(&self, container: &Container) -> PathBuf {
         berth_plan::cgroup_of(&container.spec, &self.shared.cgroup_parent)
     }
 }

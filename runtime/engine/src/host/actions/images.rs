@@ -17,7 +17,7 @@ const LOW_PRIORITY: i32 = 10;
 impl Actions {
     /// Which image every name means.
     pub(crate) async fn image_names(&self) -> Result<ImageNames, Failure> {
-        let images = self.with_images(ImageStore::present).await?;
+        let images = self.with_images(ImageStore::list_existing).await?;
         let names = images.into_iter().flat_map(|image| {
             let id = image.id;
             image.names.into_iter().map(move |name| (name, id.clone()))
@@ -48,11 +48,12 @@ impl Actions {
     }
 
     /// The same for work that takes seconds of processor time, as unpacking layers does: starts of containers go before it.
-    pub(crate) async fn with_images_aside<T: Send + 'static>(
+    pub(crate) async fn with_images_low_priority<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,
     ) -> Result<T, Failure> {
-        self.with_images(move |images| aside(|| work(images))).await
+        self.with_images(move |images| run_low_priority(|| work(images)))
+            .await
     }
 
     /// From now on, removes the layers of a removed image when its last save, push or build has ended.
@@ -63,14 +64,14 @@ impl Actions {
                 shared
                     .runtime
                     .clone()
-                    .spawn_blocking(move || shared.images.tidy());
+                    .spawn_blocking(move || shared.images.collect_garbage());
             }
         });
     }
 }
 
 /// Runs work on a thread of its own, which yields to others: one of the pool could not be raised again everywhere.
-fn aside<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn run_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let worker = scope.spawn(|| {
             // On Linux this is the calling thread's alone. Where it is refused, the work is done all the same.

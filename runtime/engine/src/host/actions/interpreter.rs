@@ -7,12 +7,12 @@ use berth_plan::{MountSource, Plan, StageStep};
 
 use super::Actions;
 use super::launch::launch_failure;
-use crate::host::mounted::{below, holding};
+use crate::host::mount_sources::{containing_mount, open_mount_source};
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 /// What is read of a command, in bytes: the first line of a script, and where linkers name the loader of a program.
-const BEGINNING: u64 = 4 << 10;
+const HEADER_BYTES: u64 = 4 << 10;
 
 impl Actions {
     /// The failure of a start, with the program that is missing where the command itself is there.
@@ -23,37 +23,37 @@ impl Actions {
         plan: &Plan,
     ) -> LaunchFailure {
         let root = std::cell::OnceCell::new();
-        explained(error, plan, &container.spec.working_dir, |path| {
-            if let Some(mount) = holding(container, path) {
+        explain_not_found(error, plan, &container.spec.working_dir, |path| {
+            if let Some(mount) = containing_mount(container, path) {
                 if let MountSource::Host { path: file, .. } = &mount.source
                     && file.is_file()
                 {
-                    let folder = Root::at(file.parent()?).ok()?;
-                    return folder
-                        .beginning(&Path::new("/").join(file.file_name()?), BEGINNING)
+                    let directory = Root::at(file.parent()?).ok()?;
+                    return directory
+                        .read_prefix(&Path::new("/").join(file.file_name()?), HEADER_BYTES)
                         .ok()?;
                 }
-                let (root, rest) = below(&self.shared.volumes, mount, path).ok()??;
-                return root.beginning(&rest, BEGINNING).ok()?;
+                let (root, rest) = open_mount_source(&self.shared.volumes, mount, path).ok()??;
+                return root.read_prefix(&rest, HEADER_BYTES).ok()?;
             }
             let root: &Option<Root> = root.get_or_init(|| self.mount_root(container).ok());
-            root.as_ref()?.beginning(path, BEGINNING).ok()?
+            root.as_ref()?.read_prefix(path, HEADER_BYTES).ok()?
         })
     }
 }
 
 /// The same for a process in a container that runs, whose root is given.
-pub(super) fn exec_failure(error: LaunchError, plan: &Plan, folder: &Path, root: &Root) -> LaunchFailure {
-    explained(error, plan, folder, |path| {
-        root.beginning(path, BEGINNING).ok()?
+pub(super) fn exec_failure(error: LaunchError, plan: &Plan, directory: &Path, root: &Root) -> LaunchFailure {
+    explain_not_found(error, plan, directory, |path| {
+        root.read_prefix(path, HEADER_BYTES).ok()?
     })
 }
 
 /// Looks for the command as the kernel did, by a function that reads the beginning of a file.
-fn explained(
+fn explain_not_found(
     error: LaunchError,
     plan: &Plan,
-    folder: &Path,
+    directory: &Path,
     read: impl Fn(&Path) -> Option<Vec<u8>>,
 ) -> LaunchFailure {
     let LaunchError::NotFound(name) = &error else {
@@ -66,8 +66,8 @@ fn explained(
             &[]
         }
     });
-    let beginning = candidates.find_map(|candidate| read(&folder.join(candidate)));
-    match beginning.as_deref().and_then(missing) {
+    let header = candidates.find_map(|candidate| read(&directory.join(candidate)));
+    match header.as_deref().and_then(missing_interpreter) {
         Some(reason) => LaunchFailure {
             message: format!("exec: {name:?}: no such file or directory: {reason}"),
             kind: LaunchFailureKind::CommandNotFound,
@@ -77,8 +77,8 @@ fn explained(
 }
 
 /// What a file asks for that is there and cannot be found.
-fn missing(beginning: &[u8]) -> Option<String> {
-    if let Some(line) = beginning.strip_prefix(b"#!") {
+fn missing_interpreter(header: &[u8]) -> Option<String> {
+    if let Some(line) = header.strip_prefix(b"#!") {
         let line = line.split(|byte| matches!(byte, b'\n' | 0)).next()?;
         let program = line
             .trim_ascii_start()
@@ -94,7 +94,7 @@ fn missing(beginning: &[u8]) -> Option<String> {
             format!("its first line asks for {program:?}, which is not there")
         });
     }
-    let texts = beginning.strip_prefix(b"\x7fELF")?.split(|byte| *byte == 0);
+    let texts = header.strip_prefix(b"\x7fELF")?.split(|byte| *byte == 0);
     let mut loaders =
         texts.filter(|text| text.starts_with(b"/") && text.windows(4).any(|part| part == b"/ld-"));
     let loader = String::from_utf8_lossy(loaders.next()?);
@@ -105,11 +105,11 @@ fn missing(beginning: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::missing;
+    use super::missing_interpreter;
 
     #[test]
-    fn what_a_command_asks_for() {
-        for (beginning, words) in [
+    fn missing_interpreter_is_named() {
+        for (header, expected) in [
             (
                 &b"#!/bin/sh\r\necho\r\n"[..],
                 Some(r#"asks for "/bin/sh\r", since its lines end as those of Windows do"#),
@@ -127,12 +127,12 @@ mod tests {
             (b"echo\n", None),
             (b"", None),
         ] {
-            let found = missing(beginning);
-            let fits = match words {
-                Some(words) => found.as_ref().is_some_and(|found| found.contains(words)),
+            let found = missing_interpreter(header);
+            let matches = match expected {
+                Some(expected) => found.as_ref().is_some_and(|found| found.contains(expected)),
                 None => found.is_none(),
             };
-            assert!(fits, "{found:?}");
+            assert!(matches, "{found:?}");
         }
     }
 }

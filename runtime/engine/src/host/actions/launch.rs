@@ -5,27 +5,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_dns::{resolv_conf, resolv_conf_with};
-use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, NewNetwork, Root, Users};
-use berth_images::{ContainerLayers, Ids, ImageError};
+use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, PendingNetwork, Root, UserRemap};
+use berth_images::{ContainerLayers, IdMapping, ImageError};
 use berth_plan::{Network, Placement, Plan, PlanError, PublishedPort};
 use berth_wire::failure::chain;
 
 use super::Actions;
-use super::ports::PortChoice;
+use super::ports::PortAllocation;
 use crate::host::logs::LogTarget;
 use crate::model::build::STEP_LABEL;
 use crate::model::clock;
-use crate::model::container::{Container, NetworkState, PublishedAt};
+use crate::model::container::{Container, NetworkState, PortMapping};
+use crate::model::endpoints::published;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{Input, Launched, Recorded};
-use crate::model::places::published;
 
 /// The host's names and addresses.
 const HOSTS: &str = "/etc/hosts";
 
 /// All addresses of the host.
-const EVERYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-const EVERYWHERE6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 impl Actions {
     /// Starts the container; `Launched` comes back. Whoever looks at its files from outside waits for that news.
@@ -33,13 +33,15 @@ impl Actions {
         let (actions, container) = (self.clone(), Arc::clone(container));
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
-            let alone = shared.runtime.block_on(shared.views.alone(&container.id));
+            let rootfs_lock = shared
+                .runtime
+                .block_on(shared.views.lock_exclusive(&container.id));
             let (result, recorded) = match actions.launch_blocking(&container) {
                 Ok((launched, recorded)) => (Ok(launched), Some(recorded)),
                 Err(failure) => (Err(failure), None),
             };
             if result.is_err() {
-                shared.volumes.let_go(&container.id);
+                shared.volumes.release(&container.id);
             }
             let input = Input::Launched {
                 id: container.id.clone(),
@@ -47,20 +49,20 @@ impl Actions {
             };
             actions.report_blocking(input);
             if let Some((container, networks)) = recorded
-                && let Err(error) = shared.directories.keep_copy(&container, &networks)
+                && let Err(error) = shared.directories.write_record_backup(&container, &networks)
             {
                 tracing::debug!(container = container.id, %error, "there is no copy of its record");
             }
-            drop(alone);
+            drop(rootfs_lock);
         });
     }
 
     fn launch_blocking(&self, container: &Container) -> Result<(Launched, Recorded), LaunchFailure> {
         let shared = &self.shared;
         let deadline = self.admit(&container.id)?;
-        let _under_way = shared.starts.begin();
+        let _in_progress = shared.starts.begin();
         let directory = self.directory(&container.id);
-        if let Some(target) = LogTarget::of(container) {
+        if let Some(target) = LogTarget::for_container(container) {
             target.check().map_err(|reason| LaunchFailure {
                 message: format!("failed to initialize logging driver: {reason}"),
                 kind: LaunchFailureKind::Host,
@@ -75,18 +77,20 @@ impl Actions {
         let held = (!is_volatile(container)).then(|| root.try_clone());
         let held = held.transpose().map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
-        let mut choice = self.begin_choice();
+        let mut choice = self.begin_port_allocation();
         let ports = choose_ports(container, shared.facts.ipv6, &mut choice)?;
         self.prepare_mounts(container, &root)?;
         let placement = self.placement(container, directory, accounts, &ports)?;
-        let facts = shared.facts_now();
+        let facts = shared.current_host_info();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
         let recorded = self.record(&container.id, &plan, ports.clone())?;
         // Before it runs: it may end in the same moment.
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
-        let started = shared.launcher.start_until(&plan, root, network, deadline);
+        let started = shared
+            .launcher
+            .start_with_deadline(&plan, root, network, deadline);
         let started = started.map_err(|error| {
             shared.roots.close(&container.id);
             self.start_failure(error, container, &plan)
@@ -94,12 +98,12 @@ impl Actions {
         // Its ports are reserved by now.
         drop(choice);
         if placement.resolver {
-            self.serve_names(&container.id);
+            self.serve_dns(&container.id);
         }
         let services = shared.launcher.take_services(&container.id);
         shared
             .service_links
-            .serve(&container.id, services, shared.relays.places());
+            .serve(&container.id, services, shared.relays.slots());
         self.relay(container, &ports);
         let launched = Launched {
             pid: i64::from(started.pid),
@@ -109,20 +113,21 @@ impl Actions {
     }
 
     /// Begins to choose host ports. None that is in a long row is free, though a socket could have it.
-    pub(super) fn begin_choice(&self) -> PortChoice {
+    pub(super) fn begin_port_allocation(&self) -> PortAllocation {
         let shared = Arc::clone(&self.shared);
-        let is_taken =
-            move |protocol: &str, address, port| shared.launcher.is_in_row(protocol, address, port);
+        let is_taken = move |protocol: &str, address, port| {
+            shared.launcher.is_in_published_range(protocol, address, port)
+        };
         self.shared.ports.begin(is_taken)
     }
 
     /// Begins with what takes the longest and waits for nothing else: the network, if the container gets one of its own.
-    fn begin_network(&self, container: &Container) -> Option<NewNetwork> {
-        let place = container.run.place.iter();
-        let endpoint = place.flat_map(NetworkState::endpoints).next().cloned();
-        let own = matches!(container.spec.network, Network::Bridge | Network::None);
-        let users = self.users_of(container).map(Users::map);
-        own.then(|| NewNetwork::begin(endpoint, users))
+    fn begin_network(&self, container: &Container) -> Option<PendingNetwork> {
+        let state = container.run.place.iter();
+        let endpoint = state.flat_map(NetworkState::endpoints).next().cloned();
+        let needs_namespace = matches!(container.spec.network, Network::Bridge | Network::None);
+        let users = self.users_of(container).map(UserRemap::map);
+        needs_namespace.then(|| PendingNetwork::start(endpoint, users))
     }
 
     /// The root of a container, with the ids that its own users see.
@@ -142,7 +147,7 @@ impl Actions {
     ) -> Result<Root, ExecError> {
         self.shared.roots.close(&container.id);
         if container.run.started_at == 0 {
-            berth_exec::forget_volatile(&layers.work)?;
+            berth_exec::clear_volatile_marker(&layers.work)?;
         }
         let layers = berth_exec::RootLayers {
             lower: layers.lower,
@@ -152,7 +157,7 @@ impl Actions {
             label: berth_plan::mount_label(&container.spec, &self.shared.facts).map(ToOwned::to_owned),
         };
         match self.users_of(container) {
-            Some(users) => Root::mount_for(&layers, users),
+            Some(users) => Root::mount_idmapped(&layers, users),
             None => Root::mount(&layers),
         }
     }
@@ -172,7 +177,7 @@ impl Actions {
     ///
     /// # Errors
     /// [`Failure::Launch`] when something else is in its place.
-    pub(crate) async fn make_working_dir(&self, container: Arc<Container>) -> Result<(), Failure> {
+    pub(crate) async fn create_working_dir(&self, container: Arc<Container>) -> Result<(), Failure> {
         let path = &container.spec.working_dir;
         let is_mounted = container
             .spec
@@ -182,43 +187,43 @@ impl Actions {
         if is_mounted {
             return Ok(());
         }
-        let alone = self.shared.views.alone(&container.id).await;
+        let rootfs_lock = self.shared.views.lock_exclusive(&container.id).await;
         let actions = self.clone();
-        let made = self.blocking(move || {
+        let result = self.blocking(move || {
             let directory = actions.directory(&container.id);
             let images = &actions.shared.images;
             let layers = images.container_layers(&container.image_id, &directory)?;
             let root = actions.mount_layers_as(&container, layers, true)?;
             let path = &container.spec.working_dir;
-            match root.look(path, true)? {
+            match root.metadata(path, true)? {
                 None => {
                     let users = actions.users_of(&container);
                     let owner = users.map_or((0, 0), |users| users.map().root());
-                    root.make_directory(path, owner)?;
+                    root.create_dir_all(path, owner)?;
                     Ok(())
                 }
                 Some(found) if found.kind() == FileType::Directory => Ok(()),
                 Some(_) => {
-                    let reason = LaunchError::NoDirectory(path.clone());
+                    let reason = LaunchError::NotADirectory(path.clone());
                     Err(Failure::Launch(launch_failure(reason)))
                 }
             }
         });
-        let made = made.await?;
-        drop(alone);
-        made
+        let result = result.await?;
+        drop(rootfs_lock);
+        result
     }
 
     /// The users of a container that has its own.
-    pub(crate) fn users_of(&self, container: &Container) -> Option<&Users> {
+    pub(crate) fn users_of(&self, container: &Container) -> Option<&UserRemap> {
         let users = self.shared.users.as_ref();
         users.filter(|_| !container.spec.host_users)
     }
 
     /// The same, for what its files are on disk.
-    pub(crate) fn ids_of(&self, container: &Container) -> Option<Ids> {
+    pub(crate) fn ids_of(&self, container: &Container) -> Option<IdMapping> {
         let map = self.users_of(container)?.map();
-        Some(Ids {
+        Some(IdMapping {
             first_user: map.users.first,
             users: map.users.count,
             first_group: map.groups.first,
@@ -227,7 +232,7 @@ impl Actions {
     }
 
     /// Has the plan's part on the host recorded, which is what may have to be undone, and waits for it.
-    fn record(&self, id: &str, plan: &Plan, ports: Vec<PublishedAt>) -> Result<Recorded, LaunchFailure> {
+    fn record(&self, id: &str, plan: &Plan, ports: Vec<PortMapping>) -> Result<Recorded, LaunchFailure> {
         let stopping = || LaunchFailure {
             message: "the engine is shutting down".to_owned(),
             kind: LaunchFailureKind::Host,
@@ -235,7 +240,7 @@ impl Actions {
         let (recorded, done) = std::sync::mpsc::sync_channel(1);
         let input = Input::Planned {
             id: id.to_owned(),
-            plan: Box::new(plan.on_host()),
+            plan: Box::new(plan.without_stage()),
             ports,
             recorded,
         };
@@ -254,7 +259,7 @@ impl Actions {
         container: &Container,
         container_dir: PathBuf,
         accounts: AccountFiles,
-        ports: &[PublishedAt],
+        ports: &[PortMapping],
     ) -> Result<Placement, LaunchFailure> {
         let shared = &self.shared;
         let devices = if container.spec.privileged {
@@ -263,10 +268,10 @@ impl Actions {
             berth_exec::find_devices(&container.spec.devices)
         };
         let devices = devices.map_err(host_failure)?;
-        let place = container.run.place.as_ref();
-        let mut endpoints = place.into_iter().flat_map(NetworkState::endpoints).cloned();
-        let named = place.is_some_and(|place| place.addresses().any(|address| !address.is_own()));
-        let on_own_bridge = !named && place.is_some_and(|place| place.endpoint.is_some());
+        let state = container.run.place.as_ref();
+        let mut endpoints = state.into_iter().flat_map(NetworkState::endpoints).cloned();
+        let named = state.is_some_and(|state| state.addresses().any(|address| !address.is_default_bridge()));
+        let on_own_bridge = !named && state.is_some_and(|state| state.endpoint.is_some());
         Ok(Placement {
             container_dir,
             passwd: accounts.passwd,
@@ -274,11 +279,11 @@ impl Actions {
             network: endpoints.next(),
             more_networks: endpoints.collect(),
             resolver: named,
-            links: place.map(|place| place.links.clone()).unwrap_or_default(),
-            services: place.map(|place| place.services.clone()).unwrap_or_default(),
-            link_env: place.map(|place| place.link_env.clone()).unwrap_or_default(),
+            links: state.map(|state| state.links.clone()).unwrap_or_default(),
+            services: state.map(|state| state.services.clone()).unwrap_or_default(),
+            link_env: state.map(|state| state.link_env.clone()).unwrap_or_default(),
             host: shared.host,
-            resolv_conf: match shared.resolvers.neighbour() {
+            resolv_conf: match shared.resolvers.bridge_resolver() {
                 Some(server) if on_own_bridge => resolv_conf_with(server),
                 Some(_) | None => resolv_conf(container.spec.network == Network::Host),
             },
@@ -308,44 +313,44 @@ fn is_volatile(container: &Container) -> bool {
 pub(super) fn choose_ports(
     container: &Container,
     ipv6: bool,
-    choice: &mut PortChoice,
-) -> Result<Vec<PublishedAt>, LaunchFailure> {
+    choice: &mut PortAllocation,
+) -> Result<Vec<PortMapping>, LaunchFailure> {
     let first = container
         .run
         .place
         .as_ref()
-        .and_then(|place| place.endpoint.as_ref());
-    let leads = first
+        .and_then(|entry| entry.endpoint.as_ref());
+    let is_routed = first
         .and_then(|address| address.endpoint.as_ref())
         .is_some_and(|endpoint| endpoint.routed);
-    if !leads {
+    if !is_routed {
         return Ok(Vec::new());
     }
-    let bound = first.and_then(|address| address.host_ip).map(IpAddr::V4);
-    let has_six = first
+    let default_ip = first.and_then(|address| address.host_ip).map(IpAddr::V4);
+    let has_ipv6 = first
         .and_then(|address| address.endpoint.as_ref())
         .is_some_and(|endpoint| endpoint.ipv6.is_some());
-    let wanted = &container.spec.published;
-    let mut ports: Vec<PublishedAt> = Vec::new();
-    for (place, port) in wanted.iter().enumerate() {
-        let Some(host_ip) = host_address(wanted, place, bound, has_six)? else {
+    let requested = &container.spec.published;
+    let mut ports: Vec<PortMapping> = Vec::new();
+    for (entry, port) in requested.iter().enumerate() {
+        let Some(host_ip) = host_address(requested, entry, default_ip, has_ipv6)? else {
             continue;
         };
         let protocol = port.protocol.to_string();
         // A port of all addresses is the same one in both families, and one of IPv4 alone where there is no other.
-        let twin = ports.last().filter(|before| {
-            let place = (before.container_port, &before.protocol);
-            port.host_ip == EVERYWHERE6
-                && before.host_ip == EVERYWHERE
-                && place == (port.container_port, &protocol)
+        let ipv4_port = ports.last().filter(|previous| {
+            let key = (previous.container_port, &previous.protocol);
+            port.host_ip == ANY_IPV6
+                && previous.host_ip == ANY_IPV4
+                && key == (port.container_port, &protocol)
         });
-        if twin.is_some() && !ipv6 {
+        if ipv4_port.is_some() && !ipv6 {
             continue;
         }
         let chosen = port.host_port == 0 || port.last_port > 0;
-        let host_port = match twin {
+        let host_port = match ipv4_port {
             _ if !chosen => port.host_port,
-            Some(twin) => twin.host_port,
+            Some(ipv4_port) => ipv4_port.host_port,
             None => choice
                 .free_port(&protocol, host_ip, port.host_port..=port.last_port)
                 .map_err(|error| LaunchFailure {
@@ -353,7 +358,7 @@ pub(super) fn choose_ports(
                     kind: LaunchFailureKind::Host,
                 })?,
         };
-        ports.push(PublishedAt {
+        ports.push(PortMapping {
             container_port: port.container_port,
             protocol,
             host_ip,
@@ -367,18 +372,20 @@ pub(super) fn choose_ports(
 /// Where the port at this place of the list is published; none for one of IPv6 that is left out. `bound` is what the network says for
 /// ports of which nobody has said where, `has_six` whether the container has an IPv6 address.
 fn host_address(
-    wanted: &[PublishedPort],
-    place: usize,
-    bound: Option<IpAddr>,
-    has_six: bool,
+    requested: &[PublishedPort],
+    index: usize,
+    default_ip: Option<IpAddr>,
+    has_ipv6: bool,
 ) -> Result<Option<IpAddr>, LaunchFailure> {
-    let port = &wanted[place];
-    let before = place.checked_sub(1).map(|before| &wanted[before]);
-    let leads_nowhere = port.more > 0 && port.host_ip.is_ipv6() && !has_six;
-    if before.is_some_and(|before| is_pair(before, port)) && (bound.is_some() || leads_nowhere) {
+    let port = &requested[index];
+    let previous = index.checked_sub(1).map(|previous| &requested[previous]);
+    let is_unreachable = port.more > 0 && port.host_ip.is_ipv6() && !has_ipv6;
+    if previous.is_some_and(|previous| is_dual_stack_pair(previous, port))
+        && (default_ip.is_some() || is_unreachable)
+    {
         return Ok(None);
     }
-    if leads_nowhere {
+    if is_unreachable {
         let message = format!(
             "more than 4096 ports of [{}] lead only to a container with an IPv6 address",
             port.host_ip
@@ -386,14 +393,16 @@ fn host_address(
         let kind = LaunchFailureKind::BadRequest;
         return Err(LaunchFailure { message, kind });
     }
-    let is_everywhere = wanted.get(place + 1).is_some_and(|next| is_pair(port, next));
-    Ok(Some(bound.filter(|_| is_everywhere).unwrap_or(port.host_ip)))
+    let is_wildcard = requested
+        .get(index + 1)
+        .is_some_and(|next| is_dual_stack_pair(port, next));
+    Ok(Some(default_ip.filter(|_| is_wildcard).unwrap_or(port.host_ip)))
 }
 
 /// Whether these are one port of all addresses, in both families.
-fn is_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
+fn is_dual_stack_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
     let port = |port: &PublishedPort| (port.container_port, port.protocol, port.host_port, port.last_port);
-    one.host_ip == EVERYWHERE && other.host_ip == EVERYWHERE6 && port(one) == port(other)
+    one.host_ip == ANY_IPV4 && other.host_ip == ANY_IPV6 && port(one) == port(other)
 }
 
 pub(super) fn host_failure(error: ExecError) -> LaunchFailure {
@@ -421,11 +430,11 @@ pub(super) fn launch_failure(error: LaunchError) -> LaunchFailure {
     let kind = match &error {
         LaunchError::NotFound(_) => LaunchFailureKind::CommandNotFound,
         LaunchError::PermissionDenied(_) => LaunchFailureKind::CommandNotExecutable,
-        LaunchError::Malformed { .. } | LaunchError::NoDirectory(_) => LaunchFailureKind::BadRequest,
+        LaunchError::Malformed { .. } | LaunchError::NotADirectory(_) => LaunchFailureKind::BadRequest,
         LaunchError::Host { .. }
         | LaunchError::Stage { .. }
         | LaunchError::Died(_)
-        | LaunchError::Late
+        | LaunchError::StartTimeout
         | LaunchError::Keeper(_) => LaunchFailureKind::Host,
     };
     LaunchFailure {

@@ -3,29 +3,29 @@
 use std::path::Path;
 
 use berth_exec::{Root, RootLayers};
-use berth_images::{ContainerLayers, Draft, MadeLayer};
+use berth_images::{BuiltLayer, ContainerLayers, PendingImage};
 
 use super::Actions;
 use crate::model::error::Failure;
 
 impl Actions {
     /// Has the files of a draft changed; what was changed is a layer. May block.
-    pub(crate) fn change_draft<T>(
+    pub(crate) fn modify_build_rootfs<T>(
         &self,
-        draft: &Draft,
+        draft: &PendingImage,
         work: impl FnOnce(&Root) -> Result<T, Failure>,
-    ) -> Result<(T, Option<MadeLayer>), Failure> {
+    ) -> Result<(T, Option<BuiltLayer>), Failure> {
         let images = &self.shared.images;
-        let place = images.workplace()?;
-        let layers = images.draft_layers(draft, place.path())?;
+        let workspace = images.create_build_dir()?;
+        let layers = images.pending_image_layers(draft, workspace.path())?;
         let upper = layers.upper.clone();
         let result = work(&mount(layers)?)?;
-        Ok((result, images.take_changes(&upper, None)?))
+        Ok((result, images.commit_upper_dir(&upper, None)?))
     }
 
     /// Mounts the files of a draft to be read; `directory` is empty, and needed as long as the root is. May block.
-    pub(crate) fn draft_root(&self, draft: &Draft, directory: &Path) -> Result<Root, Failure> {
-        mount(self.shared.images.draft_layers(draft, directory)?)
+    pub(crate) fn mount_build_rootfs(&self, draft: &PendingImage, directory: &Path) -> Result<Root, Failure> {
+        mount(self.shared.images.pending_image_layers(draft, directory)?)
     }
 }
 

@@ -10,7 +10,7 @@ use berth_plan::{MountSource, Propagation, UserMount};
 
 use super::Actions;
 use super::launch::host_failure;
-use crate::host::volumes::Taken;
+use crate::host::volumes::RemovedVolume;
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
@@ -19,7 +19,7 @@ use crate::model::error::{LaunchFailure, LaunchFailureKind};
 pub(crate) struct InitProgram {
     executable: PathBuf,
     directory: PathBuf,
-    placed: Mutex<bool>,
+    installed: Mutex<bool>,
 }
 
 impl InitProgram {
@@ -27,7 +27,7 @@ impl InitProgram {
         Self {
             executable,
             directory,
-            placed: Mutex::new(false),
+            installed: Mutex::new(false),
         }
     }
 
@@ -36,12 +36,12 @@ impl InitProgram {
         &self.directory
     }
 
-    fn place(&self) -> io::Result<()> {
+    fn install(&self) -> io::Result<()> {
         // A panic in the middle leaves it to be placed again.
-        let mut placed = self.placed.lock().unwrap_or_else(PoisonError::into_inner);
-        if !*placed {
-            berth_images::place_program(&self.executable, &self.directory)?;
-            *placed = true;
+        let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*installed {
+            berth_images::install_program(&self.executable, &self.directory)?;
+            *installed = true;
         }
         Ok(())
     }
@@ -50,7 +50,7 @@ impl InitProgram {
 impl Actions {
     pub(super) fn prepare_mounts(&self, container: &Container, root: &Root) -> Result<(), LaunchFailure> {
         if container.spec.init {
-            self.shared.init.place().map_err(|error| LaunchFailure {
+            self.shared.init.install().map_err(|error| LaunchFailure {
                 message: format!("placing the init program: {error}"),
                 kind: LaunchFailureKind::Host,
             })?;
@@ -65,12 +65,12 @@ impl Actions {
                 } => {
                     if *make {
                         let owner = self.users_of(container).map(|users| users.map().root());
-                        make_missing(path, owner).map_err(|error| failed(mount, &error))?;
+                        create_missing_dirs(path, owner).map_err(|error| failed(mount, &error))?;
                     }
                     // Nobody has asked for it near the engine's data, where it does no harm if nothing travels.
                     let data = &self.shared.facts.data_dir;
-                    let is_usual = data.starts_with(path) || path.starts_with(data);
-                    if !is_usual || *propagation != Propagation::Slave {
+                    let overlaps_data_dir = data.starts_with(path) || path.starts_with(data);
+                    if !overlaps_data_dir || *propagation != Propagation::Slave {
                         berth_exec::check_propagation(path, *propagation).map_err(host_failure)?;
                     }
                 }
@@ -79,13 +79,13 @@ impl Actions {
                     let volumes = &self.shared.volumes;
                     volumes
                         .ensure(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
-                        .and_then(|_| volumes.hold(&volume.name, &container.id))
+                        .and_then(|_| volumes.acquire(&volume.name, &container.id))
                         .map_err(|error| LaunchFailure {
                             message: error.to_string(),
                             kind: LaunchFailureKind::Host,
                         })?;
                     if volume.copy && container.run.started_at == 0 {
-                        self.fill(&volume.name, root, &mount.target)
+                        self.populate_volume(&volume.name, root, &mount.target)
                             .map_err(|error| failed(mount, &error))?;
                     }
                 }
@@ -96,7 +96,7 @@ impl Actions {
     }
 
     /// Removes the files of a volume that has been taken away.
-    pub(crate) fn erase_volume(&self, taken: Taken) {
+    pub(crate) fn erase_volume(&self, taken: RemovedVolume) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn_blocking(move || {
             shared.volumes.sync();
@@ -111,8 +111,8 @@ impl Actions {
     }
 
     /// An empty volume gets what the image has in its place, with owner and mode of the directory.
-    fn fill(&self, name: &str, root: &Root, target: &Path) -> io::Result<()> {
-        self.shared.volumes.fill(name, |to| {
+    fn populate_volume(&self, name: &str, root: &Root, target: &Path) -> io::Result<()> {
+        self.shared.volumes.populate(name, |to| {
             let Some(source) = root.directory(target)? else {
                 return Ok(false);
             };
@@ -124,7 +124,7 @@ impl Actions {
 }
 
 /// What is made belongs to root of the container, as Docker's does.
-fn make_missing(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+fn create_missing_dirs(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let is_missing = |path: &Path| match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         result => result.map(|_| false),
@@ -132,18 +132,19 @@ fn make_missing(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     if !is_missing(path)? {
         return Ok(());
     }
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for directory in path.ancestors() {
         if !is_missing(directory)? {
             break;
         }
-        made.push(directory);
+        created.push(directory);
     }
     fs::create_dir_all(path)?;
     let Some((user, group)) = owner else {
         return Ok(());
     };
-    made.into_iter()
+    created
+        .into_iter()
         .try_for_each(|directory| std::os::unix::fs::lchown(directory, Some(user), Some(group)))
 }
 

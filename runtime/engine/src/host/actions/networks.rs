@@ -4,17 +4,17 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use berth_dns::{resolv_conf, resolv_conf_with, with_other_servers};
+use berth_dns::{replace_name_servers, resolv_conf, resolv_conf_with};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
 use berth_plan::{Endpoint, port_steps};
 
 use super::Actions;
 use super::launch::choose_ports;
-use crate::model::container::{Address, Container, NetworkState, PublishedAt};
+use crate::model::container::{Address, Container, NetworkState, PortMapping};
+use crate::model::endpoints::published;
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_of};
-use crate::model::places::published;
 
 /// Readable by everybody in the container.
 const FILE_MODE: u32 = 0o644;
@@ -35,14 +35,20 @@ pub(crate) fn config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
 }
 
 impl Actions {
-    /// Makes a network on the host; `Made` comes back.
-    pub(crate) fn make_network(&self, network: Network, spec: NetworkSpec, tries: u32, reply: Reply<String>) {
+    /// Makes a network on the host; `Created` comes back.
+    pub(crate) fn create_network(
+        &self,
+        network: Network,
+        spec: NetworkSpec,
+        tries: u32,
+        reply: Reply<String>,
+    ) {
         self.spawn(move |actions| {
             let result = actions
                 .shared
                 .launcher
                 .add_network(&config(&network, actions.shared.mtu));
-            Input::Network(NetworkInput::Made {
+            Input::Network(NetworkInput::Created {
                 id: network.id,
                 result,
                 spec: Box::new(spec),
@@ -63,12 +69,12 @@ impl Actions {
         }
     }
 
-    /// Removes a network from the host; `Gone` comes back.
+    /// Removes a network from the host; `Removed` comes back.
     pub(crate) fn drop_network(&self, network: &Network, reply: Reply<()>) {
         let (id, bridge) = (network.id.clone(), network.bridge.clone());
         self.spawn(move |actions| {
             let result = actions.shared.launcher.remove_network(&bridge);
-            Input::Network(NetworkInput::Gone { id, result, reply })
+            Input::Network(NetworkInput::Removed { id, result, reply })
         });
     }
 
@@ -88,15 +94,15 @@ impl Actions {
 
     fn join_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
         let launcher = &self.shared.launcher;
-        let pid = process(container)?;
+        let pid = running_pid(container)?;
         if let Some(endpoint) = &address.endpoint {
             launcher.join(&container.id, pid, endpoint)?;
-            let led = match self.still_runs(&container.id) {
-                Ok(()) if endpoint.routed => self.lead_ports(container),
+            let published = match self.check_running(&container.id) {
+                Ok(()) if endpoint.routed => self.publish_ports(container),
                 Ok(()) => Ok(()),
                 Err(error) => Err(error.into()),
             };
-            if let Err(failure) = led {
+            if let Err(failure) = published {
                 // What is not its own, or could not be led to it, it does not keep.
                 if let Err(error) = launcher.leave(endpoint) {
                     tracing::error!(container = container.id, %error, "a place that came to nothing is still there");
@@ -104,8 +110,8 @@ impl Actions {
                 return Err(failure);
             }
         }
-        if !address.is_own() && !self.shared.resolvers.serves(&container.id) {
-            self.reopen_names(container);
+        if !address.is_default_bridge() && !self.shared.resolvers.serves(&container.id) {
+            self.reopen_dns(container);
             let path = self.directory(&container.id).join("resolv.conf");
             let host = resolv_conf(false);
             let text = berth_plan::resolv_conf(&container.spec, &host, true);
@@ -130,20 +136,20 @@ impl Actions {
 
     fn leave_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
         let launcher = &self.shared.launcher;
-        if let Some(gone) = &address.endpoint {
-            self.shared.relays.leave(&container.id, gone.address);
-            launcher.leave(gone)?;
-            if gone.routed {
+        if let Some(removed) = &address.endpoint {
+            self.shared.relays.leave(&container.id, removed.address);
+            launcher.leave(removed)?;
+            if removed.routed {
                 launcher.release_ports(&container.id);
             }
             // The first of the others leads on; in a network that leads nowhere its route does no harm.
             let mut rest = container.run.place.iter().flat_map(NetworkState::endpoints);
             if let Some(next) = rest.next() {
-                let still_runs = || self.still_runs(&container.id);
-                launcher.reroute(process(container)?, next, still_runs)?;
+                let still_runs = || self.check_running(&container.id);
+                launcher.set_default_route(running_pid(container)?, next, still_runs)?;
             }
-            if gone.routed
-                && let Err(failure) = self.lead_ports(container)
+            if removed.routed
+                && let Err(failure) = self.publish_ports(container)
             {
                 // It has left all the same; what somebody else has taken meanwhile is not its own any more.
                 tracing::error!(container = container.id, error = %failure, "the ports of a container lead nowhere");
@@ -153,9 +159,9 @@ impl Actions {
     }
 
     /// Has the ports of a running container lead to its first place, if that leads somewhere and they lead nowhere yet.
-    fn lead_ports(&self, container: &Container) -> Result<(), Failure> {
-        let place = container.run.place.as_ref();
-        let Some(first) = place.filter(|place| place.ports.is_empty()) else {
+    fn publish_ports(&self, container: &Container) -> Result<(), Failure> {
+        let state = container.run.place.as_ref();
+        let Some(first) = state.filter(|state| state.ports.is_empty()) else {
             return Ok(());
         };
         let Some(first) = &first.endpoint else {
@@ -164,7 +170,7 @@ impl Actions {
         let Some(endpoint) = &first.endpoint else {
             return Ok(());
         };
-        let mut choice = self.begin_choice();
+        let mut choice = self.begin_port_allocation();
         let ports = choose_ports(container, self.shared.facts.ipv6, &mut choice).map_err(Failure::Launch)?;
         if ports.is_empty() {
             return Ok(());
@@ -194,10 +200,10 @@ impl Actions {
     }
 
     fn write_hosts_blocking(&self, container: &Container) -> Result<(), ExecError> {
-        let Some(place) = &container.run.place else {
+        let Some(state) = &container.run.place else {
             return Ok(());
         };
-        let text = berth_plan::hosts(&container.spec, place.endpoints(), &place.links, self.shared.host);
+        let text = berth_plan::hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
         let path = self.directory(&container.id).join("hosts");
         match berth_exec::write_file(&path, FILE_MODE, &text) {
             // It is being removed, with all its files.
@@ -207,53 +213,53 @@ impl Actions {
     }
 
     /// Answers a container that has just started, if it has a resolver.
-    pub(super) fn serve_names(&self, id: &str) {
-        if let Some(sockets) = self.shared.launcher.take_names(id) {
+    pub(super) fn serve_dns(&self, id: &str) {
+        if let Some(sockets) = self.shared.launcher.take_dns_sockets(id) {
             self.shared.resolvers.serve(id, sockets);
         }
     }
 
     /// Serves the IPv6 ports of a running container that the kernel does not lead to it.
-    pub(crate) fn relay(&self, container: &Container, ports: &[PublishedAt]) {
-        let place = container
+    pub(crate) fn relay(&self, container: &Container, ports: &[PortMapping]) {
+        let endpoint = container
             .run
             .place
             .iter()
             .flat_map(NetworkState::endpoints)
             .next();
         let sockets = self.shared.launcher.take_relays(&container.id);
-        let (Some(place), false) = (place, sockets.is_empty()) else {
+        let (Some(endpoint), false) = (endpoint, sockets.is_empty()) else {
             return;
         };
         let target = |address: &SocketAddr, socket: &RelaySocket| {
             let protocol = match socket {
-                RelaySocket::Streams(_) => "tcp",
-                RelaySocket::Datagrams(_) => "udp",
+                RelaySocket::Tcp(_) => "tcp",
+                RelaySocket::Udp(_) => "udp",
             };
-            let here = |port: &&PublishedAt| {
+            let matches = |port: &&PortMapping| {
                 port.protocol == protocol && (port.host_ip, port.host_port) == (address.ip(), address.port())
             };
-            ports.iter().find(here).map(|port| port.container_port)
+            ports.iter().find(matches).map(|port| port.container_port)
         };
-        let known = |(address, socket)| Some((target(&address, &socket)?, socket));
-        let sockets = sockets.into_iter().filter_map(known).collect();
-        self.shared.relays.serve(&container.id, place.address, sockets);
+        let with_target = |(address, socket)| Some((target(&address, &socket)?, socket));
+        let sockets = sockets.into_iter().filter_map(with_target).collect();
+        self.shared.relays.serve(&container.id, endpoint.address, sockets);
     }
 
     /// Has the containers of the engine's own network answered, if there are names for them. Where that cannot be they ask
     /// the host's servers, as without.
-    pub(crate) fn open_neighbour(&self, own: &Network) {
+    pub(crate) fn start_bridge_resolver(&self, default_network: &Network) {
         let resolvers = &self.shared.resolvers;
-        let Some(address) = own.name_server() else {
+        let Some(address) = default_network.name_server() else {
             return;
         };
-        resolvers.set_neighbour_address(address.into());
-        if !resolvers.has_names() {
+        resolvers.set_bridge_resolver_address(address.into());
+        if !resolvers.has_service_names() {
             return;
         }
-        let endpoint = neighbour_place(own, address);
-        match self.shared.launcher.open_neighbour(&endpoint) {
-            Ok(sockets) => resolvers.serve_neighbours(sockets),
+        let endpoint = resolver_endpoint(default_network, address);
+        match self.shared.launcher.open_bridge_resolver(&endpoint) {
+            Ok(sockets) => resolvers.serve_default_bridge(sockets),
             Err(error) => {
                 tracing::error!(%error, "containers of the default network get no names of services")
             }
@@ -262,28 +268,29 @@ impl Actions {
 
     /// Has a running container of the engine's own network ask the engine, or the host's servers while there is none. Other
     /// servers, which the user has written there, stay.
-    pub(crate) fn redirect_names(&self, container: &Container, with_engine: bool) {
-        let place = container.run.place.as_ref();
-        let on_own_bridge =
-            place.is_some_and(|place| place.endpoint.is_some() && place.addresses().all(Address::is_own));
+    pub(crate) fn switch_nameservers(&self, container: &Container, with_engine: bool) {
+        let state = container.run.place.as_ref();
+        let on_default_bridge = state.is_some_and(|state| {
+            state.endpoint.is_some() && state.addresses().all(Address::is_default_bridge)
+        });
         let resolvers = &self.shared.resolvers;
-        let Some(server) = resolvers.neighbour_address().filter(|_| on_own_bridge) else {
+        let Some(server) = resolvers.bridge_resolver_address().filter(|_| on_default_bridge) else {
             return;
         };
-        let with_engine = with_engine && resolvers.neighbour().is_some();
+        let with_engine = with_engine && resolvers.bridge_resolver().is_some();
         let text = |host: String| berth_plan::resolv_conf(&container.spec, &host, false);
-        let (asks_engine, asks_host) = (text(resolv_conf_with(server)), text(resolv_conf(false)));
+        let (engine_conf, host_conf) = (text(resolv_conf_with(server)), text(resolv_conf(false)));
         let (before, after) = if with_engine {
-            (asks_host, asks_engine)
+            (host_conf, engine_conf)
         } else {
-            (asks_engine, asks_host)
+            (engine_conf, host_conf)
         };
         if before == after {
             return;
         }
         let path = self.directory(&container.id).join("resolv.conf");
-        let found = std::fs::read_to_string(&path).ok();
-        let Some(text) = found.and_then(|found| with_other_servers(&found, &before, &after)) else {
+        let current = std::fs::read_to_string(&path).ok();
+        let Some(text) = current.and_then(|current| replace_name_servers(&current, &before, &after)) else {
             return;
         };
         if let Err(error) = berth_exec::write_file(&path, FILE_MODE, &text) {
@@ -292,14 +299,14 @@ impl Actions {
     }
 
     /// Takes the resolver of the engine's own network from its bridge.
-    pub(crate) fn close_neighbour(&self) {
+    pub(crate) fn stop_bridge_resolver(&self) {
         let resolvers = &self.shared.resolvers;
-        if let Some(IpAddr::V4(address)) = resolvers.neighbour() {
-            resolvers.end_neighbour();
+        if let Some(IpAddr::V4(address)) = resolvers.bridge_resolver() {
+            resolvers.stop_bridge_resolver();
             if let Err(error) = self
                 .shared
                 .launcher
-                .close_neighbour(&neighbour_interface(address))
+                .close_bridge_resolver(&resolver_interface(address))
             {
                 tracing::error!(%error, "the resolver of the default network is still there");
             }
@@ -307,18 +314,20 @@ impl Actions {
     }
 
     /// Has a running container plugged in again should somebody take its bridge away.
-    pub(crate) fn keep_places(&self, container: &Container) {
-        let places = container.run.place.iter().flat_map(NetworkState::endpoints);
-        if let Ok(pid) = process(container) {
-            let places = places.cloned().collect();
-            self.shared.launcher.keep_places(&container.id, pid, places);
+    pub(crate) fn track_endpoints(&self, container: &Container) {
+        let endpoints = container.run.place.iter().flat_map(NetworkState::endpoints);
+        if let Ok(pid) = running_pid(container) {
+            let endpoints = endpoints.cloned().collect();
+            self.shared
+                .launcher
+                .adopt_endpoints(&container.id, pid, endpoints);
         }
     }
 
     /// Answers a running container again.
-    pub(crate) fn reopen_names(&self, container: &Container) {
-        let reopened = process(container).and_then(|pid| self.shared.launcher.reopen_names(pid));
-        let sockets = reopened.and_then(|sockets| self.still_runs(&container.id).map(|()| sockets));
+    pub(crate) fn reopen_dns(&self, container: &Container) {
+        let reopened = running_pid(container).and_then(|pid| self.shared.launcher.reopen_dns_sockets(pid));
+        let sockets = reopened.and_then(|sockets| self.check_running(&container.id).map(|()| sockets));
         match sockets {
             Ok(sockets) => self.shared.resolvers.serve(&container.id, sockets),
             Err(error) => {
@@ -335,16 +344,16 @@ impl Actions {
             .run
             .place
             .as_ref()
-            .map(|place| place.services.as_slice());
+            .map(|state| state.services.as_slice());
         let Some(ports) = ports.filter(|ports| !ports.is_empty()) else {
             return;
         };
         let launcher = &self.shared.launcher;
-        let reopened = process(container).and_then(|pid| launcher.reopen_services(pid, ports));
-        match reopened.and_then(|sockets| self.still_runs(&container.id).map(|()| sockets)) {
+        let reopened = running_pid(container).and_then(|pid| launcher.reopen_services(pid, ports));
+        match reopened.and_then(|sockets| self.check_running(&container.id).map(|()| sockets)) {
             Ok(sockets) => {
-                let places = self.shared.relays.places();
-                self.shared.service_links.serve(&container.id, sockets, places);
+                let permits = self.shared.relays.slots();
+                self.shared.service_links.serve(&container.id, sockets, permits);
             }
             Err(error) => {
                 tracing::error!(container = container.id, %error, "a container does not reach its linked services");
@@ -354,17 +363,17 @@ impl Actions {
 }
 
 /// The host's end of the resolver's pair: the address is nobody else's on this host.
-fn neighbour_interface(address: Ipv4Addr) -> String {
+fn resolver_interface(address: Ipv4Addr) -> String {
     format!("vethdns{:08x}", u32::from(address))
 }
 
-fn neighbour_place(own: &Network, address: Ipv4Addr) -> Endpoint {
+fn resolver_endpoint(default_network: &Network, address: Ipv4Addr) -> Endpoint {
     Endpoint {
-        bridge: own.bridge.clone(),
-        host_interface: neighbour_interface(address),
+        bridge: default_network.bridge.clone(),
+        host_interface: resolver_interface(address),
         address,
-        prefix_len: own.subnet.1,
-        gateway: own.gateway,
+        prefix_len: default_network.subnet.1,
+        gateway: default_network.gateway,
         mac: mac_of(address),
         interface: "eth0".to_owned(),
         routed: false,
@@ -374,7 +383,7 @@ fn neighbour_place(own: &Network, address: Ipv4Addr) -> Endpoint {
     }
 }
 
-fn process(container: &Container) -> Result<u32, ExecError> {
+fn running_pid(container: &Container) -> Result<u32, ExecError> {
     let pid = u32::try_from(container.run.pid).ok().filter(|pid| *pid > 0);
     pid.ok_or_else(|| ExecError::NotRunning {
         id: container.id.clone(),

@@ -5,49 +5,49 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_exec::Attach;
+use berth_exec::AttachStreams;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 
-use super::reach::{connect, get};
+use super::network_probe::{connect, get};
 use super::{Actions, report};
 use crate::host::attached::AttachedOutput;
 use crate::model::clock;
 use crate::model::container::Container;
 use crate::model::error::Failure;
-use crate::model::health::{MAX_OUTPUT, NO_CODE, ProbeResult, span, too_long};
-use crate::model::inputs::{Begun, Input};
+use crate::model::health::{MAX_OUTPUT, NO_EXIT_CODE, ProbeResult, format_duration, timeout_message};
+use crate::model::inputs::{Input, PendingExec};
 
 const SIGKILL: i32 = 9;
 
 /// The exit code that stands for a port or a file that is not as it should be.
-const FAILED: i64 = 1;
+const FAILURE_EXIT_CODE: i64 = 1;
 
 /// One thing to try now.
 #[derive(Debug)]
 pub(crate) enum DueProbe {
     /// Launch this in the container.
-    Run(Box<Begun>),
+    Run(Box<PendingExec>),
     /// Open a connection.
     Connect(SocketAddr),
     /// Ask for a path by HTTP.
     Get { address: SocketAddr, path: String },
     /// Look whether a file of the container has been written to within so many nanoseconds.
-    Report {
+    HeartbeatFile {
         container: Arc<Container>,
         within: i64,
         path: String,
     },
     /// It cannot be tried, for this reason.
-    Refused(String),
+    Unavailable(String),
 }
 
 impl DueProbe {
     /// The exec that it is.
     fn exec(&self) -> Option<String> {
         match self {
-            Self::Run(begun) => Some(begun.found.exec.id.clone()),
-            Self::Connect(_) | Self::Get { .. } | Self::Report { .. } | Self::Refused(_) => None,
+            Self::Run(pending) => Some(pending.handle.exec.id.clone()),
+            Self::Connect(_) | Self::Get { .. } | Self::HeartbeatFile { .. } | Self::Unavailable(_) => None,
         }
     }
 }
@@ -77,7 +77,7 @@ impl Actions {
         self.shared.runtime.spawn(async move {
             let start = clock::now();
             let execs = due.iter().filter_map(DueProbe::exec).collect();
-            let results = join_all(due.into_iter().map(|probe| actions.carry_out(probe, timeout))).await;
+            let results = join_all(due.into_iter().map(|probe| actions.execute_probe(probe, timeout))).await;
             let failed = results.iter().find(|(code, _)| *code != 0).cloned();
             let (exit_code, output) = failed.unwrap_or_else(|| {
                 let outputs: Vec<String> = results.into_iter().map(|(_, output)| output).collect();
@@ -100,46 +100,46 @@ impl Actions {
     }
 
     /// The exit code and the output of a probe, or what stands for them.
-    async fn carry_out(&self, probe: DueProbe, limit: i64) -> (i64, String) {
-        let reached = async {
+    async fn execute_probe(&self, probe: DueProbe, limit: i64) -> (i64, String) {
+        let attempt = async {
             match probe {
-                DueProbe::Run(begun) => Err(begun),
+                DueProbe::Run(pending) => Err(pending),
                 DueProbe::Connect(address) => Ok(connect(address).await),
                 DueProbe::Get { address, path } => Ok(get(address, &path).await),
-                DueProbe::Report {
+                DueProbe::HeartbeatFile {
                     container,
                     within,
                     path,
-                } => Ok(self.report_of(container, within, path).await),
-                DueProbe::Refused(reason) => Ok(Err(reason)),
+                } => Ok(self.check_heartbeat_file(container, within, path).await),
+                DueProbe::Unavailable(reason) => Ok(Err(reason)),
             }
         };
-        match tokio::time::timeout(duration(limit), reached).await {
-            Ok(Ok(Ok(words))) => (0, words),
-            Ok(Ok(Err(words))) => (FAILED, words),
-            Ok(Err(begun)) => self.carry_out_exec(*begun, limit).await,
-            Err(_) => (NO_CODE, too_long(limit, "")),
+        match tokio::time::timeout(duration(limit), attempt).await {
+            Ok(Ok(Ok(message))) => (0, message),
+            Ok(Ok(Err(message))) => (FAILURE_EXIT_CODE, message),
+            Ok(Err(pending)) => self.execute_exec_probe(*pending, limit).await,
+            Err(_) => (NO_EXIT_CODE, timeout_message(limit, "")),
         }
     }
 
-    async fn carry_out_exec(&self, begun: Begun, limit: i64) -> (i64, String) {
-        let exec = begun.found.exec.id.clone();
+    async fn execute_exec_probe(&self, pending: PendingExec, limit: i64) -> (i64, String) {
+        let exec = pending.handle.exec.id.clone();
         let mut output = Vec::new();
-        let run = self.run_probe(begun, &mut output);
-        let ended = tokio::time::timeout(duration(limit), run).await;
+        let run = self.run_probe(pending, &mut output);
+        let result = tokio::time::timeout(duration(limit), run).await;
         let text = String::from_utf8_lossy(&output).into_owned();
-        match ended {
+        match result {
             Ok(Ok(code)) => (code, text),
-            Ok(Err(failure)) => (NO_CODE, failure.to_string()),
+            Ok(Err(failure)) => (NO_EXIT_CODE, failure.to_string()),
             Err(_) => {
                 self.signal(&exec, SIGKILL, None);
-                (NO_CODE, too_long(limit, &text))
+                (NO_EXIT_CODE, timeout_message(limit, &text))
             }
         }
     }
 
     /// Whether a container, or somebody else, has written to its file lately.
-    async fn report_of(
+    async fn check_heartbeat_file(
         &self,
         container: Arc<Container>,
         within: i64,
@@ -147,33 +147,36 @@ impl Actions {
     ) -> Result<String, String> {
         let actions = self.clone();
         let file = path.clone();
-        let looked = self.blocking(move || -> Result<_, Failure> {
-            let look = actions
+        let modified = self.blocking(move || -> Result<_, Failure> {
+            let metadata = actions
                 .root_of_process(&container)?
-                .look(Path::new(&file), true)?;
-            Ok(look.map(|look| {
-                let nanos = i64::try_from(look.stat.st_mtime_nsec).unwrap_or_default();
-                let seconds = look.stat.st_mtime.saturating_mul(clock::NANOS_PER_SECOND);
+                .metadata(Path::new(&file), true)?;
+            Ok(metadata.map(|metadata| {
+                let nanos = i64::try_from(metadata.stat.st_mtime_nsec).unwrap_or_default();
+                let seconds = metadata.stat.st_mtime.saturating_mul(clock::NANOS_PER_SECOND);
                 seconds.saturating_add(nanos)
             }))
         });
-        match looked.await.and_then(|looked| looked) {
+        match modified.await.and_then(|modified| modified) {
             Ok(Some(written)) if clock::now().saturating_sub(written) < within => {
                 Ok(format!("{path}: written to in time"))
             }
-            Ok(Some(_)) => Err(format!("{path}: not written to within {}", span(within))),
+            Ok(Some(_)) => Err(format!(
+                "{path}: not written to within {}",
+                format_duration(within)
+            )),
             Ok(None) => Err(format!("{path}: not there yet")),
             Err(failure) => Err(format!("{path}: {failure}")),
         }
     }
 
-    async fn run_probe(&self, begun: Begun, output: &mut Vec<u8>) -> Result<i64, Failure> {
-        let Begun {
+    async fn run_probe(&self, pending: PendingExec, output: &mut Vec<u8>) -> Result<i64, Failure> {
+        let PendingExec {
             container,
-            found,
+            handle: found,
             spec,
-        } = begun;
-        let attach = Attach {
+        } = pending;
+        let attach = AttachStreams {
             stdin: false,
             stdout: true,
             stderr: true,
@@ -188,21 +191,21 @@ impl Actions {
             }
         };
         self.launch_exec(&container, spec).await?;
-        keep(&mut live, output).await?;
+        read_capped(&mut live, output).await?;
         let mut state = found.state;
         let ended = state.wait_for(|state| state.exit_code.is_some()).await;
         let code = ended.ok().and_then(|state| state.exit_code);
-        Ok(code.unwrap_or(NO_CODE))
+        Ok(code.unwrap_or(NO_EXIT_CODE))
     }
 }
 
 /// Reads to the end, and keeps the beginning.
-async fn keep(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<(), Failure> {
-    let mut piece = BytesMut::new();
-    while live.read(&mut piece).await? > 0 {
-        let room = MAX_OUTPUT - output.len();
-        output.extend_from_slice(&piece[..piece.len().min(room)]);
-        piece.clear();
+async fn read_capped(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut chunk = BytesMut::new();
+    while live.read(&mut chunk).await? > 0 {
+        let remaining = MAX_OUTPUT - output.len();
+        output.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
+        chunk.clear();
     }
     Ok(())
 }

@@ -4,34 +4,35 @@ use std::time::UNIX_EPOCH;
 
 use super::*;
 
-fn container(id: &str) -> Adopted {
-    Adopted {
+fn container(id: &str) -> AdoptedContainer {
+    AdoptedContainer {
         id: id.to_owned(),
         pid: 7,
         started_at: UNIX_EPOCH,
         exit: None,
-        inside: None,
+        parent_container: None,
     }
 }
 
 #[test]
-fn containers_of_other_data_are_told() {
-    let place = tempfile::tempdir().unwrap();
-    let at = |path: &str| place.path().join(path);
+fn containers_of_another_data_dir_are_reported() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let at = |path: &str| temp_dir.path().join(path);
     for path in ["keeper", "a/containers/one", "b/containers/two", "c"] {
         fs::create_dir_all(at(path)).unwrap();
     }
     let owned = |data: &str, ids: &[&str]| {
         let adopted: Vec<_> = ids.iter().map(|id| container(id)).collect();
-        match own(&at(data), &at("keeper"), &adopted) {
-            Err(EngineError::OthersContainer { id, path }) => Some((id, path)),
+        match check_ownership(&at(data), &at("keeper"), &adopted) {
+            Err(EngineError::ForeignContainer { id, path }) => Some((id, path)),
             other => {
                 other.unwrap();
                 None
             }
         }
     };
-    let owner = |data: &str| fs::write(at("keeper").join(OWNER), at(data).as_os_str().as_bytes()).unwrap();
+    let owner =
+        |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
     // Nobody was there before.
     assert_eq!(owned("a", &["one", "nobodys"]), None);
     owner("a");
@@ -49,26 +50,29 @@ fn containers_of_other_data_are_told() {
         oom_killed: false,
         finished_at: UNIX_EPOCH,
     });
-    own(&at("a"), &at("keeper"), &[ended]).unwrap();
+    check_ownership(&at("a"), &at("keeper"), &[ended]).unwrap();
 }
 
 #[test]
-fn what_is_deleted_of_the_run_directory_comes_back() {
-    let place = tempfile::tempdir().unwrap();
-    let (data, run) = (place.path().join("data"), place.path().join("run"));
+fn deleted_run_directory_is_recreated() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (data, run) = (temp_dir.path().join("data"), temp_dir.path().join("run"));
     fs::create_dir(&data).unwrap();
     let claims = Claims::take(DirectoryLock::take(&data).unwrap(), &run, &run.join("keeper")).unwrap();
-    let holdings = Holdings {
+    let resources = HostResources {
         bridge: "b".to_owned(),
-        ..Holdings::default()
+        ..HostResources::default()
     };
-    claims.write(&data, &holdings, &[]).unwrap();
+    claims.write(&data, &resources, &[]).unwrap();
     assert!(!claims.renew().unwrap());
     fs::remove_dir_all(&run).unwrap();
     assert!(claims.renew().unwrap());
     let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
     assert_eq!((mode(&run), mode(&run.join("keeper"))), (0o755, 0o700));
-    let written = fs::read(run.join("keeper").join(HOLDINGS)).unwrap();
-    assert_eq!(serde_json::from_slice::<Holdings>(&written).unwrap(), holdings);
+    let written = fs::read(run.join("keeper").join(RESOURCES_FILE)).unwrap();
+    assert_eq!(
+        serde_json::from_slice::<HostResources>(&written).unwrap(),
+        resources
+    );
     assert!(is_locked(&run.join("keeper")) && !claims.renew().unwrap());
 }

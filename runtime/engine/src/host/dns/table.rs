@@ -12,13 +12,13 @@ use crate::model::networks::masked6;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NameTable {
     /// By id of the container that asks.
-    pub(crate) views: BTreeMap<String, View>,
+    pub(crate) views: BTreeMap<String, DnsView>,
     /// By id of the network, then by name in lower case.
     pub(crate) names: BTreeMap<String, BTreeMap<String, BTreeSet<IpAddr>>>,
     /// By id of the network: what an address is called.
     pub(crate) addresses: BTreeMap<String, BTreeMap<IpAddr, String>>,
     /// All containers, by each of their addresses.
-    pub(crate) places: BTreeMap<IpAddr, Arc<Place>>,
+    pub(crate) by_address: BTreeMap<IpAddr, Arc<ContainerEndpoints>>,
     /// Where containers reach the host.
     pub(crate) host: Option<IpAddr>,
     /// Those of all networks: the first address and the length of the prefix.
@@ -28,7 +28,7 @@ pub(crate) struct NameTable {
 
 /// Where a container is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ContainerEndpoints {
     /// Its id.
     pub(crate) container: String,
     /// Its networks, by id, and its addresses there.
@@ -39,11 +39,11 @@ pub(crate) struct Place {
 
 /// What one container sees.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct DnsView {
     /// The networks that it is in, by id and name.
     pub(crate) networks: Vec<(String, String)>,
     /// Names that only it has: what they stand for.
-    pub(crate) own: BTreeMap<String, BTreeSet<IpAddr>>,
+    pub(crate) aliases: BTreeMap<String, BTreeSet<IpAddr>>,
     /// Where other names are asked for, where the host asks if there are none of its own; nowhere in a network that
     /// leads nowhere.
     pub(crate) servers: Option<Vec<IpAddr>>,
@@ -52,22 +52,22 @@ pub(crate) struct View {
 /// What one container adds to the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Entry {
-    pub(crate) place: Arc<Place>,
+    pub(crate) endpoints: Arc<ContainerEndpoints>,
     /// Its names in each network, by id of the network.
     pub(crate) names: Vec<(String, BTreeSet<String>)>,
     /// What its addresses are called.
-    pub(crate) called: String,
+    pub(crate) ptr_name: String,
     /// None where it is in no network that is there.
-    pub(crate) view: Option<View>,
+    pub(crate) view: Option<DnsView>,
 }
 
 impl Entry {
     /// Each network where it has names, with its addresses there.
     fn named(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
         self.names.iter().flat_map(|(network, names)| {
-            let places = self.place.addresses.iter();
-            let here = places.filter(move |(of, _)| of == network);
-            here.map(move |(_, address)| (network, names, *address))
+            let addresses = self.endpoints.addresses.iter();
+            let on_network = addresses.filter(move |(id, _)| id == network);
+            on_network.map(move |(_, address)| (network, names, *address))
         })
     }
 }
@@ -76,62 +76,63 @@ impl NameTable {
     /// Adds what a container has.
     pub(crate) fn insert(&mut self, entry: &Entry) {
         for (network, names, address) in entry.named() {
-            let called = self.addresses.entry(network.clone()).or_default();
-            called.insert(address, entry.called.clone());
+            let ptr_names = self.addresses.entry(network.clone()).or_default();
+            ptr_names.insert(address, entry.ptr_name.clone());
             for name in names {
                 self.add(network, name, address);
             }
         }
-        for (_, address) in &entry.place.addresses {
-            self.places.insert(*address, Arc::clone(&entry.place));
+        for (_, address) in &entry.endpoints.addresses {
+            self.by_address.insert(*address, Arc::clone(&entry.endpoints));
         }
         if let Some(view) = &entry.view {
-            self.views.insert(entry.place.container.clone(), view.clone());
+            self.views.insert(entry.endpoints.container.clone(), view.clone());
         }
     }
 
     /// Takes out what a container had, but for addresses that another one has by now.
     pub(crate) fn remove(&mut self, entry: &Entry) {
         for (network, names, address) in entry.named() {
-            let is_called = |called: &mut BTreeMap<IpAddr, String>| {
-                if called.get(&address) == Some(&entry.called) {
-                    called.remove(&address);
+            let remove_ptr = |ptr_names: &mut BTreeMap<IpAddr, String>| {
+                if ptr_names.get(&address) == Some(&entry.ptr_name) {
+                    ptr_names.remove(&address);
                 }
-                called.is_empty()
+                ptr_names.is_empty()
             };
-            if self.addresses.get_mut(network).is_some_and(is_called) {
+            if self.addresses.get_mut(network).is_some_and(remove_ptr) {
                 self.addresses.remove(network);
             }
-            let Some(known) = self.names.get_mut(network) else {
+            let Some(by_name) = self.names.get_mut(network) else {
                 continue;
             };
             for name in names {
                 let name = name.to_lowercase();
-                if let Some(found) = known.get_mut(&name) {
-                    found.remove(&address);
-                    if found.is_empty() {
-                        known.remove(&name);
+                if let Some(addresses) = by_name.get_mut(&name) {
+                    addresses.remove(&address);
+                    if addresses.is_empty() {
+                        by_name.remove(&name);
                     }
                 }
             }
-            if known.is_empty() {
+            if by_name.is_empty() {
                 self.names.remove(network);
             }
         }
-        for (_, address) in &entry.place.addresses {
-            let is_its = |place: &Arc<Place>| place.container == entry.place.container;
-            if self.places.get(address).is_some_and(is_its) {
-                self.places.remove(address);
+        for (_, address) in &entry.endpoints.addresses {
+            let is_same_container =
+                |endpoints: &Arc<ContainerEndpoints>| endpoints.container == entry.endpoints.container;
+            if self.by_address.get(address).is_some_and(is_same_container) {
+                self.by_address.remove(address);
             }
         }
-        self.views.remove(&entry.place.container);
+        self.views.remove(&entry.endpoints.container);
     }
 
     /// The addresses of a name; none when nobody has it. Names are compared without regard to case.
     pub(crate) fn find(&self, container: &str, name: &str) -> Option<BTreeSet<IpAddr>> {
         let view = self.views.get(container)?;
         let name = name.trim_end_matches('.').to_lowercase();
-        if let Some(own) = view.own.get(&name) {
+        if let Some(own) = view.aliases.get(&name) {
             return Some(own.clone());
         }
         let mut found = BTreeSet::new();
@@ -161,7 +162,7 @@ impl NameTable {
     }
 
     /// Whether an address belongs to a network of containers.
-    pub(crate) fn is_inside(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_in_container_subnet(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(address) => self.subnets.iter().any(|subnet| overlap(*subnet, (address, 32))),
             IpAddr::V6(address) => {
@@ -173,34 +174,36 @@ impl NameTable {
 
     /// The container with this address.
     pub(crate) fn container_at(&self, address: IpAddr) -> Option<&str> {
-        self.places.get(&address).map(|place| place.container.as_str())
+        self.by_address
+            .get(&address)
+            .map(|endpoints| endpoints.container.as_str())
     }
 
     /// Where a container reaches what somebody else reaches at `place`: another one in a network that both are in, or at a
     /// port that is published; everything else as it is, unless the container is in a network that leads nowhere.
-    pub(crate) fn reach(&self, container: &str, place: SocketAddr) -> Option<SocketAddr> {
+    pub(crate) fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
         let view = self.views.get(container)?;
-        let gets_out = view.servers.is_some();
-        let on_host = |port| Some(SocketAddr::new(self.host.filter(|_| gets_out)?, port));
-        if place.ip().is_loopback() {
-            return on_host(place.port());
+        let has_egress = view.servers.is_some();
+        let on_host = |port| Some(SocketAddr::new(self.host.filter(|_| has_egress)?, port));
+        if target.ip().is_loopback() {
+            return on_host(target.port());
         }
-        let Some(other) = self.places.get(&place.ip()) else {
-            return Some(place).filter(|_| gets_out);
+        let Some(other) = self.by_address.get(&target.ip()) else {
+            return Some(target).filter(|_| has_egress);
         };
-        let near = other.addresses.iter().filter(|(network, address)| {
-            address.is_ipv4() == place.is_ipv4() && view.networks.iter().any(|(id, _)| id == network)
+        let shared = other.addresses.iter().filter(|(network, address)| {
+            address.is_ipv4() == target.is_ipv4() && view.networks.iter().any(|(id, _)| id == network)
         });
-        let near: Vec<IpAddr> = near.map(|(_, address)| *address).collect();
-        if let Some(address) = near
+        let shared: Vec<IpAddr> = shared.map(|(_, address)| *address).collect();
+        if let Some(address) = shared
             .iter()
-            .find(|address| **address == place.ip())
-            .or(near.first())
+            .find(|address| **address == target.ip())
+            .or(shared.first())
         {
-            return Some(SocketAddr::new(*address, place.port()));
+            return Some(SocketAddr::new(*address, target.port()));
         }
-        let published = other.published.iter().find(|(port, _)| *port == place.port());
-        let (_, published) = published.filter(|_| gets_out)?;
+        let published = other.published.iter().find(|(port, _)| *port == target.port());
+        let (_, published) = published.filter(|_| has_egress)?;
         if published.ip().is_unspecified() {
             on_host(published.port())
         } else {
@@ -220,19 +223,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reached_depends_on_who_asks() {
+    fn reachable_address_depends_on_client_network() {
         let address = |last| IpAddr::from([10, 0, 0, last]);
         let mut table = NameTable {
             host: Some(address(1)),
             ..NameTable::default()
         };
-        let place = Place {
+        let target = ContainerEndpoints {
             container: "web".to_owned(),
             addresses: vec![("n1".to_owned(), address(2)), ("n2".to_owned(), address(3))],
             published: vec![(81, SocketAddr::new(IpAddr::from([0, 0, 0, 0]), 8000))],
         };
-        for (_, own) in &place.addresses {
-            table.places.insert(*own, Arc::new(place.clone()));
+        for (_, own) in &target.addresses {
+            table.by_address.insert(*own, Arc::new(target.clone()));
         }
         for (container, network, servers) in [
             ("one", "n1", Some(Vec::new())),
@@ -240,22 +243,22 @@ mod tests {
             ("three", "n3", Some(Vec::new())),
             ("closed", "n4", None),
         ] {
-            let view = View {
+            let view = DnsView {
                 networks: vec![(network.to_owned(), network.to_owned())],
                 servers,
-                ..View::default()
+                ..DnsView::default()
             };
             table.views.insert(container.to_owned(), view);
         }
-        let check = |place: &str| {
-            let place: SocketAddr = place.parse().expect("a place");
+        let check = |target: &str| {
+            let target: SocketAddr = target.parse().expect("a place");
             ["one", "two", "three", "closed"].map(|container| {
-                let found = table.reach(container, place);
+                let found = table.reachable_address(container, target);
                 found.map_or("-".to_owned(), |found| found.to_string())
             })
         };
-        let near = ["10.0.0.2:80", "10.0.0.3:80", "-", "-"];
-        assert_eq!(check("10.0.0.2:80"), near);
+        let shared = ["10.0.0.2:80", "10.0.0.3:80", "-", "-"];
+        assert_eq!(check("10.0.0.2:80"), shared);
         assert_eq!(
             check("10.0.0.2:81"),
             ["10.0.0.2:81", "10.0.0.3:81", "10.0.0.1:8000", "-"]
@@ -274,9 +277,9 @@ mod tests {
         table.add("n1", "all", address(2));
         table.add("n1", "all", address(3));
         table.add("n2", "db", address(9));
-        let view = View {
+        let view = DnsView {
             networks: vec![("n1".to_owned(), "Front".to_owned())],
-            own: BTreeMap::from([("data".to_owned(), BTreeSet::from([address(3)]))]),
+            aliases: BTreeMap::from([("data".to_owned(), BTreeSet::from([address(3)]))]),
             servers: None,
         };
         table.views.insert("c".to_owned(), view);

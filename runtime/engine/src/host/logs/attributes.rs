@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
 
 use crate::model::container::Container;
-use crate::model::names::SHORT_ID;
+use crate::model::names::SHORT_ID_LEN;
 
 /// What is no letter of a query, but for blanks, which become a plus.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -20,9 +20,9 @@ const QUERY: &AsciiSet = &NON_ALPHANUMERIC
 pub(crate) fn tag(container: &Container, template: &str) -> String {
     let short = |id: &str| {
         let digits = id.strip_prefix("sha256:").unwrap_or(id);
-        digits.chars().take(SHORT_ID).collect::<String>()
+        digits.chars().take(SHORT_ID_LEN).collect::<String>()
     };
-    let words = [
+    let fields = [
         ("ID", short(&container.id)),
         ("FullID", container.id.clone()),
         ("Name", container.name.clone()),
@@ -38,8 +38,8 @@ pub(crate) fn tag(container: &Container, template: &str) -> String {
         .and_then(|(before, rest)| Some((before, rest.split_once("}}")?)))
     {
         tag += before;
-        let word = inside.trim().trim_start_matches('.');
-        if let Some((_, value)) = words.iter().find(|(name, _)| *name == word) {
+        let field = inside.trim().trim_start_matches('.');
+        if let Some((_, value)) = fields.iter().find(|(name, _)| *name == field) {
             tag += value;
         }
         rest = after;
@@ -48,11 +48,11 @@ pub(crate) fn tag(container: &Container, template: &str) -> String {
 }
 
 /// The labels and variables that the options of the log name.
-pub(crate) fn chosen(container: &Container) -> BTreeMap<String, String> {
+pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String> {
     let options = &container.host_config.log_config.config;
     let option = |name: &str| options.get(name).map_or("", String::as_str);
     let regex = |name: &str| Regex::new(option(name)).ok().filter(|_| !option(name).is_empty());
-    let listed = |list: &str, name: &str| list.split(',').any(|wanted| wanted.trim() == name);
+    let listed = |list: &str, name: &str| list.split(',').any(|item| item.trim() == name);
     let matches =
         |pattern: &Option<Regex>, name: &str| pattern.as_ref().is_some_and(|regex| regex.is_match(name));
     let (labels, variables) = (regex("labels-regex"), regex("env-regex"));
@@ -78,7 +78,7 @@ pub(crate) fn chosen(container: &Container) -> BTreeMap<String, String> {
 /// What `logs --details` puts before each line.
 #[must_use]
 pub fn details(container: &Container) -> String {
-    let mut all = chosen(container);
+    let mut all = extra_attributes(container);
     if let Some(template) = container.host_config.log_config.config.get("tag") {
         all.insert("tag".to_owned(), tag(container, template));
     }

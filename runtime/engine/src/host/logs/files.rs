@@ -8,33 +8,33 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use berth_exec::{line_ends, lines_before, lines_of};
+use berth_exec::{count_lines, line_ends, lines_before};
 use serde::{Deserialize, Serialize};
 
-use super::held::{Held, LEAST};
-use super::{MAX_RECORD, Record};
+use super::disk_budget::{DiskReservation, MIN_BYTES_PER_FILE};
+use super::{MAX_RECORD_BYTES, Record};
 use crate::model::clock;
 
 /// How much of a file is searched at a time.
-const BLOCK: usize = 64 * 1024;
+const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Files of one log that are looked for; a log has no more.
 const MAX_FILES: usize = 1001;
 
 /// What a read came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum ReadOutcome {
     /// So many bytes of the same file.
     Bytes(usize),
     /// The next bytes are another file's, and so many lines between the two are gone.
-    OtherFile(u64),
+    NextFile(u64),
     /// There is no more at present.
     End,
 }
 
 /// Where a line of a log begins. It holds as long as its file is there, under whichever name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct LogPosition {
     inode: u64,
     /// When the file was made, in nanoseconds: the number of one that is gone is soon another one's.
     made: i64,
@@ -53,7 +53,7 @@ pub(super) enum Start {
     /// Not long before the first line of this time. Lines from before the clock was set back may be passed over.
     Since(i64),
     /// So many lines after a place; the reader has to leave them out itself, if it is there.
-    After(Place, u64),
+    After(LogPosition, u64),
 }
 
 /// The open files that are still to be read.
@@ -70,11 +70,11 @@ pub(super) struct LogFiles {
     next: VecDeque<File>,
     /// Files that come later belong to it as well.
     follow: bool,
-    held: Held,
+    reservation: DiskReservation,
     /// Lines that are gone before the first one that is read.
     missing: u64,
     /// Lines of files that were given up, if nothing else tells how many there were.
-    given_up: u64,
+    dropped_lines: u64,
 }
 
 impl LogFiles {
@@ -86,14 +86,14 @@ impl LogFiles {
             Start::First => {}
             Start::Tail(lines) => position = skip_to_tail(&mut files, lines)?,
             Start::Since(time) => position = skip_to_time(&mut files, time)?,
-            Start::After(place, lines) => match find(&files, place)? {
+            Start::After(saved, lines) => match find(&files, saved)? {
                 Some(number) => {
                     files.truncate(number + 1);
-                    (position, line) = (place.offset, place.line);
+                    (position, line) = (saved.offset, saved.line);
                 }
                 None => {
                     let first = files.last().and_then(lines_before);
-                    missing = gone(place.line.map(|line| line + lines), first);
+                    missing = line_gap(saved.line.map(|line| line + lines), first);
                 }
             },
         }
@@ -114,19 +114,19 @@ impl LogFiles {
             line,
             next: files.into_iter().rev().collect(),
             follow,
-            held: Held::default(),
+            reservation: DiskReservation::default(),
             missing,
-            given_up: 0,
+            dropped_lines: 0,
         }))
     }
 
     /// Reads what comes next.
-    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Piece> {
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         if self.missing > 0 {
-            return Ok(Piece::OtherFile(std::mem::take(&mut self.missing)));
+            return Ok(ReadOutcome::NextFile(std::mem::take(&mut self.missing)));
         }
         // Whoever reads slowly may be overtaken, too.
-        self.hold()?;
+        self.retain_new_files()?;
         let mut count = self.file.read(buffer)?;
         if count == 0 && self.next.is_empty() {
             if self.file.metadata()?.len() < self.position {
@@ -134,13 +134,13 @@ impl LogFiles {
                 self.file.rewind()?;
                 self.position = 0;
                 let before = lines_before(&self.file);
-                let missing = gone(self.line, before);
+                let missing = line_gap(self.line, before);
                 self.line = self.line.max(before);
-                return Ok(Piece::OtherFile(missing));
+                return Ok(ReadOutcome::NextFile(missing));
             }
-            self.hold()?;
+            self.retain_new_files()?;
             if self.next.is_empty() {
-                return Ok(Piece::End);
+                return Ok(ReadOutcome::End);
             }
             // What was written between the last read and the renaming.
             count = self.file.read(buffer)?;
@@ -148,17 +148,17 @@ impl LogFiles {
         if count > 0 {
             self.position += count as u64;
             self.line = self.line.map(|line| line + line_ends(&buffer[..count]));
-            return Ok(Piece::Bytes(count));
+            return Ok(ReadOutcome::Bytes(count));
         }
-        Ok(Piece::OtherFile(self.go_on()?))
+        Ok(ReadOutcome::NextFile(self.advance()?))
     }
 
     /// Where the last so many bytes that were read begin. There must be whole lines before them only.
-    pub(super) fn place(&self, unused: usize) -> io::Result<Place> {
+    pub(super) fn log_position(&self, unused: usize) -> io::Result<LogPosition> {
         let file = self.file.metadata()?;
-        Ok(Place {
+        Ok(LogPosition {
             inode: file.ino(),
-            made: made(&file),
+            made: created_at(&file),
             offset: self.position - unused as u64,
             line: self.line,
         })
@@ -166,30 +166,40 @@ impl LogFiles {
 
     /// Opens what has come since the last look, so that it is still there when it is wanted. Files that are removed meanwhile go on to
     /// take room on the disk, of which there is only so much for that: then the oldest are given up.
-    pub(super) fn hold(&mut self) -> io::Result<()> {
-        if !self.follow || !self.look_for_newer()? {
+    pub(super) fn retain_new_files(&mut self) -> io::Result<()> {
+        if !self.follow || !self.open_newer()? {
             return Ok(());
         }
-        while !self.held.set(self.removed()?) {
+        while !self.reservation.set(self.deleted_bytes()?) {
             // What still has its name takes no room of its own.
-            if self.next.front().map(room_of).transpose()?.unwrap_or_default() == 0 {
+            if self
+                .next
+                .front()
+                .map(retained_size)
+                .transpose()?
+                .unwrap_or_default()
+                == 0
+            {
                 break;
             }
             let Some(file) = self.next.pop_front() else { break };
             if lines_before(&file).is_none() {
-                self.given_up += lines_of(&file)?;
+                self.dropped_lines += count_lines(&file)?;
             }
         }
         Ok(())
     }
 
     /// What the removed ones take.
-    fn removed(&self) -> io::Result<u64> {
-        std::iter::once(&self.file).chain(&self.next).map(room_of).sum()
+    fn deleted_bytes(&self) -> io::Result<u64> {
+        std::iter::once(&self.file)
+            .chain(&self.next)
+            .map(retained_size)
+            .sum()
     }
 
     /// Files that have come after the last one that is known. As long as that is the newest, this costs one look at its name.
-    fn look_for_newer(&mut self) -> io::Result<bool> {
+    fn open_newer(&mut self) -> io::Result<bool> {
         let known = identity(self.next.back().unwrap_or(&self.file))?;
         if fs::metadata(&self.path).is_ok_and(|newest| (newest.dev(), newest.ino()) == known) {
             return Ok(false);
@@ -201,7 +211,7 @@ impl LogFiles {
     }
 
     /// Begins with the next file. How many lines between the two are gone.
-    fn go_on(&mut self) -> io::Result<u64> {
+    fn advance(&mut self) -> io::Result<u64> {
         let Some(file) = self.next.pop_front() else {
             return Ok(0);
         };
@@ -209,28 +219,28 @@ impl LogFiles {
         if self.line.is_none() && first.is_some() {
             let before = lines_before(&self.file);
             self.line = before
-                .map(|before| Ok::<_, io::Error>(before + lines_of(&self.file)?))
+                .map(|before| Ok::<_, io::Error>(before + count_lines(&self.file)?))
                 .transpose()?;
         }
-        let missing = gone(self.line, first).max(std::mem::take(&mut self.given_up));
+        let missing = line_gap(self.line, first).max(std::mem::take(&mut self.dropped_lines));
         (self.file, self.position, self.line) = (file, 0, first);
         if self.next.is_empty() {
-            self.held.set(0);
+            self.reservation.set(0);
         }
         Ok(missing)
     }
 }
 
 /// How many lines there are between the last one that was read and the first one that comes.
-fn gone(read: Option<u64>, next: Option<u64>) -> u64 {
+fn line_gap(read: Option<u64>, next: Option<u64>) -> u64 {
     read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
 }
 
 /// What a file takes on the disk that only its readers keep there.
-fn room_of(file: &File) -> io::Result<u64> {
+fn retained_size(file: &File) -> io::Result<u64> {
     let file = file.metadata()?;
     Ok(if file.nlink() == 0 {
-        file.len().max(LEAST)
+        file.len().max(MIN_BYTES_PER_FILE)
     } else {
         0
     })
@@ -241,16 +251,17 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-fn made(file: &Metadata) -> i64 {
+fn created_at(file: &Metadata) -> i64 {
     // Some file systems do not know.
     file.created().map_or(0, clock::nanos)
 }
 
 /// Which of the files has a place.
-fn find(files: &[File], place: Place) -> io::Result<Option<usize>> {
+fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
     for (number, file) in files.iter().enumerate() {
         let file = file.metadata()?;
-        if (file.ino(), made(&file)) == (place.inode, place.made) && file.len() >= place.offset {
+        if (file.ino(), created_at(&file)) == (position.inode, position.made) && file.len() >= position.offset
+        {
             return Ok(Some(number));
         }
     }
@@ -258,7 +269,7 @@ fn find(files: &[File], place: Place) -> io::Result<Option<usize>> {
 }
 
 /// All that are there, or those that are newer than one, while the keeper may rename them.
-fn newest_first(path: &Path, than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
+fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
     let mut files: Vec<File> = Vec::new();
     let mut seen = Vec::new();
     let mut holes = 0;
@@ -274,7 +285,7 @@ fn newest_first(path: &Path, than: Option<(u64, u64)>) -> io::Result<Vec<File>> 
             Ok(file) => {
                 holes = 0;
                 let identity = identity(&file)?;
-                if than == Some(identity) {
+                if newer_than == Some(identity) {
                     break;
                 }
                 match seen.iter().position(|known| *known == identity) {
@@ -283,9 +294,9 @@ fn newest_first(path: &Path, than: Option<(u64, u64)>) -> io::Result<Vec<File>> 
                         files.push(file);
                     }
                     // It was renamed meanwhile, and what was met since is newer: that is for the next look.
-                    Some(place) => {
-                        seen.truncate(place + 1);
-                        files.truncate(place + 1);
+                    Some(index) => {
+                        seen.truncate(index + 1);
+                        files.truncate(index + 1);
                     }
                 }
             }
@@ -314,9 +325,9 @@ fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
 /// Leaves those that have lines of a time or later. Gives a place in the first of them before these.
 fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
     for number in 0..files.len() {
-        if let Some(place) = earlier(&mut files[number], time)? {
+        if let Some(offset) = offset_before(&mut files[number], time)? {
             files.truncate(number + 1);
-            return Ok(place);
+            return Ok(offset);
         }
     }
     Ok(0)
@@ -324,14 +335,14 @@ fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
 
 /// Where a line begins that is earlier than a time; none if all are later. Each step back from the end is as long as all before it, so
 /// that the way costs no more than reading what comes after it.
-fn earlier(file: &mut File, time: i64) -> io::Result<Option<u64>> {
+fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
     let end = file.seek(SeekFrom::End(0))?;
-    let mut back = BLOCK as u64;
+    let mut back = BLOCK_BYTES as u64;
     loop {
         let start = end.saturating_sub(back);
         let found = line_after(file, start)?.filter(|(_, written)| *written < time);
         if found.is_some() || start == 0 {
-            return Ok(found.map(|(place, _)| place));
+            return Ok(found.map(|(offset, _)| offset));
         }
         back *= 2;
     }
@@ -340,16 +351,16 @@ fn earlier(file: &mut File, time: i64) -> io::Result<Option<u64>> {
 /// The first whole line after a place, and when it was written.
 fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
     file.seek(SeekFrom::Start(start))?;
-    let mut reader = BufReader::new(file).take(2 * MAX_RECORD as u64);
-    let mut place = start;
+    let mut reader = BufReader::new(file).take(2 * MAX_RECORD_BYTES as u64);
+    let mut offset = start;
     if start > 0 {
-        place += reader.skip_until(b'\n')? as u64;
+        offset += reader.skip_until(b'\n')? as u64;
     }
     let mut line = Vec::new();
     reader.read_until(b'\n', &mut line)?;
     let written = serde_json::from_slice::<Record<'_>>(&line).ok();
     let written = written.and_then(|record| clock::parse_rfc3339(&record.time));
-    Ok(written.map(|written| (place, written)))
+    Ok(written.map(|written| (offset, written)))
 }
 
 /// Where the last `lines` lines of a file begin, found by reading backwards, and how many lines it lacks.
@@ -360,10 +371,10 @@ fn tail_start(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
     }
     // The newline that ends the last line begins none.
     let mut missing = lines.saturating_add(1);
-    let mut block = vec![0u8; BLOCK];
+    let mut block = vec![0u8; BLOCK_BYTES];
     while end > 0 {
-        let start = end.saturating_sub(BLOCK as u64);
-        let size = usize::try_from(end - start).unwrap_or(BLOCK);
+        let start = end.saturating_sub(BLOCK_BYTES as u64);
+        let size = usize::try_from(end - start).unwrap_or(BLOCK_BYTES);
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut block[..size])?;
         let newlines = block[..size].iter().enumerate().rev();

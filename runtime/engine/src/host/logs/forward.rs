@@ -12,31 +12,31 @@ use berth_wire::docker::Stream;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::files::{Place, Start};
+use super::files::{LogPosition, Start};
 use super::target::{Connection, LogTarget};
 use super::{Batch, LogOptions, read_from};
 use crate::model::clock;
 use crate::model::container::{Container, RunState};
 
 /// Between two tries to reach whoever takes lines.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it is noted down how far the lines have come.
-const NOTE: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends what a container writes, as long as it is there. Where an earlier engine has stopped is where it goes on.
-pub(crate) async fn send_all(container: Arc<Container>, log: PathBuf, mut run: watch::Receiver<RunState>) {
-    let Some(target) = LogTarget::of(&container) else {
+pub(crate) async fn forward_log(container: Arc<Container>, log: PathBuf, mut run: watch::Receiver<RunState>) {
+    let Some(target) = LogTarget::for_container(&container) else {
         return;
     };
     let mut forwarder = Forwarder::new(&container.id, target, &log);
     loop {
-        let seen = run.borrow_and_update().exits;
-        let Some(back) = send_run(forwarder, &log, run.clone()).await else {
+        let exits = run.borrow_and_update().exits;
+        let Some(returned) = send_run(forwarder, &log, run.clone()).await else {
             return;
         };
-        forwarder = back;
-        let news = |run: &RunState| run.running || run.exits != seen || run.removed;
-        if !run.wait_for(news).await.is_ok_and(|run| !run.removed) {
+        forwarder = returned;
+        let has_changed = |run: &RunState| run.running || run.exits != exits || run.removed;
+        if !run.wait_for(has_changed).await.is_ok_and(|run| !run.removed) {
             return;
         }
     }
@@ -63,16 +63,16 @@ async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<Run
                 Some(Ok(batch)) => forwarder = forwarder.send_batch(batch, &run).await?,
                 Some(Err(error)) => break error,
                 None => {
-                    forwarder.write_note();
+                    forwarder.save_checkpoint();
                     return Some(forwarder);
                 }
             }
             if batches.is_empty() {
-                forwarder.write_note();
+                forwarder.save_checkpoint();
             }
         };
         forwarder.warn(&error);
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         if run.borrow().removed {
             return None;
         }
@@ -82,9 +82,9 @@ async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<Run
 /// How far the lines have come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Sent {
+enum Checkpoint {
     /// So many lines from a place on.
-    From { place: Place, lines: u64 },
+    From { place: LogPosition, lines: u64 },
     /// Up to this time, and some with the same one: all that earlier engines noted.
     Until(i64),
 }
@@ -92,13 +92,13 @@ enum Sent {
 struct Forwarder {
     target: LogTarget,
     connection: Option<Connection>,
-    note: PathBuf,
-    noted: Instant,
-    sent: Option<Sent>,
+    checkpoint_path: PathBuf,
+    checkpointed_at: Instant,
+    sent: Option<Checkpoint>,
     /// Where the log is read again, until the first line from there has come.
-    resumed: Option<Place>,
+    resumed: Option<LogPosition>,
     /// Lines that come again, and were sent before.
-    again: u64,
+    lines_to_skip: u64,
     /// It was said that lines wait.
     warned: bool,
     id: String,
@@ -107,16 +107,16 @@ struct Forwarder {
 impl Forwarder {
     /// Goes on where the note beside the log says.
     fn new(id: &str, target: LogTarget, log: &Path) -> Self {
-        let note = log.with_extension("sent");
-        let sent = std::fs::read(&note).ok();
+        let checkpoint_path = log.with_extension("sent");
+        let sent = std::fs::read(&checkpoint_path).ok();
         Self {
             target,
             connection: None,
-            note,
-            noted: Instant::now(),
+            checkpoint_path,
+            checkpointed_at: Instant::now(),
             sent: sent.and_then(|text| serde_json::from_slice(&text).ok()),
             resumed: None,
-            again: 0,
+            lines_to_skip: 0,
             warned: false,
             id: id.to_owned(),
         }
@@ -124,12 +124,12 @@ impl Forwarder {
 
     /// Where to begin to read, and from which time on.
     fn resume(&mut self) -> (Start, Option<i64>) {
-        (self.resumed, self.again) = (None, 0);
+        (self.resumed, self.lines_to_skip) = (None, 0);
         match self.sent {
             None => (Start::First, None),
-            Some(Sent::Until(time)) => (Start::First, Some(time)),
-            Some(Sent::From { place, lines }) => {
-                (self.resumed, self.again) = (Some(place), lines);
+            Some(Checkpoint::Until(time)) => (Start::First, Some(time)),
+            Some(Checkpoint::From { place, lines }) => {
+                (self.resumed, self.lines_to_skip) = (Some(place), lines);
                 (Start::After(place, lines), None)
             }
         }
@@ -137,23 +137,26 @@ impl Forwarder {
 
     /// Sends a batch, however long that takes. None when the engine or the container goes.
     async fn send_batch(mut self, batch: Batch, run: &watch::Receiver<RunState>) -> Option<Self> {
-        let Batch { mut frames, place } = batch;
-        if let Some(place) = place {
+        let Batch { mut frames, position } = batch;
+        if let Some(position) = position {
             // If the file is gone, all that comes is new.
-            if self.resumed.take().is_some_and(|resumed| resumed != place) {
-                self.again = 0;
+            if self.resumed.take().is_some_and(|resumed| resumed != position) {
+                self.lines_to_skip = 0;
             }
-            self.sent = Some(Sent::From { place, lines: 0 });
+            self.sent = Some(Checkpoint::From {
+                place: position,
+                lines: 0,
+            });
         }
         while !frames.is_empty() {
             let before = frames.len();
             let sent = tokio::task::spawn_blocking(move || {
-                let sent = self.send(&frames, place.is_some());
+                let sent = self.send(&frames, position.is_some());
                 (self, frames.slice(sent..))
             });
             (self, frames) = sent.await.ok()?;
             if frames.len() == before {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 if run.borrow().removed {
                     return None;
                 }
@@ -164,7 +167,7 @@ impl Forwarder {
 
     /// Sends lines until nobody takes them any more; how many bytes of the batch are done with. What does not stand in the log does
     /// not count.
-    fn send(&mut self, batch: &[u8], counts: bool) -> usize {
+    fn send(&mut self, batch: &[u8], is_from_log: bool) -> usize {
         /// Before each line: its stream, and its length.
         const HEADER: usize = 8;
         let mut rest = batch;
@@ -177,17 +180,17 @@ impl Forwarder {
             } else {
                 Stream::Stdout
             };
-            if counts && self.again > 0 {
-                self.again -= 1;
+            if is_from_log && self.lines_to_skip > 0 {
+                self.lines_to_skip -= 1;
             } else if !self.deliver(stream, &String::from_utf8_lossy(text)) {
                 return batch.len() - rest.len();
             }
             rest = after;
-            if let Some(Sent::From { lines, .. }) = self.sent.as_mut().filter(|_| counts) {
+            if let Some(Checkpoint::From { lines, .. }) = self.sent.as_mut().filter(|_| is_from_log) {
                 *lines += 1;
             }
-            if self.noted.elapsed() >= NOTE {
-                self.write_note();
+            if self.checkpointed_at.elapsed() >= CHECKPOINT_INTERVAL {
+                self.save_checkpoint();
             }
         }
         batch.len()
@@ -231,14 +234,14 @@ impl Forwarder {
         }
     }
 
-    fn write_note(&mut self) {
-        self.noted = Instant::now();
+    fn save_checkpoint(&mut self) {
+        self.checkpointed_at = Instant::now();
         if let Some(sent) = self.sent {
-            let fresh = self.note.with_extension("sent.new");
+            let temp_path = self.checkpoint_path.with_extension("sent.new");
             // Without it some lines come twice after the end of an engine.
-            let written = serde_json::to_vec(&sent).map(|text| std::fs::write(&fresh, text));
+            let written = serde_json::to_vec(&sent).map(|text| std::fs::write(&temp_path, text));
             if matches!(written, Ok(Ok(()))) {
-                let _ = std::fs::rename(&fresh, &self.note);
+                let _ = std::fs::rename(&temp_path, &self.checkpoint_path);
             }
         }
     }
@@ -252,33 +255,37 @@ mod tests {
     use super::*;
 
     /// A log whose lines all have one time, and a syslog.
-    struct World {
-        place: tempfile::TempDir,
+    struct Fixture {
+        temp_dir: tempfile::TempDir,
         socket: UnixDatagram,
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
-            let place = tempfile::tempdir().expect("a directory");
-            let socket = UnixDatagram::bind(place.path().join("socket")).expect("a socket");
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let socket = UnixDatagram::bind(temp_dir.path().join("socket")).expect("a socket");
             socket.set_nonblocking(true).expect("set");
-            Self { place, socket }
+            Self { temp_dir, socket }
         }
 
         fn path(&self) -> PathBuf {
-            self.place.path().join("json.log")
+            self.temp_dir.path().join("json.log")
         }
 
-        fn write(&self, words: &str, lines_before: &str) {
+        fn write(&self, messages: &str, lines_before: &str) {
             let mut options = std::fs::File::options();
             let mut file = options
                 .append(true)
                 .create(true)
                 .open(self.path())
                 .expect("a file");
-            for word in words.split(' ') {
+            for message in messages.split(' ') {
                 let time = "2026-01-01T00:00:01Z";
-                writeln!(file, r#"{{"log":"{word}\n","stream":"stdout","time":"{time}"}}"#).expect("written");
+                writeln!(
+                    file,
+                    r#"{{"log":"{message}\n","stream":"stdout","time":"{time}"}}"#
+                )
+                .expect("written");
             }
             let flags = rustix::fs::XattrFlags::empty();
             rustix::fs::fsetxattr(&file, "user.berth.lines", lines_before.as_bytes(), flags)
@@ -287,37 +294,37 @@ mod tests {
 
         /// What an engine sends that begins now, and ends without a word.
         async fn sent(&self) -> String {
-            let target = LogTarget::to_socket(self.place.path().join("socket"));
+            let target = LogTarget::to_socket(self.temp_dir.path().join("socket"));
             let (_state, run) = watch::channel(RunState::default());
             let forwarder = Forwarder::new("id", target, &self.path());
             send_run(forwarder, &self.path(), run)
                 .await
                 .expect("the end of the run");
-            let (mut words, mut buffer) = (Vec::new(), [0; 256]);
+            let (mut messages, mut buffer) = (Vec::new(), [0; 256]);
             while let Ok(length) = self.socket.recv(&mut buffer) {
                 let line = String::from_utf8_lossy(&buffer[..length]).trim_end().to_owned();
-                words.push(line.split_once("]: ").expect("a line of syslog").1.to_owned());
+                messages.push(line.split_once("]: ").expect("a line of syslog").1.to_owned());
             }
-            words.join(" ")
+            messages.join(" ")
         }
     }
 
     #[tokio::test]
-    async fn lines_of_one_time_go_on_where_the_last_engine_was() {
-        let world = World::new();
-        world.write("a b", "0");
-        assert_eq!(world.sent().await, "a b");
-        world.write("c d e", "0");
-        assert_eq!(world.sent().await, "c d e");
-        assert_eq!(world.sent().await, "");
+    async fn forwarding_resumes_between_lines_with_equal_timestamps() {
+        let fixture = Fixture::new();
+        fixture.write("a b", "0");
+        assert_eq!(fixture.sent().await, "a b");
+        fixture.write("c d e", "0");
+        assert_eq!(fixture.sent().await, "c d e");
+        assert_eq!(fixture.sent().await, "");
         // An earlier engine noted the time alone.
-        std::fs::write(world.path().with_extension("sent"), "1767225601000000000").expect("written");
-        assert_eq!(world.sent().await, "a b c d e");
+        std::fs::write(fixture.path().with_extension("sent"), "1767225601000000000").expect("written");
+        assert_eq!(fixture.sent().await, "a b c d e");
         // Three lines went with their file before anybody took them.
-        std::fs::remove_file(world.path()).expect("removed");
-        world.write("i", "8");
+        std::fs::remove_file(fixture.path()).expect("removed");
+        fixture.write("i", "8");
         let missing = "berth: 3 lines are missing here: the log removed them before they were read";
-        assert_eq!(world.sent().await, format!("{missing} i"));
-        assert_eq!(world.sent().await, "");
+        assert_eq!(fixture.sent().await, format!("{missing} i"));
+        assert_eq!(fixture.sent().await, "");
     }
 }

@@ -12,7 +12,7 @@ use berth_wire::docker::Stream;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use super::attributes::{chosen, tag};
+use super::attributes::{extra_attributes, tag};
 use crate::model::clock;
 use crate::model::container::Container;
 
@@ -23,7 +23,7 @@ const SYSLOG: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 /// The port of a syslog elsewhere.
 const SYSLOG_PORT: &str = "514";
 /// How long a line may take on its way.
-const SEND_TIME: Duration = Duration::from_secs(5);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a line is told to be of the output or of errors.
 const INFO: u8 = 6;
@@ -77,7 +77,7 @@ pub(super) enum Connection {
 
 impl LogTarget {
     /// None where the lines stay here.
-    pub(crate) fn of(container: &Container) -> Option<LogTarget> {
+    pub(crate) fn for_container(container: &Container) -> Option<LogTarget> {
         let log = &container.host_config.log_config;
         let option = |name: &str| log.config.get(name).map(String::as_str);
         let tag = tag(container, option("tag").unwrap_or("{{.ID}}"));
@@ -90,7 +90,7 @@ impl LogTarget {
         let number = FACILITIES
             .iter()
             .position(|name| !name.is_empty() && *name == facility);
-        let number = number.map_or_else(|| facility.parse().ok(), |place| u8::try_from(place).ok());
+        let number = number.map_or_else(|| facility.parse().ok(), |index| u8::try_from(index).ok());
         Some(LogTarget {
             fields: fields(container, &tag),
             destination,
@@ -131,7 +131,7 @@ impl LogTarget {
             let socket = UnixDatagram::unbound()?;
             match socket.connect(path) {
                 Ok(()) => {
-                    socket.set_write_timeout(Some(SEND_TIME))?;
+                    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
                     Ok(Connection::Datagrams(socket))
                 }
                 // It may want a stream.
@@ -150,8 +150,8 @@ impl LogTarget {
             }
             Destination::Tcp(address) => {
                 let found = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-                let stream = TcpStream::connect_timeout(&found, SEND_TIME)?;
-                stream.set_write_timeout(Some(SEND_TIME))?;
+                let stream = TcpStream::connect_timeout(&found, SEND_TIMEOUT)?;
+                stream.set_write_timeout(Some(SEND_TIMEOUT))?;
                 Ok(Connection::Tcp(stream))
             }
         }
@@ -163,23 +163,23 @@ impl LogTarget {
             return self.entry(severity, time, line);
         }
         let priority = self.facility << 3 | severity;
-        let (tag, own) = (&self.tag, std::process::id());
+        let (tag, pid) = (&self.tag, std::process::id());
         let host = || {
             let name = rustix::system::uname();
             name.nodename().to_string_lossy().into_owned()
         };
         let mut text = match self.format {
-            Format::Local => format!("<{priority}>{} {tag}[{own}]: {line}", clock::render_stamp(time)),
+            Format::Local => format!("<{priority}>{} {tag}[{pid}]: {line}", clock::render_stamp(time)),
             Format::Rfc3164 => {
                 format!(
-                    "<{priority}>{} {} {tag}[{own}]: {line}",
+                    "<{priority}>{} {} {tag}[{pid}]: {line}",
                     clock::render_stamp(time),
                     host()
                 )
             }
             Format::Rfc5424 { micro } => {
                 let time = clock::render_zulu(time, micro);
-                format!("<{priority}>1 {time} {} {tag} {own} {tag} - {line}", host())
+                format!("<{priority}>1 {time} {} {tag} {pid} {tag} - {line}", host())
             }
         };
         text.push('\n');
@@ -219,8 +219,8 @@ impl Connection {
     pub(super) fn is_closed(&self) -> bool {
         match self {
             Connection::Datagrams(_) | Connection::Udp(_) => false,
-            Connection::Stream(stream) => has_ended(stream),
-            Connection::Tcp(stream) => has_ended(stream),
+            Connection::Stream(stream) => is_peer_closed(stream),
+            Connection::Tcp(stream) => is_peer_closed(stream),
         }
     }
 
@@ -234,7 +234,7 @@ impl Connection {
     }
 }
 
-fn has_ended(stream: &impl AsFd) -> bool {
+fn is_peer_closed(stream: &impl AsFd) -> bool {
     match recv(stream, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
         Ok((length, _)) => length == 0,
         Err(error) => error != Errno::AGAIN,
@@ -275,7 +275,7 @@ fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
         ("SYSLOG_IDENTIFIER", tag),
     ];
     let mut fields: BTreeMap<String, String> = BTreeMap::new();
-    for (name, value) in chosen(container) {
+    for (name, value) in extra_attributes(container) {
         let letter = |letter: char| {
             if letter.is_ascii_alphanumeric() {
                 letter
@@ -298,19 +298,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_syslog() {
-        for (text, wanted) in [
+    fn parses_syslog_addresses() {
+        for (text, expected) in [
             ("udp://h:1", Destination::Udp("h:1".to_owned())),
             ("tcp://h", Destination::Tcp("h:514".to_owned())),
             ("unix:///dev/x", Destination::Unix(PathBuf::from("/dev/x"))),
         ] {
-            assert_eq!(address(text), wanted);
+            assert_eq!(address(text), expected);
         }
         assert!(matches!(address(""), Destination::Unix(_)));
     }
 
     #[test]
-    fn what_is_written() {
+    fn formats_syslog_and_journal_messages() {
         let mut target = LogTarget {
             destination: Destination::Udp(String::new()),
             tag: "web".to_owned(),
@@ -318,13 +318,13 @@ mod tests {
             facility: 16,
             format: Format::Local,
         };
-        let own = std::process::id();
+        let pid = std::process::id();
         let text = |target: &LogTarget, line: &str| {
             String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text")
         };
         assert_eq!(
             text(&target, "a b"),
-            format!("<131>Jan  1 00:00:00 web[{own}]: a b\n")
+            format!("<131>Jan  1 00:00:00 web[{pid}]: a b\n")
         );
         target.format = Format::Rfc5424 { micro: true };
         assert!(text(&target, "a b").starts_with("<131>1 1970-01-01T00:00:00.000000Z "));

@@ -39,7 +39,7 @@ fn open(path: &Path, options: LogOptions) -> LogReader {
     opened.expect("there")
 }
 
-fn shown(content: &str, options: LogOptions) -> String {
+fn output_of(content: &str, options: LogOptions) -> String {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(content.as_bytes()).expect("written");
     let mut reader = open(file.path(), options);
@@ -60,9 +60,9 @@ fn shown(content: &str, options: LogOptions) -> String {
 
 #[test]
 fn records_become_frames() {
-    assert_eq!(shown(&sample(), everything()), "1:one\n2:two\n1:three\n");
+    assert_eq!(output_of(&sample(), everything()), "1:one\n2:two\n1:three\n");
     assert_eq!(
-        shown(
+        output_of(
             &sample(),
             LogOptions {
                 stderr: false,
@@ -71,26 +71,26 @@ fn records_become_frames() {
         ),
         "1:one\n1:three\n"
     );
-    assert_eq!(shown("", everything()), "");
+    assert_eq!(output_of("", everything()), "");
 }
 
 #[test]
-fn tails() {
-    for (tail, wanted) in [
+fn tail_returns_last_lines() {
+    for (tail, expected) in [
         (0, ""),
         (1, "1:three\n"),
         (3, "2:two\n1:three\n"),
         (99, "1:one\n2:two\n1:three\n"),
     ] {
         assert_eq!(
-            shown(
+            output_of(
                 &sample(),
                 LogOptions {
                     tail: Some(tail),
                     ..everything()
                 }
             ),
-            wanted,
+            expected,
             "tail {tail}"
         );
     }
@@ -101,7 +101,7 @@ fn tail_of_a_long_file_crosses_blocks() {
     let content: String = (0..5000)
         .map(|number| line(&format!("{number:040}\n"), "stdout", 1))
         .collect();
-    let text = shown(
+    let text = output_of(
         &content,
         LogOptions {
             tail: Some(3000),
@@ -113,7 +113,7 @@ fn tail_of_a_long_file_crosses_blocks() {
 }
 
 #[test]
-fn what_is_earlier_is_not_read() {
+fn since_seeks_past_older_lines() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     for second in 0..50 {
         let text = line(&format!("{second:040}\n"), "stdout", second).repeat(200);
@@ -126,35 +126,38 @@ fn what_is_earlier_is_not_read() {
             since,
             ..everything()
         };
-        let begins = open(file.path(), options()).files.place(0).expect("a place");
-        let read = length - begins.offset;
+        let start = open(file.path(), options())
+            .files
+            .log_position(0)
+            .expect("a place");
+        let read = length - start.offset;
         assert!(
             read <= 3 * length * lines / 10_000 + 200_000,
             "{read} bytes for {lines} lines"
         );
         let content = std::fs::read_to_string(file.path()).expect("the log");
-        assert_eq!(shown(&content, options()).lines().count() as u64, lines);
+        assert_eq!(output_of(&content, options()).lines().count() as u64, lines);
     }
 }
 
 #[test]
-fn spans_of_time() {
-    let moment = |second: u32| clock::parse_rfc3339(&format!("2026-01-01T00:00:{second:02}Z"));
+fn since_and_until_filter_lines() {
+    let time_at = |second: u32| clock::parse_rfc3339(&format!("2026-01-01T00:00:{second:02}Z"));
     assert_eq!(
-        shown(
+        output_of(
             &sample(),
             LogOptions {
-                since: moment(2),
+                since: time_at(2),
                 ..everything()
             }
         ),
         "2:two\n1:three\n"
     );
     assert_eq!(
-        shown(
+        output_of(
             &sample(),
             LogOptions {
-                until: moment(2),
+                until: time_at(2),
                 ..everything()
             }
         ),
@@ -163,20 +166,20 @@ fn spans_of_time() {
 }
 
 #[test]
-fn timestamps_stand_inside_the_frame() {
+fn timestamp_is_part_of_frame_payload() {
     let options = LogOptions {
         timestamps: true,
         tail: Some(1),
         ..everything()
     };
     assert_eq!(
-        shown(&sample(), options),
+        output_of(&sample(), options),
         "1:2026-01-01T00:00:03.000000000Z three\n"
     );
 }
 
 #[tokio::test]
-async fn following_ends_with_the_container() {
+async fn follow_stops_when_container_exits() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(line("one\n", "stdout", 1).as_bytes())
         .expect("written");
@@ -213,14 +216,14 @@ async fn a_container_that_never_ran_has_no_log() {
 }
 
 /// A log of several files; what a reader shows of it, also after the keeper has gone on.
-struct Files {
-    place: tempfile::TempDir,
+struct RotatedLog {
+    temp_dir: tempfile::TempDir,
 }
 
-impl Files {
+impl RotatedLog {
     fn new(contents: &[&str]) -> Self {
         let files = Self {
-            place: tempfile::tempdir().expect("a directory"),
+            temp_dir: tempfile::tempdir().expect("a directory"),
         };
         for (number, content) in contents.iter().enumerate() {
             files.write(number, content);
@@ -234,17 +237,17 @@ impl Files {
         } else {
             format!("log.{number}")
         };
-        self.place.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
-    fn write(&self, number: usize, words: &str) {
+    fn write(&self, number: usize, messages: &str) {
         let mut file = std::fs::File::options()
             .append(true)
             .create(true)
             .open(self.path(number))
             .expect("a file");
-        for word in words.split_whitespace() {
-            file.write_all(line(&format!("{word} "), "stdout", 1).as_bytes())
+        for message in messages.split_whitespace() {
+            file.write_all(line(&format!("{message} "), "stdout", 1).as_bytes())
                 .expect("written");
         }
     }
@@ -267,7 +270,7 @@ impl Files {
     }
 
     /// Notes, as a keeper does, how many lines there were before those of a file.
-    fn note(&self, number: usize, lines: u64) {
+    fn set_lines_before(&self, number: usize, lines: u64) {
         let lines = lines.to_string();
         let flags = rustix::fs::XattrFlags::empty();
         rustix::fs::setxattr(self.path(number), "user.berth.lines", lines.as_bytes(), flags)
@@ -284,10 +287,10 @@ fn rest(reader: &mut LogReader) -> String {
 }
 
 #[test]
-fn several_files_are_one_log() {
-    let files = Files::new(&["e f", "c d", "a b"]);
+fn rotated_files_are_read_as_one_log() {
+    let files = RotatedLog::new(&["e f", "c d", "a b"]);
     assert_eq!(rest(&mut files.reader(None)), "a b c d e f");
-    for (tail, wanted) in [
+    for (tail, expected) in [
         (0, ""),
         (1, "f"),
         (2, "e f"),
@@ -295,13 +298,13 @@ fn several_files_are_one_log() {
         (5, "b c d e f"),
         (9, "a b c d e f"),
     ] {
-        assert_eq!(rest(&mut files.reader(Some(tail))), wanted, "{tail}");
+        assert_eq!(rest(&mut files.reader(Some(tail))), expected, "{tail}");
     }
 }
 
 #[test]
-fn an_end_that_is_still_the_newest_file_costs_no_look_at_the_others() {
-    let files = Files::new(&["b", "a"]);
+fn older_files_are_not_opened_without_rotation() {
+    let files = RotatedLog::new(&["b", "a"]);
     let mut reader = files.reader(None);
     assert_eq!(rest(&mut reader), "a b");
     // Whoever opens this one has an error.
@@ -313,8 +316,8 @@ fn an_end_that_is_still_the_newest_file_costs_no_look_at_the_others() {
 }
 
 #[test]
-fn a_reader_follows_through_renamed_and_emptied_files() {
-    let files = Files::new(&["c", "b", "a"]);
+fn follow_survives_rotation_and_truncation() {
+    let files = RotatedLog::new(&["c", "b", "a"]);
     let mut reader = files.reader(None);
     assert_eq!(rest(&mut reader), "a b c");
     files.write(0, "d");
@@ -328,7 +331,7 @@ fn a_reader_follows_through_renamed_and_emptied_files() {
     assert_eq!(rest(&mut reader), "");
     files.write(0, "g");
     assert_eq!(rest(&mut reader), "g");
-    let alone = Files::new(&["a b c"]);
+    let alone = RotatedLog::new(&["a b c"]);
     let mut reader = alone.reader(None);
     assert_eq!(rest(&mut reader), "a b c");
     std::fs::File::options()
@@ -342,8 +345,8 @@ fn a_reader_follows_through_renamed_and_emptied_files() {
 }
 
 #[test]
-fn a_reader_that_is_no_follower_ends_with_the_files_that_were_there() {
-    let files = Files::new(&["b", "a"]);
+fn reader_without_follow_ignores_new_files() {
+    let files = RotatedLog::new(&["b", "a"]);
     let options = LogOptions {
         raw: true,
         ..everything()
@@ -355,21 +358,21 @@ fn a_reader_that_is_no_follower_ends_with_the_files_that_were_there() {
 }
 
 #[test]
-fn a_name_that_is_free_while_files_are_renamed_hides_none() {
-    let files = Files::new(&["d", "c", "b", "a"]);
+fn gap_in_file_numbers_is_tolerated() {
+    let files = RotatedLog::new(&["d", "c", "b", "a"]);
     for number in [1, 0] {
         std::fs::rename(files.path(number), files.path(9)).expect("renamed");
-        let wanted = ["a b c", "a b d"][number];
-        assert_eq!(rest(&mut files.reader(None)), wanted);
+        let expected = ["a b c", "a b d"][number];
+        assert_eq!(rest(&mut files.reader(None)), expected);
         std::fs::rename(files.path(9), files.path(number)).expect("renamed");
     }
 }
 
 #[tokio::test]
-async fn files_are_kept_for_a_follower_that_waits_for_its_client() {
+async fn rotated_files_stay_open_for_blocked_client() {
     /// More than what is on its way to a client that takes nothing, in files.
     const FILES: usize = 20;
-    let files = Files::new(&["first"]);
+    let files = RotatedLog::new(&["first"]);
     let (_state, run) = watch::channel(RunState {
         running: true,
         ..RunState::default()
@@ -380,20 +383,20 @@ async fn files_are_kept_for_a_follower_that_waits_for_its_client() {
         ..everything()
     };
     let mut output = read(files.path(0), options, run);
-    let mut wanted = "first ".to_owned();
+    let mut expected = "first ".to_owned();
     let long = "x".repeat(READ_SIZE / 2);
     for number in 0..FILES {
-        let word = format!("{number}{long}");
+        let message = format!("{number}{long}");
         // Two files are kept, so it is gone soon.
         files.rotate(1);
-        files.write(0, &word);
-        wanted += &format!("{word} ");
-        let own = std::fs::metadata(files.path(0)).expect("a file").ino();
+        files.write(0, &message);
+        expected += &format!("{message} ");
+        let inode = std::fs::metadata(files.path(0)).expect("a file").ino();
         // The follower needs a moment to see that there is another one.
         let open = || {
             let open = std::fs::read_dir("/proc/self/fd").expect("descriptors").flatten();
             open.filter_map(|fd| std::fs::metadata(fd.path()).ok())
-                .any(|file| file.ino() == own)
+                .any(|file| file.ino() == inode)
         };
         let seen = async {
             while !open() {
@@ -404,17 +407,17 @@ async fn files_are_kept_for_a_follower_that_waits_for_its_client() {
         seen.expect("the follower opens the file");
     }
     let mut text = String::new();
-    while text.len() < wanted.len() {
+    while text.len() < expected.len() {
         let batch = output.recv().await.expect("a batch").expect("read");
         text.push_str(std::str::from_utf8(&batch).expect("text"));
     }
-    assert!(text == wanted, "{} of {} bytes", text.len(), wanted.len());
+    assert!(text == expected, "{} of {} bytes", text.len(), expected.len());
 }
 
 #[test]
-fn a_reader_that_was_overtaken_is_told_how_much_it_misses() {
-    let files = Files::new(&["a b c"]);
-    files.note(0, 100);
+fn overtaken_reader_reports_lost_lines() {
+    let files = RotatedLog::new(&["a b c"]);
+    files.set_lines_before(0, 100);
     for tail in [None, Some(1)] {
         let mut reader = files.reader(tail);
         let read = ["a b c", "c"][usize::from(tail.is_some())];
@@ -422,25 +425,26 @@ fn a_reader_that_was_overtaken_is_told_how_much_it_misses() {
         files.write(0, "d");
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "x");
-        files.note(0, 111);
+        files.set_lines_before(0, 111);
         // The first one is still open; seven lines were between the two.
-        let told = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
-        assert_eq!(rest(&mut reader), told);
+        let expected = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
+        assert_eq!(rest(&mut reader), expected);
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "a b c");
-        files.note(0, 100);
+        files.set_lines_before(0, 100);
     }
 }
 
 #[test]
-fn what_is_kept_for_slow_readers_has_a_bound() {
-    let most = usize::try_from(held::MOST / held::LEAST).expect("a number");
-    let files = Files::new(&["first"]);
+fn files_retained_for_slow_readers_are_limited() {
+    let max_files =
+        usize::try_from(disk_budget::MAX_RETAINED_BYTES / disk_budget::MIN_BYTES_PER_FILE).expect("a number");
+    let files = RotatedLog::new(&["first"]);
     let mut reader = files.reader(None);
-    for number in 0..most + 10 {
+    for number in 0..max_files + 10 {
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, &number.to_string());
-        reader.files.hold().expect("held");
+        reader.files.retain_new_files().expect("held");
     }
     let text = rest(&mut reader);
     let (first, after) = text.split_once(" berth: ").expect("lines are missing");
@@ -449,9 +453,12 @@ fn what_is_kept_for_slow_readers_has_a_bound() {
         missing.parse::<usize>().expect("a number"),
         after.lines().nth(1).expect("more"),
     );
-    assert_eq!((first, missing + kept.split(' ').count()), ("first", most + 10));
+    assert_eq!(
+        (first, missing + kept.split(' ').count()),
+        ("first", max_files + 10)
+    );
     assert!(
-        missing >= 10 && kept.ends_with(&(most + 9).to_string()),
+        missing >= 10 && kept.ends_with(&(max_files + 9).to_string()),
         "{missing}"
     );
 }

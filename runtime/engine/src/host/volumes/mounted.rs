@@ -14,13 +14,13 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
-use crate::model::error::{Failure, Wrong};
+use crate::model::error::{Failure, InvalidRequest};
 
 /// What the driver knows.
-const KNOWN: [&str; 4] = ["device", "o", "size", "type"];
+const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
 
 /// Which option needs which others.
-const NEEDS: [(&str, &[&str]); 3] = [
+const REQUIRED_WITH: [(&str, &[&str]); 3] = [
     ("device", &["type"]),
     ("o", &["device", "type"]),
     ("type", &["device"]),
@@ -49,24 +49,29 @@ const FLAGS: [(&str, MountFlags, bool); 18] = [
 ];
 
 /// Words that say how mounts below travel, which a volume has its own rule for.
-const TRAVELS: [&str; 6] = ["private", "rprivate", "slave", "rslave", "shared", "rshared"];
+const PROPAGATION_OPTIONS: [&str; 6] = ["private", "rprivate", "slave", "rslave", "shared", "rshared"];
 
 /// Refuses options that the driver does not have, or that lack others.
 pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<(), Failure> {
-    let wrong = |option: &str| Wrong::VolumeOption {
+    let invalid = |option: &str| InvalidRequest::VolumeOption {
         name: name.to_owned(),
         option: option.to_owned(),
     };
-    if let Some(option) = options.keys().find(|option| !KNOWN.contains(&option.as_str())) {
-        return Err(wrong(option).into());
+    if let Some(option) = options
+        .keys()
+        .find(|option| !VALID_OPTIONS.contains(&option.as_str()))
+    {
+        return Err(invalid(option).into());
     }
     if options.contains_key("size") {
         return Err(Failure::Unsupported("a quota for a volume (size)"));
     }
-    let needs = NEEDS.iter().filter(|(option, _)| options.contains_key(*option));
-    for option in needs.flat_map(|(_, needed)| *needed) {
+    let requirements = REQUIRED_WITH
+        .iter()
+        .filter(|(option, _)| options.contains_key(*option));
+    for option in requirements.flat_map(|(_, needed)| *needed) {
         if options.get(*option).is_none_or(String::is_empty) {
-            return Err(Wrong::VolumeOptionMissing {
+            return Err(InvalidRequest::VolumeOptionMissing {
                 name: name.to_owned(),
                 option,
             }
@@ -95,7 +100,7 @@ impl MountUsers {
     }
 
     /// The volumes that a holder has.
-    pub(super) fn of(&self, holder: &str) -> Vec<String> {
+    pub(super) fn volumes_of(&self, holder: &str) -> Vec<String> {
         self.with(|all| {
             let own = all.iter().filter(|(_, holders)| holders.contains(holder));
             own.map(|(volume, _)| volume.clone()).collect()
@@ -126,24 +131,24 @@ pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Res
     }
     let device = option("device");
     let (mut flags, mut rest, mut bind) = (MountFlags::empty(), Vec::new(), None);
-    for word in option("o").split(',').filter(|word| !word.is_empty()) {
-        match (word, FLAGS.iter().find(|(name, ..)| *name == word)) {
-            ("bind" | "rbind", _) => bind = Some(word),
+    for token in option("o").split(',').filter(|token| !token.is_empty()) {
+        match (token, FLAGS.iter().find(|(name, ..)| *name == token)) {
+            ("bind" | "rbind", _) => bind = Some(token),
             (_, Some((_, flag, set))) => flags.set(*flag, *set),
-            (word, None) if TRAVELS.contains(&word) => {}
-            (word, None) => rest.push(resolved(option("type"), word)?),
+            (token, None) if PROPAGATION_OPTIONS.contains(&token) => {}
+            (token, None) => rest.push(resolve_addr_option(option("type"), token)?),
         }
     }
     match bind {
-        Some(how) => {
-            if how == "rbind" {
+        Some(bind_kind) => {
+            if bind_kind == "rbind" {
                 rustix::mount::mount_bind_recursive(device, data)?;
             } else {
                 rustix::mount::mount_bind(device, data)?;
             }
             if !flags.is_empty() {
-                let again = rustix::mount::mount_remount(data, MountFlags::BIND | flags, c"");
-                again.inspect_err(|_| drop(detach(data)))?;
+                let remounted = rustix::mount::mount_remount(data, MountFlags::BIND | flags, c"");
+                remounted.inspect_err(|_| drop(detach(data)))?;
             }
         }
         None => {
@@ -156,12 +161,12 @@ pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Res
 }
 
 /// The kernel wants the address of another machine, and people write its name.
-fn resolved(kind: &str, word: &str) -> io::Result<String> {
-    let host = word
+fn resolve_addr_option(kind: &str, token: &str) -> io::Result<String> {
+    let host = token
         .strip_prefix("addr=")
         .filter(|_| kind.starts_with("nfs") || kind == "cifs");
     let Some(host) = host else {
-        return Ok(word.to_owned());
+        return Ok(token.to_owned());
     };
     let mut found = (host, 0).to_socket_addrs()?;
     let address = found.next().ok_or(io::ErrorKind::NotFound)?;
@@ -199,8 +204,8 @@ mod tests {
     }
 
     #[test]
-    fn options_need_each_other() {
-        for (pairs, wanted) in [
+    fn validates_option_combinations() {
+        for (pairs, expected) in [
             (&[][..], None),
             (&[("type", "tmpfs"), ("device", "tmpfs")], None),
             (&[("type", "none"), ("device", "/x"), ("o", "bind")], None),
@@ -211,22 +216,22 @@ mod tests {
             (&[("size", "1g")], Some("size")),
         ] {
             let checked = check("v", &options(pairs)).map_err(|error| error.to_string());
-            let right = match (&checked, wanted) {
+            let matches = match (&checked, expected) {
                 (Ok(()), None) => true,
-                (Err(error), Some(word)) => error.contains(word),
+                (Err(error), Some(token)) => error.contains(token),
                 (Ok(()), Some(_)) | (Err(_), None) => false,
             };
-            assert!(right, "{pairs:?}: {checked:?}");
+            assert!(matches, "{pairs:?}: {checked:?}");
         }
     }
 
     #[test]
-    fn the_last_holder_lets_go() {
+    fn volume_is_unused_after_last_holder() {
         let held = MountUsers::default();
         held.add("v", "one");
         held.add("v", "two");
         held.add("w", "one");
-        assert_eq!(held.of("one"), ["v", "w"]);
+        assert_eq!(held.volumes_of("one"), ["v", "w"]);
         assert!(!held.remove("v", "one") && held.remove("v", "two") && held.remove("w", "one"));
     }
 }

@@ -7,7 +7,7 @@ use berth_images::Reference;
 use super::BuildRequest;
 
 /// Where folders come with the files of the build, each below a number of its own.
-pub const CONTEXTS: &str = ".berth.build.contexts";
+pub const NAMED_CONTEXTS_DIR: &str = ".berth.build.contexts";
 
 /// The file there that says what names mean, where the request does not: a document of [`NamedContext`] by name.
 pub const CONTEXTS_INDEX: &str = "index.json";
@@ -18,35 +18,34 @@ pub const CONTEXTS_INDEX: &str = "index.json";
 pub enum NamedContext {
     /// An image by its own name.
     Image(String),
-    /// A folder by its number below [`CONTEXTS`].
+    /// A folder by its number below [`NAMED_CONTEXTS_DIR`].
     Folder(String),
 }
 
 impl BuildRequest {
     /// What a name means, if it is none of an image or a stage. Images have their names in several lengths.
     pub(crate) fn context(&self, name: &str) -> Option<&NamedContext> {
-        let whole = |name: &str| Reference::parse(name).ok().map(|name| name.to_string());
-        let same = |known: &String| {
-            known.eq_ignore_ascii_case(name) || (whole(known).is_some() && whole(known) == whole(name))
+        let normalize = |name: &str| Reference::parse(name).ok().map(|name| name.to_string());
+        let same = |key: &String| {
+            key.eq_ignore_ascii_case(name) || (normalize(key).is_some() && normalize(key) == normalize(name))
         };
         let mut contexts = self.contexts.iter();
-        contexts
-            .find(|(known, _)| same(known))
-            .map(|(_, context)| context)
+        contexts.find(|(key, _)| same(key)).map(|(_, context)| context)
     }
 }
 
 /// Reads what names mean. Folders are numbers: no path leads out of their place.
-pub(crate) fn contexts_of(text: &[u8]) -> Result<BTreeMap<String, NamedContext>, String> {
-    let found: BTreeMap<String, NamedContext> =
+pub(crate) fn parse_context_index(text: &[u8]) -> Result<BTreeMap<String, NamedContext>, String> {
+    let contexts: BTreeMap<String, NamedContext> =
         serde_json::from_slice(text).map_err(|error| format!("{CONTEXTS_INDEX}: {error}"))?;
-    let is_number = |folder: &str| !folder.is_empty() && folder.bytes().all(|digit| digit.is_ascii_digit());
-    let wrong = found
+    let is_number =
+        |directory: &str| !directory.is_empty() && directory.bytes().all(|digit| digit.is_ascii_digit());
+    let invalid = contexts
         .values()
-        .find(|context| matches!(context, NamedContext::Folder(folder) if !is_number(folder)));
-    match wrong {
+        .find(|context| matches!(context, NamedContext::Folder(directory) if !is_number(directory)));
+    match invalid {
         Some(_) => Err(format!("{CONTEXTS_INDEX}: a folder is a number")),
-        None => Ok(found),
+        None => Ok(contexts),
     }
 }
 
@@ -55,24 +54,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_all_lengths() {
+    fn context_lookup_normalizes_image_references() {
         let text = br#"{"source":{"folder":"0"},"alpine":{"image":"mine:1"}}"#;
         let request = BuildRequest {
-            contexts: contexts_of(text).expect("contexts"),
+            contexts: parse_context_index(text).expect("contexts"),
             ..BuildRequest::default()
         };
         let mine = NamedContext::Image("mine:1".to_owned());
-        for (name, wanted) in [
+        for (name, expected) in [
             ("source", Some(&NamedContext::Folder("0".to_owned()))),
             ("alpine", Some(&mine)),
             ("docker.io/library/alpine:latest", Some(&mine)),
             ("alpine:3", None),
             ("other", None),
         ] {
-            assert_eq!(request.context(name), wanted, "{name}");
+            assert_eq!(request.context(name), expected, "{name}");
         }
         for text in ["{", r#"{"a":{"folder":"../x"}}"#, r#"{"a":{"folder":""}}"#] {
-            contexts_of(text.as_bytes()).unwrap_err();
+            parse_context_index(text.as_bytes()).unwrap_err();
         }
     }
 }

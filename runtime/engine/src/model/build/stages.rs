@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_images::{Dockerfile, Instruction, Keyword, is_own_platform, split_words};
+use berth_images::{Dockerfile, Instruction, Keyword, is_host_platform, shell_split};
 
 use super::variables::is_predefined;
 use super::{BuildFailure, BuildRequest, Variables};
@@ -26,7 +26,7 @@ pub(crate) struct Stage {
     pub(crate) from: Instruction,
     pub(crate) instructions: Vec<Instruction>,
     /// A context has its name: that is taken, whatever its instructions are.
-    is_given: bool,
+    is_overridden: bool,
 }
 
 /// The stages that are needed.
@@ -51,25 +51,25 @@ impl Stages {
         let mut all: Vec<Stage> = Vec::new();
         let mut arguments = Vec::new();
         for instruction in &dockerfile.instructions {
-            let failed = |reason: &str| BuildFailure::of(file, instruction, reason);
+            let failed = |reason: &str| BuildFailure::at_instruction(file, instruction, reason);
             match (instruction.keyword, all.last_mut()) {
                 (Keyword::From, _) => {
-                    let mut stage =
-                        stage_of(instruction, &all, &variables, escape).map_err(|reason| failed(&reason))?;
+                    let mut stage = parse_from(instruction, &all, &variables, escape)
+                        .map_err(|reason| failed(&reason))?;
                     if let Some(name) = stage.name.clone().filter(|name| request.context(name).is_some()) {
                         stage.base = Base::Image(name);
-                        stage.is_given = true;
+                        stage.is_overridden = true;
                     }
                     all.push(stage);
                 }
                 (Keyword::Arg, None) => {
-                    let words = split_words(&instruction.arguments, &variables.global(), escape);
-                    for word in words.map_err(failed)? {
-                        variables.define_global(&word);
+                    let tokens = shell_split(&instruction.arguments, &variables.global(), escape);
+                    for token in tokens.map_err(failed)? {
+                        variables.define_global(&token);
                     }
                     arguments.push(instruction.clone());
                 }
-                (_, Some(stage)) if stage.is_given => {}
+                (_, Some(stage)) if stage.is_overridden => {}
                 (_, Some(stage)) => stage.instructions.push(instruction.clone()),
                 (_, None) => return Err(failed("no build stage in current context: FROM comes first")),
             }
@@ -78,15 +78,15 @@ impl Stages {
             let last = dockerfile.instructions.last();
             last.map_or_else(
                 || BuildFailure::NoTarget(request.target.clone()),
-                |last| BuildFailure::of(file, last, "no stage follows: FROM is missing"),
+                |last| BuildFailure::at_instruction(file, last, "no stage follows: FROM is missing"),
             )
         })?;
-        let wanted = if request.target.is_empty() {
+        let target = if request.target.is_empty() {
             last
         } else {
             find(&all, &request.target).ok_or_else(|| BuildFailure::NoTarget(request.target.clone()))?
         };
-        let needed = needed(&all, wanted);
+        let needed = needed(&all, target);
         Ok(Self {
             all,
             needed,
@@ -106,7 +106,7 @@ impl Stages {
     }
 
     /// The stage that a flag `--from` or `from=` means, if it means one.
-    pub(crate) fn meant(&self, text: &str, before: usize) -> Option<usize> {
+    pub(crate) fn find_before(&self, text: &str, before: usize) -> Option<usize> {
         find(&self.all[..before], text)
     }
 
@@ -116,8 +116,8 @@ impl Stages {
             .instructions
             .iter()
             .filter(|instruction| instruction.keyword == Keyword::Arg)
-            .flat_map(|instruction| split_words(&instruction.arguments, &[], self.escape).unwrap_or_default())
-            .map(|word| word.split('=').next().unwrap_or_default().to_owned())
+            .flat_map(|instruction| shell_split(&instruction.arguments, &[], self.escape).unwrap_or_default())
+            .map(|token| token.split('=').next().unwrap_or_default().to_owned())
             .collect();
         let given = request.arguments.keys().map(String::as_str);
         given
@@ -135,19 +135,19 @@ fn find(stages: &[Stage], text: &str) -> Option<usize> {
     named.or_else(|| text.parse().ok().filter(|index| *index < stages.len()))
 }
 
-fn stage_of(
+fn parse_from(
     instruction: &Instruction,
     before: &[Stage],
     variables: &Variables,
     escape: char,
 ) -> Result<Stage, String> {
-    let words: Vec<&str> = instruction.arguments.split_whitespace().collect();
-    let (image, name) = match words.as_slice() {
+    let tokens: Vec<&str> = instruction.arguments.split_whitespace().collect();
+    let (image, name) = match tokens.as_slice() {
         [image] => (image, None),
-        [image, word, name] if word.eq_ignore_ascii_case("as") => (image, Some((*name).to_owned())),
+        [image, token, name] if token.eq_ignore_ascii_case("as") => (image, Some((*name).to_owned())),
         _ => return Err("requires either one or three arguments: IMAGE [AS NAME]".to_owned()),
     };
-    if let Some(name) = name.as_ref().filter(|name| !is_name(name)) {
+    if let Some(name) = name.as_ref().filter(|name| !is_valid_name(name)) {
         return Err(format!(
             "invalid name for build stage: {name:?}: a letter comes first, then letters, digits, - _ and ."
         ));
@@ -156,11 +156,13 @@ fn stage_of(
         return Err(format!("unknown flag: --{flag}"));
     }
     let platform = variables.expand_global(instruction.flag("platform").unwrap_or_default(), escape)?;
-    let own = variables.expand_global("$TARGETPLATFORM", escape)?;
-    if platform != own && !is_own_platform(&platform) {
-        return Err(format!("only {own} can be built here, not {platform}"));
+    let target_platform = variables.expand_global("$TARGETPLATFORM", escape)?;
+    if platform != target_platform && !is_host_platform(&platform) {
+        return Err(format!(
+            "only {target_platform} can be built here, not {platform}"
+        ));
     }
-    let image = split_words(image, &variables.global(), escape)?;
+    let image = shell_split(image, &variables.global(), escape)?;
     let image = image.into_iter().next().unwrap_or_default();
     let base = if image.is_empty() {
         return Err(format!(
@@ -181,14 +183,14 @@ fn stage_of(
         base,
         from: instruction.clone(),
         instructions: Vec::new(),
-        is_given: false,
+        is_overridden: false,
     })
 }
 
 /// Whether a stage may be called so.
-fn is_name(name: &str) -> bool {
-    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    name.starts_with(|letter: char| letter.is_ascii_alphabetic()) && name.chars().all(is_part)
+fn is_valid_name(name: &str) -> bool {
+    let is_part = |ch: char| ch.is_ascii_alphanumeric() || "-_.".contains(ch);
+    name.starts_with(|ch: char| ch.is_ascii_alphabetic()) && name.chars().all(is_part)
 }
 
 /// What a stage leaves to those that begin with it.
@@ -199,10 +201,10 @@ fn triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
 }
 
 /// A stage with all that it takes something from.
-fn needed(all: &[Stage], wanted: usize) -> Vec<usize> {
-    let mut found = BTreeSet::from([wanted]);
-    let mut left = vec![wanted];
-    while let Some(index) = left.pop() {
+fn needed(all: &[Stage], target: usize) -> Vec<usize> {
+    let mut found = BTreeSet::from([target]);
+    let mut pending = vec![target];
+    while let Some(index) = pending.pop() {
         let stage = &all[index];
         let base = match stage.base {
             Base::Stage(base) => Some(base),
@@ -214,7 +216,7 @@ fn needed(all: &[Stage], wanted: usize) -> Vec<usize> {
         let others = others.filter_map(|text| find(&all[..index], text));
         for other in base.into_iter().chain(others) {
             if found.insert(other) {
-                left.push(other);
+                pending.push(other);
             }
         }
     }
@@ -244,29 +246,29 @@ mod tests {
         Stages::new(&Dockerfile::parse(text).expect(text), &request)
     }
 
-    const SEVERAL: &str = "ARG V=1\nARG BASE=app:$V\nFROM $BASE AS Build\nRUN make\nFROM scratch AS unused\nRUN x\n\
+    const MULTI_STAGE: &str = "ARG V=1\nARG BASE=app:$V\nFROM $BASE AS Build\nRUN make\nFROM scratch AS unused\nRUN x\n\
                            FROM build\nFROM alpine AS tool\nFROM scratch\nCOPY --from=2 a b\nRUN --mount=type=bind,from=tool,target=/t x";
 
     #[test]
-    fn only_what_a_target_needs() {
-        let all = stages(SEVERAL, "").expect("stages");
+    fn only_dependencies_of_target_are_built() {
+        let all = stages(MULTI_STAGE, "").expect("stages");
         assert_eq!(all.needed, [0, 2, 3, 4]);
         assert_eq!(all.steps(), 9);
         assert_eq!(all.all[0].base, Base::Image("app:1".to_owned()));
         assert_eq!(all.all[2].base, Base::Stage(0));
-        assert_eq!(stages(SEVERAL, "BUILD").expect("stages").needed, [0]);
+        assert_eq!(stages(MULTI_STAGE, "BUILD").expect("stages").needed, [0]);
         let quoted = stages("FROM \"alpine:3\" AS x", "").expect("stages");
         assert_eq!(quoted.all[0].base, Base::Image("alpine:3".to_owned()));
-        assert_eq!(stages(SEVERAL, "3").expect("stages").needed, [3]);
+        assert_eq!(stages(MULTI_STAGE, "3").expect("stages").needed, [3]);
         let text = "FROM a AS files\nFROM a AS parent\nONBUILD COPY --from=files /x /\nFROM parent";
         assert_eq!(stages(text, "").expect("stages").needed, [0, 1, 2]);
     }
 
     #[test]
-    fn what_cannot_be_is_said() {
+    fn invalid_stages_are_reported() {
         for (text, target, error) in [
             (
-                SEVERAL,
+                MULTI_STAGE,
                 "other",
                 "failed to reach build target other in Dockerfile",
             ),

@@ -10,12 +10,12 @@ fn settings(pairs: &[&str]) -> BTreeMap<String, String> {
 }
 
 /// In a line, such as `tcp 80, every 10s`.
-fn shown(checks: &OwnChecks) -> String {
+fn summary(checks: &LabelChecks) -> String {
     let probe = |probe: &Probe| match probe {
         Probe::Run { command, port } => format!("run {} {port:?}", command.join("|")),
         Probe::Connect(port) => format!("tcp {port}"),
         Probe::Get { port, path } => format!("http {port} {path}"),
-        Probe::Report { within, path } => format!("ttl {} {path}", within / 1_000_000_000),
+        Probe::HeartbeatFile { within, path } => format!("ttl {} {path}", within / 1_000_000_000),
     };
     let mut parts: Vec<String> = checks.probes.iter().map(probe).collect();
     for (name, value) in [
@@ -29,8 +29,8 @@ fn shown(checks: &OwnChecks) -> String {
 }
 
 #[test]
-fn labels() {
-    for (labels, wanted) in [
+fn parses_check_labels() {
+    for (labels, expected) in [
         (&["other=1", "berth.service=web"][..], ""),
         (&["berth.check.tcp=80"], "tcp 80"),
         (&["berth.check.http=80/health?a=b"], "http 80 /health?a=b"),
@@ -52,28 +52,28 @@ fn labels() {
             "http 80 /, tcp 81, interval 1000000, timeout 2000000, retries 3",
         ),
     ] {
-        let checks = OwnChecks::of_labels(&settings(labels), None).expect("checks");
-        assert_eq!(shown(&checks), wanted, "{labels:?}");
+        let checks = LabelChecks::from_labels(&settings(labels), None).expect("checks");
+        assert_eq!(summary(&checks), expected, "{labels:?}");
     }
 }
 
 #[test]
-fn labels_that_cannot_be_read_are_named() {
-    let long = format!("berth.check.http=80/{}", "x".repeat(LONGEST_PATH));
+fn invalid_label_error_names_the_label() {
+    let long = format!("berth.check.http=80/{}", "x".repeat(MAX_PATH_BYTES));
     for (label, reason) in [
-        ("berth.check.tcp=http", NO_PORT),
-        ("berth.check.tcp=0", NO_PORT),
-        ("berth.check.tcp=65536", NO_PORT),
-        ("berth.check.tcp=", NO_PORT),
-        ("berth.check.http=/health", NO_PORT),
-        ("berth.check.http=http://a.example/", NO_PORT),
-        ("berth.check.http=80/a b", NO_PATH),
-        ("berth.check.http=80/a\r\nHost: b", NO_PATH),
-        (&long, NO_PATH),
+        ("berth.check.tcp=http", INVALID_PORT),
+        ("berth.check.tcp=0", INVALID_PORT),
+        ("berth.check.tcp=65536", INVALID_PORT),
+        ("berth.check.tcp=", INVALID_PORT),
+        ("berth.check.http=/health", INVALID_PORT),
+        ("berth.check.http=http://a.example/", INVALID_PORT),
+        ("berth.check.http=80/a b", INVALID_PATH),
+        ("berth.check.http=80/a\r\nHost: b", INVALID_PATH),
+        (&long, INVALID_PATH),
         ("berth.check.script= ", "there is nothing to run"),
-        ("berth.check.ttl=30", NO_TIME),
-        ("berth.check.interval=0", NO_TIME),
-        ("berth.check.timeout=25h", NO_TIME),
+        ("berth.check.ttl=30", INVALID_DURATION),
+        ("berth.check.interval=0", INVALID_DURATION),
+        ("berth.check.timeout=25h", INVALID_DURATION),
         ("berth.check.retries=0", "it is a number from 1 to 1000"),
         (
             "berth.check.https=443",
@@ -81,17 +81,14 @@ fn labels_that_cannot_be_read_are_named() {
         ),
     ] {
         let (name, value) = label.split_once('=').expect("a label");
-        let refused = OwnChecks::of_labels(&settings(&[label]), None).expect_err(label);
-        assert_eq!(
-            refused.to_string(),
-            format!("invalid {name}: {value:?}: {reason}")
-        );
+        let error = LabelChecks::from_labels(&settings(&[label]), None).expect_err(label);
+        assert_eq!(error.to_string(), format!("invalid {name}: {value:?}: {reason}"));
     }
 }
 
 #[test]
-fn variables_as_registrator_reads_them() {
-    for (variables, first_port, wanted) in [
+fn parses_registrator_variables() {
+    for (variables, first_port, expected) in [
         (&["SERVICE_NAME=web", "SERVICE_80_TAGS=a"][..], Some(80), ""),
         (&["SERVICE_CHECK_HTTP=/health"], Some(80), "http 80 /health"),
         (&["SERVICE_81_CHECK_HTTP=/b"], Some(80), "http 81 /b"),
@@ -130,12 +127,12 @@ fn variables_as_registrator_reads_them() {
             "",
         ),
     ] {
-        let (checks, wrong) = OwnChecks::of_service(&settings(variables), first_port, None);
-        assert_eq!(shown(&checks), wanted, "{variables:?}");
-        assert!(wrong.is_empty(), "{wrong:?}");
+        let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
+        assert_eq!(summary(&checks), expected, "{variables:?}");
+        assert!(errors.is_empty(), "{errors:?}");
     }
-    for (variables, first_port, wanted, reason) in [
-        (&["SERVICE_CHECK_HTTP=health"][..], Some(80), "", NO_PATH),
+    for (variables, first_port, expected, reason) in [
+        (&["SERVICE_CHECK_HTTP=health"][..], Some(80), "", INVALID_PATH),
         (
             &["SERVICE_CHECK_TCP=true"],
             None,
@@ -146,12 +143,15 @@ fn variables_as_registrator_reads_them() {
             &["SERVICE_CHECK_TCP=true", "SERVICE_CHECK_INTERVAL=often"],
             Some(80),
             "tcp 80",
-            NO_TIME,
+            INVALID_DURATION,
         ),
     ] {
-        let (checks, wrong) = OwnChecks::of_service(&settings(variables), first_port, None);
-        assert_eq!(shown(&checks), wanted, "{variables:?}");
-        let told: Vec<String> = wrong.iter().map(ToString::to_string).collect();
-        assert!(matches!(&told[..], [one] if one.ends_with(reason)), "{told:?}");
+        let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
+        assert_eq!(summary(&checks), expected, "{variables:?}");
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert!(
+            matches!(&messages[..], [one] if one.ends_with(reason)),
+            "{messages:?}"
+        );
     }
 }

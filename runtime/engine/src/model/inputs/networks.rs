@@ -6,7 +6,7 @@ use berth_exec::ExecError;
 use berth_wire::docker::EndpointSettings;
 
 use super::Reply;
-use crate::model::container::{Address, PublishedAt};
+use crate::model::container::{Address, PortMapping};
 use crate::model::error::Failure;
 use crate::model::networks::{Network, NetworkSpec};
 
@@ -53,7 +53,7 @@ pub(crate) enum NetworkCommand {
 #[derive(Debug)]
 pub(crate) enum NetworkInput {
     /// A bridge is there, or not.
-    Made {
+    Created {
         id: String,
         result: Result<(), ExecError>,
         spec: Box<NetworkSpec>,
@@ -62,7 +62,7 @@ pub(crate) enum NetworkInput {
         reply: Reply<String>,
     },
     /// A bridge is gone, or not.
-    Gone {
+    Removed {
         id: String,
         result: Result<(), ExecError>,
         reply: Reply<()>,
@@ -71,7 +71,7 @@ pub(crate) enum NetworkInput {
     Ports {
         id: String,
         endpoint_id: String,
-        ports: Vec<PublishedAt>,
+        ports: Vec<PortMapping>,
         recorded: SyncSender<Result<(), Failure>>,
     },
     /// A running container has a place more, or not.

@@ -28,7 +28,7 @@ impl Lifecycle {
     }
 
     /// It has ended by itself, or somebody did not want to wait.
-    pub(super) fn end_drain(&mut self) {
+    pub(super) fn cancel_drain(&mut self) {
         self.draining = false;
         self.pending_signals.clear();
     }
@@ -36,7 +36,7 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Grace, LifeEvent, Outcome};
+    use super::super::{Grace, LifecycleEvent, Outcome};
     use super::*;
 
     fn stop(ticket: u64) -> Input {
@@ -56,58 +56,58 @@ mod tests {
     }
 
     #[test]
-    fn the_signal_waits_and_the_grace_counts_from_it() {
-        let mut life = Lifecycle::running(false);
-        assert_eq!(life.step(drain(stop(1))), [Effect::Drain(0)]);
-        assert_eq!(life.step(drain(stop(2))), [], "both wait for the same");
-        assert_eq!(life.step(Input::Drained(7)), [], "another run's");
+    fn signal_and_grace_period_start_after_drain() {
+        let mut lifecycle = Lifecycle::running(false);
+        assert_eq!(lifecycle.step(drain(stop(1))), [Effect::Drain(0)]);
+        assert_eq!(lifecycle.step(drain(stop(2))), [], "both wait for the same");
+        assert_eq!(lifecycle.step(Input::Drained(7)), [], "another run's");
         let sent = [Effect::Signal(15), grace(0), Effect::Signal(15), grace(0)];
-        assert_eq!(life.step(Input::Drained(0)), sent);
-        assert_eq!(life.step(Input::Exited), [Effect::Clean]);
+        assert_eq!(lifecycle.step(Input::Drained(0)), sent);
+        assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
         let done = |ticket| Effect::Outcome(ticket, Outcome::Done);
         assert_eq!(
-            life.step(Input::Cleaned),
-            [Effect::Emit(LifeEvent::Stopped), done(1), done(2)]
+            lifecycle.step(Input::Cleaned),
+            [Effect::Emit(LifecycleEvent::Stopped), done(1), done(2)]
         );
         assert_eq!(
-            life.step(drain(stop(3))),
-            [Effect::Outcome(3, Outcome::AlreadyThere)]
+            lifecycle.step(drain(stop(3))),
+            [Effect::Outcome(3, Outcome::NotModified)]
         );
     }
 
     #[test]
-    fn whoever_does_not_wait_is_served_at_once() {
-        let mut life = Lifecycle::running(false);
-        life.step(drain(stop(1)));
+    fn kill_and_force_remove_skip_the_drain() {
+        let mut lifecycle = Lifecycle::running(false);
+        lifecycle.step(drain(stop(1)));
         let kill = Input::Kill { ticket: 2, signal: 9 };
-        assert_eq!(life.step(kill), [Effect::Deliver { ticket: 2, signal: 9 }]);
+        assert_eq!(lifecycle.step(kill), [Effect::Deliver { ticket: 2, signal: 9 }]);
         let remove = Input::Remove {
             ticket: 3,
             force: true,
         };
-        assert_eq!(life.step(remove), [Effect::Signal(9)]);
-        assert_eq!(life.step(Input::Exited), [Effect::Clean]);
-        assert_eq!(life.step(Input::Drained(0)), []);
+        assert_eq!(lifecycle.step(remove), [Effect::Signal(9)]);
+        assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
+        assert_eq!(lifecycle.step(Input::Drained(0)), []);
     }
 
     #[test]
-    fn a_restart_of_what_ends_meanwhile_goes_on() {
-        let mut life = Lifecycle::running(false);
+    fn restart_proceeds_if_container_exits_during_drain() {
+        let mut lifecycle = Lifecycle::running(false);
         let restart = Input::Restart {
             ticket: 1,
             signal: 15,
             grace: Grace::Seconds(10),
         };
-        assert_eq!(life.step(drain(restart)), [Effect::Drain(0)]);
-        assert!(life.comes_back());
-        life.step(Input::Exited);
-        let effects = life.step(Input::Cleaned);
+        assert_eq!(lifecycle.step(drain(restart)), [Effect::Drain(0)]);
+        assert!(lifecycle.will_restart());
+        lifecycle.step(Input::Exited);
+        let effects = lifecycle.step(Input::Cleaned);
         assert_eq!(effects.last(), Some(&Effect::Launch));
-        let effects = life.step(Input::Launched);
+        let effects = lifecycle.step(Input::Launched);
         assert!(
             !effects.contains(&Effect::Signal(15)),
             "that was for the last run: {effects:?}"
         );
-        assert_eq!(life.step(Input::Drained(0)), []);
+        assert_eq!(lifecycle.step(Input::Drained(0)), []);
     }
 }

@@ -1,6 +1,6 @@
 //! Pausing: from a request to freeze or thaw to its outcome. What is to end is thawed first.
 
-use super::{Effect, LifeEvent, Lifecycle, Outcome, Phase, Ticket};
+use super::{Effect, Lifecycle, LifecycleEvent, Outcome, Phase, Ticket};
 
 /// Whether the processes stand still.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -76,12 +76,14 @@ impl Lifecycle {
         }
         self.pause_state = PauseState::Frozen;
         effects.extend([
-            Effect::Emit(LifeEvent::Paused),
+            Effect::Emit(LifecycleEvent::Paused),
             Effect::Outcome(ticket, Outcome::Done),
         ]);
         let wanted = std::mem::take(&mut self.thaw_wanted);
-        let ends = !self.stoppers.is_empty() || !self.restarters.is_empty() || !self.removers.is_empty();
-        if wanted || ends {
+        let is_stopping = !self.pending_stops.is_empty()
+            || !self.pending_restarts.is_empty()
+            || !self.pending_removals.is_empty();
+        if wanted || is_stopping {
             self.thaw(effects);
         }
     }
@@ -91,19 +93,19 @@ impl Lifecycle {
             // It has ended meanwhile.
             return;
         }
-        let answer = if done {
+        let outcome = if done {
             self.pause_state = PauseState::None;
-            effects.push(Effect::Emit(LifeEvent::Unpaused));
+            effects.push(Effect::Emit(LifecycleEvent::Unpaused));
             Outcome::Done
         } else {
             self.pause_state = PauseState::Frozen;
             Outcome::FreezeFailed
         };
-        effects.extend(ticket.map(|ticket| Effect::Outcome(ticket, answer)));
+        effects.extend(ticket.map(|ticket| Effect::Outcome(ticket, outcome)));
     }
 
     /// It has ended: nobody waits for what is under way any more. That may take longer than the container is known.
-    pub(super) fn melt(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn reset_pause_state(&mut self, effects: &mut Vec<Effect>) {
         self.thaw_wanted = false;
         if let PauseState::Freezing(ticket) | PauseState::Thawing(Some(ticket)) =
             std::mem::take(&mut self.pause_state)
@@ -134,87 +136,93 @@ mod tests {
         Lifecycle::running(false)
     }
 
-    fn answer(ticket: Ticket, answer: Outcome) -> Effect {
-        Effect::Outcome(ticket, answer)
+    fn outcome(ticket: Ticket, outcome: Outcome) -> Effect {
+        Effect::Outcome(ticket, outcome)
     }
 
     #[test]
     fn pause_and_unpause() {
-        let mut life = running();
-        assert_eq!(life.step(Input::Unpause(1)), [answer(1, Outcome::NotPaused)]);
-        assert_eq!(life.step(Input::Pause(2)), [Effect::Freeze(2)]);
-        assert_eq!(life.step(Input::Pause(3)), [answer(3, Outcome::AlreadyPaused)]);
+        let mut lifecycle = running();
+        assert_eq!(
+            lifecycle.step(Input::Unpause(1)),
+            [outcome(1, Outcome::NotPaused)]
+        );
+        assert_eq!(lifecycle.step(Input::Pause(2)), [Effect::Freeze(2)]);
+        assert_eq!(
+            lifecycle.step(Input::Pause(3)),
+            [outcome(3, Outcome::AlreadyPaused)]
+        );
         let froze = Input::Froze {
             ticket: 2,
             done: true,
         };
         assert_eq!(
-            life.step(froze),
-            [Effect::Emit(LifeEvent::Paused), answer(2, Outcome::Done)]
+            lifecycle.step(froze),
+            [Effect::Emit(LifecycleEvent::Paused), outcome(2, Outcome::Done)]
         );
-        assert!(life.is_frozen());
+        assert!(lifecycle.is_frozen());
         let remove = Input::Remove {
             ticket: 4,
             force: false,
         };
-        assert_eq!(life.step(remove), [answer(4, Outcome::StillPaused)]);
-        assert_eq!(life.step(Input::Unpause(5)), [Effect::Thaw(Some(5))]);
+        assert_eq!(lifecycle.step(remove), [outcome(4, Outcome::StillPaused)]);
+        assert_eq!(lifecycle.step(Input::Unpause(5)), [Effect::Thaw(Some(5))]);
         let thawed = Input::Thawed {
             ticket: Some(5),
             done: true,
         };
         assert_eq!(
-            life.step(thawed),
-            [Effect::Emit(LifeEvent::Unpaused), answer(5, Outcome::Done)]
+            lifecycle.step(thawed),
+            [Effect::Emit(LifecycleEvent::Unpaused), outcome(5, Outcome::Done)]
         );
         let mut idle = Lifecycle::idle(false);
-        assert_eq!(idle.step(Input::Pause(1)), [answer(1, Outcome::MustRun)]);
+        assert_eq!(idle.step(Input::Pause(1)), [outcome(1, Outcome::MustRun)]);
     }
 
     #[test]
-    fn what_is_to_end_goes_on_first() {
-        let mut life = running().frozen();
+    fn paused_container_is_thawed_to_stop() {
+        let mut lifecycle = running().frozen();
         let stop = |ticket| Input::Stop {
             ticket,
             signal: 15,
             grace: Grace::Endless,
         };
-        assert_eq!(life.step(stop(1)), [Effect::Signal(15), Effect::Thaw(None)]);
+        assert_eq!(lifecycle.step(stop(1)), [Effect::Signal(15), Effect::Thaw(None)]);
         let thawed = Input::Thawed {
             ticket: None,
             done: true,
         };
-        assert_eq!(life.step(thawed), [Effect::Emit(LifeEvent::Unpaused)]);
+        assert_eq!(lifecycle.step(thawed), [Effect::Emit(LifecycleEvent::Unpaused)]);
         // A stop that overtakes a pause.
-        let mut life = running();
-        life.step(Input::Pause(1));
-        assert_eq!(life.step(stop(2)), [Effect::Signal(15)]);
+        let mut lifecycle = running();
+        lifecycle.step(Input::Pause(1));
+        assert_eq!(lifecycle.step(stop(2)), [Effect::Signal(15)]);
         let froze = Input::Froze {
             ticket: 1,
             done: true,
         };
-        let effects = life.step(froze);
+        let effects = lifecycle.step(froze);
         assert_eq!(effects.last(), Some(&Effect::Thaw(None)));
         // An end that overtakes both.
-        let mut life = running();
-        life.step(Input::Pause(1));
+        let mut lifecycle = running();
+        lifecycle.step(Input::Pause(1));
         assert_eq!(
-            life.step(Input::Exited),
-            [answer(1, Outcome::MustRun), Effect::Clean]
+            lifecycle.step(Input::Exited),
+            [outcome(1, Outcome::MustRun), Effect::Clean]
         );
         let late = |done| Input::Froze { ticket: 1, done };
-        assert_eq!(life.step(late(false)), []);
-        assert!(!life.is_frozen());
+        assert_eq!(lifecycle.step(late(false)), []);
+        assert!(!lifecycle.is_frozen());
         // It froze the next run.
         for input in [Input::Cleaned, Input::Start(2), Input::Launched] {
-            life.step(input);
+            lifecycle.step(input);
         }
-        assert_eq!(life.step(late(true)), [Effect::Thaw(None)]);
+        assert_eq!(lifecycle.step(late(true)), [Effect::Thaw(None)]);
         let thawed = Input::Thawed {
             ticket: None,
             done: true,
         };
-        assert_eq!(life.step(thawed), []);
+        assert_eq!(lifecycle.step(thawed), []);
         let mut killed = running().frozen();
         let kill = |signal| Input::Kill { ticket: 1, signal };
         assert_eq!(killed.step(kill(10)).len(), 1, "waits in the kernel");

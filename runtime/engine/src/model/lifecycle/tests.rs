@@ -4,9 +4,9 @@ use super::*;
 
 const TERM: i32 = 15;
 
-fn check(life: &mut Lifecycle, input: Input, wanted: &[Effect]) {
+fn check(lifecycle: &mut Lifecycle, input: Input, expected: &[Effect]) {
     let shown = format!("{input:?}");
-    assert_eq!(life.step(input), wanted, "after {shown}");
+    assert_eq!(lifecycle.step(input), expected, "after {shown}");
 }
 
 fn done(ticket: Ticket) -> Effect {
@@ -14,50 +14,50 @@ fn done(ticket: Ticket) -> Effect {
 }
 
 fn started(auto_remove: bool) -> Lifecycle {
-    let mut life = Lifecycle::idle(auto_remove);
-    check(&mut life, Input::Start(1), &[Effect::Launch]);
+    let mut lifecycle = Lifecycle::idle(auto_remove);
+    check(&mut lifecycle, Input::Start(1), &[Effect::Launch]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Launched,
-        &[Effect::Emit(LifeEvent::Started), done(1)],
+        &[Effect::Emit(LifecycleEvent::Started), done(1)],
     );
-    life
+    lifecycle
 }
 
 #[test]
 fn start_run_exit_remove() {
-    let mut life = started(false);
+    let mut lifecycle = started(false);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Start(2),
-        &[Effect::Outcome(2, Outcome::AlreadyThere)],
+        &[Effect::Outcome(2, Outcome::NotModified)],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Remove {
             ticket: 3,
             force: false,
         },
         &[Effect::Outcome(3, Outcome::StillRunning)],
     );
-    check(&mut life, Input::Exited, &[Effect::Clean]);
-    check(&mut life, Input::Cleaned, &[]);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    check(&mut lifecycle, Input::Cleaned, &[]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Kill { ticket: 4, signal: 9 },
         &[Effect::Outcome(4, Outcome::NotRunning)],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Stop {
             ticket: 5,
             signal: TERM,
             grace: Grace::Seconds(1),
         },
-        &[Effect::Outcome(5, Outcome::AlreadyThere)],
+        &[Effect::Outcome(5, Outcome::NotModified)],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Remove {
             ticket: 6,
             force: false,
@@ -65,19 +65,19 @@ fn start_run_exit_remove() {
         &[Effect::Erase],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Start(7),
         &[Effect::Outcome(7, Outcome::BeingRemoved)],
     );
-    check(&mut life, Input::Erased, &[done(6)]);
-    assert_eq!(life.phase(), Phase::Gone);
+    check(&mut lifecycle, Input::Erased, &[done(6)]);
+    assert_eq!(lifecycle.phase(), Phase::Gone);
 }
 
 #[test]
 fn stop_kills_after_the_grace_time() {
-    let mut life = started(false);
+    let mut lifecycle = started(false);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Stop {
             ticket: 2,
             signal: TERM,
@@ -91,54 +91,54 @@ fn stop_kills_after_the_grace_time() {
             },
         ],
     );
-    check(&mut life, Input::GraceOver(1), &[Effect::Signal(9)]);
-    check(&mut life, Input::Exited, &[Effect::Clean]);
+    check(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Cleaned,
-        &[Effect::Emit(LifeEvent::Stopped), done(2)],
+        &[Effect::Emit(LifecycleEvent::Stopped), done(2)],
     );
-    check(&mut life, Input::GraceOver(1), &[]);
+    check(&mut lifecycle, Input::GraceOver(1), &[]);
 }
 
 #[test]
 fn grace_of_an_earlier_stop_does_not_kill_the_next_run() {
-    let mut life = started(false);
-    life.step(Input::Stop {
+    let mut lifecycle = started(false);
+    lifecycle.step(Input::Stop {
         ticket: 2,
         signal: TERM,
         grace: Grace::Seconds(3),
     });
-    life.step(Input::Exited);
-    life.step(Input::Cleaned);
-    life.step(Input::Start(3));
-    life.step(Input::Launched);
-    life.step(Input::Stop {
+    lifecycle.step(Input::Exited);
+    lifecycle.step(Input::Cleaned);
+    lifecycle.step(Input::Start(3));
+    lifecycle.step(Input::Launched);
+    lifecycle.step(Input::Stop {
         ticket: 4,
         signal: TERM,
         grace: Grace::Endless,
     });
-    check(&mut life, Input::GraceOver(1), &[]);
+    check(&mut lifecycle, Input::GraceOver(1), &[]);
 }
 
 #[test]
-fn a_later_stop_does_not_take_the_end_from_an_earlier_one() {
-    let mut life = started(false);
+fn later_stop_does_not_cancel_earlier_timeout() {
+    let mut lifecycle = started(false);
     let stop = |ticket, grace| Input::Stop {
         ticket,
         signal: TERM,
         grace,
     };
-    life.step(stop(2, Grace::Seconds(1)));
-    life.step(stop(3, Grace::Endless));
-    check(&mut life, Input::GraceOver(1), &[Effect::Signal(9)]);
+    lifecycle.step(stop(2, Grace::Seconds(1)));
+    lifecycle.step(stop(3, Grace::Endless));
+    check(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
 }
 
 #[test]
 fn restart_cleans_before_it_launches() {
-    let mut life = started(true);
+    let mut lifecycle = started(true);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Restart {
             ticket: 2,
             signal: TERM,
@@ -146,54 +146,54 @@ fn restart_cleans_before_it_launches() {
         },
         &[Effect::Signal(TERM)],
     );
-    check(&mut life, Input::Exited, &[Effect::Clean]);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Cleaned,
-        &[Effect::Emit(LifeEvent::Stopped), Effect::Launch],
+        &[Effect::Emit(LifecycleEvent::Stopped), Effect::Launch],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Launched,
         &[
-            Effect::Emit(LifeEvent::Started),
-            Effect::Emit(LifeEvent::Restarted),
+            Effect::Emit(LifecycleEvent::Started),
+            Effect::Emit(LifecycleEvent::Restarted),
             done(2),
         ],
     );
 }
 
 #[test]
-fn an_ended_container_is_removed_when_it_was_made_so() {
-    let mut life = started(true);
-    check(&mut life, Input::Exited, &[Effect::Clean]);
-    check(&mut life, Input::Cleaned, &[Effect::Erase]);
+fn auto_remove_removes_container_after_exit() {
+    let mut lifecycle = started(true);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    check(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Remove {
             ticket: 2,
             force: false,
         },
         &[],
     );
-    check(&mut life, Input::Erased, &[done(2)]);
+    check(&mut lifecycle, Input::Erased, &[done(2)]);
 }
 
 #[test]
-fn a_failed_launch_leaves_it_startable_unless_it_is_to_be_removed() {
-    let mut life = Lifecycle::idle(false);
-    life.step(Input::Start(1));
+fn failed_launch_can_be_retried_unless_auto_remove() {
+    let mut lifecycle = Lifecycle::idle(false);
+    lifecycle.step(Input::Start(1));
     check(
-        &mut life,
+        &mut lifecycle,
         Input::LaunchFailed,
         &[Effect::Outcome(1, Outcome::LaunchFailed)],
     );
-    check(&mut life, Input::Start(2), &[Effect::Launch]);
-    let mut life = Lifecycle::idle(true);
-    life.step(Input::Start(1));
-    check(&mut life, Input::LaunchFailed, &[Effect::Erase]);
+    check(&mut lifecycle, Input::Start(2), &[Effect::Launch]);
+    let mut lifecycle = Lifecycle::idle(true);
+    lifecycle.step(Input::Start(1));
+    check(&mut lifecycle, Input::LaunchFailed, &[Effect::Erase]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Erased,
         &[Effect::Outcome(1, Outcome::LaunchFailed)],
     );
@@ -201,10 +201,10 @@ fn a_failed_launch_leaves_it_startable_unless_it_is_to_be_removed() {
 
 #[test]
 fn a_stop_during_the_launch_is_delivered_after_it() {
-    let mut life = Lifecycle::idle(false);
-    life.step(Input::Start(1));
+    let mut lifecycle = Lifecycle::idle(false);
+    lifecycle.step(Input::Start(1));
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Stop {
             ticket: 2,
             signal: TERM,
@@ -213,10 +213,10 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
         &[],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Launched,
         &[
-            Effect::Emit(LifeEvent::Started),
+            Effect::Emit(LifecycleEvent::Started),
             done(1),
             Effect::Signal(TERM),
             Effect::ArmGrace {
@@ -229,29 +229,29 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
 
 #[test]
 fn force_removes_a_running_container() {
-    let mut life = started(false);
+    let mut lifecycle = started(false);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Remove {
             ticket: 2,
             force: true,
         },
         &[Effect::Signal(9)],
     );
-    check(&mut life, Input::Exited, &[Effect::Clean]);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Start(3),
         &[Effect::Outcome(3, Outcome::BeingRemoved)],
     );
-    check(&mut life, Input::Cleaned, &[Effect::Erase]);
+    check(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
     check(
-        &mut life,
+        &mut lifecycle,
         Input::EraseFailed,
         &[Effect::Outcome(2, Outcome::EraseFailed)],
     );
     check(
-        &mut life,
+        &mut lifecycle,
         Input::Remove {
             ticket: 4,
             force: false,
@@ -262,12 +262,12 @@ fn force_removes_a_running_container() {
 
 /// Whatever the order of requests and news, no ticket is answered twice and none is forgotten.
 #[test]
-fn every_ticket_is_answered_once() {
+fn every_ticket_is_completed_once() {
     for seed in 0..2000u64 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut life = Lifecycle::idle(random.bool());
+        let mut lifecycle = Lifecycle::idle(random.bool());
         let mut open = std::collections::BTreeSet::new();
-        let mut frosts = Vec::new();
+        let mut completions = Vec::new();
         for ticket in 0..40 {
             let input = match random.u8(..14) {
                 0 => Input::Start(ticket),
@@ -290,11 +290,11 @@ fn every_ticket_is_answered_once() {
                 },
                 6 => Input::Pause(ticket),
                 7 => Input::Unpause(ticket),
-                8 if !frosts.is_empty() => frosts.remove(0),
-                _ => settle(&life, random.bool()),
+                8 if !completions.is_empty() => completions.remove(0),
+                _ => next_event(&lifecycle, random.bool()),
             };
-            let ends = matches!(input, Input::Stop { .. } | Input::Restart { .. });
-            let input = if ends && random.bool() {
+            let is_stop = matches!(input, Input::Stop { .. } | Input::Restart { .. });
+            let input = if is_stop && random.bool() {
                 Input::Drain(Box::new(input))
             } else {
                 input
@@ -302,23 +302,26 @@ fn every_ticket_is_answered_once() {
             if is_request(&input) {
                 open.insert(ticket);
             }
-            frosts.extend(take(&mut life, input, &mut open));
+            completions.extend(apply(&mut lifecycle, input, &mut open));
             // What has gone hears of nothing any more.
             assert!(
-                life.phase() != Phase::Gone || open.is_empty(),
+                lifecycle.phase() != Phase::Gone || open.is_empty(),
                 "seed {seed}: {open:?}"
             );
         }
         for _ in 0..20 {
-            let input = settle(&life, true);
-            frosts.extend(take(&mut life, input, &mut open));
+            let input = next_event(&lifecycle, true);
+            completions.extend(apply(&mut lifecycle, input, &mut open));
         }
         // What the kernel was asked for is answered by it at some time, however late.
-        while !frosts.is_empty() {
-            let input = frosts.remove(0);
-            frosts.extend(take(&mut life, input, &mut open));
+        while !completions.is_empty() {
+            let input = completions.remove(0);
+            completions.extend(apply(&mut lifecycle, input, &mut open));
         }
-        assert!(open.is_empty(), "seed {seed}: {open:?} wait for ever in {life:?}");
+        assert!(
+            open.is_empty(),
+            "seed {seed}: {open:?} wait for ever in {lifecycle:?}"
+        );
     }
 }
 
@@ -349,139 +352,163 @@ fn is_request(input: &Input) -> bool {
 }
 
 /// What the world says next in this phase.
-fn settle(life: &Lifecycle, well: bool) -> Input {
-    match life.phase() {
-        Phase::Starting if well => Input::Launched,
+fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
+    match lifecycle.phase() {
+        Phase::Starting if succeeds => Input::Launched,
         Phase::Starting => Input::LaunchFailed,
         Phase::Running | Phase::Idle | Phase::Gone => Input::Exited,
         Phase::Cleaning => Input::Cleaned,
         Phase::Waiting => Input::RestartDue(1),
-        Phase::Erasing if well => Input::Erased,
+        Phase::Erasing if succeeds => Input::Erased,
         Phase::Erasing => Input::EraseFailed,
     }
 }
 
 /// Gives what the kernel will say to the pauses among the effects.
-fn take(life: &mut Lifecycle, input: Input, open: &mut std::collections::BTreeSet<Ticket>) -> Vec<Input> {
-    let mut frosts = Vec::new();
-    for effect in life.step(input) {
+fn apply(
+    lifecycle: &mut Lifecycle,
+    input: Input,
+    open: &mut std::collections::BTreeSet<Ticket>,
+) -> Vec<Input> {
+    let mut completions = Vec::new();
+    for effect in lifecycle.step(input) {
         if let Effect::Outcome(ticket, _) | Effect::Deliver { ticket, .. } = effect {
             assert!(open.remove(&ticket), "ticket {ticket} answered twice");
         }
-        let done = frosts.len() % 2 == 0;
+        let done = completions.len() % 2 == 0;
         if let Effect::Freeze(ticket) = effect {
-            frosts.push(Input::Froze { ticket, done });
+            completions.push(Input::Froze { ticket, done });
         }
         if let Effect::Drain(number) = effect {
-            frosts.push(Input::Drained(number));
+            completions.push(Input::Drained(number));
         }
         if let Effect::Thaw(ticket) = effect {
-            frosts.push(Input::Thawed { ticket, done });
+            completions.push(Input::Thawed { ticket, done });
         }
     }
-    frosts
+    completions
 }
 
 #[test]
-fn a_policy_starts_it_again_until_somebody_stops_it() {
-    let mut life = Lifecycle::idle(false).with_policy(Policy::Always, 0);
-    life.step(Input::Start(1));
-    life.step(Input::Launched);
-    check(&mut life, Input::Exited, &[Effect::Clean]);
+fn policy_restarts_until_manual_stop() {
+    let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
+    lifecycle.step(Input::Start(1));
+    lifecycle.step(Input::Launched);
+    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     let wait = |number, milliseconds| Effect::ArmRestart { number, milliseconds };
-    check(&mut life, Input::Cleaned, &[wait(1, 100)]);
+    check(&mut lifecycle, Input::Cleaned, &[wait(1, 100)]);
     let remove = |ticket| Input::Remove { ticket, force: false };
-    check(&mut life, remove(2), &[Effect::Outcome(2, Outcome::StillRunning)]);
-    check(&mut life, Input::RestartDue(0), &[]);
-    check(&mut life, Input::RestartDue(1), &[Effect::Launch]);
-    check(&mut life, Input::Launched, &[Effect::Emit(LifeEvent::Started)]);
-    life.step(Input::Exited);
-    check(&mut life, Input::Cleaned, &[wait(2, 200)]);
+    check(
+        &mut lifecycle,
+        remove(2),
+        &[Effect::Outcome(2, Outcome::StillRunning)],
+    );
+    check(&mut lifecycle, Input::RestartDue(0), &[]);
+    check(&mut lifecycle, Input::RestartDue(1), &[Effect::Launch]);
+    check(
+        &mut lifecycle,
+        Input::Launched,
+        &[Effect::Emit(LifecycleEvent::Started)],
+    );
+    lifecycle.step(Input::Exited);
+    check(&mut lifecycle, Input::Cleaned, &[wait(2, 200)]);
     let stop = Input::Stop {
         ticket: 3,
         signal: TERM,
         grace: Grace::Endless,
     };
     check(
-        &mut life,
+        &mut lifecycle,
         stop,
-        &[Effect::Settle, Effect::Emit(LifeEvent::Stopped), done(3)],
+        &[
+            Effect::CancelRestart,
+            Effect::Emit(LifecycleEvent::Stopped),
+            done(3),
+        ],
     );
-    check(&mut life, Input::RestartDue(2), &[]);
+    check(&mut lifecycle, Input::RestartDue(2), &[]);
     // A start by hand begins a new series.
-    life.step(Input::Start(4));
-    life.step(Input::Launched);
-    life.step(Input::Exited);
-    check(&mut life, Input::Cleaned, &[wait(3, 100)]);
-    life.step(Input::Start(5));
-    life.step(Input::Launched);
-    life.step(Input::Kill { ticket: 6, signal: 9 });
-    life.step(Input::Exited);
-    check(&mut life, Input::Cleaned, &[]);
+    lifecycle.step(Input::Start(4));
+    lifecycle.step(Input::Launched);
+    lifecycle.step(Input::Exited);
+    check(&mut lifecycle, Input::Cleaned, &[wait(3, 100)]);
+    lifecycle.step(Input::Start(5));
+    lifecycle.step(Input::Launched);
+    lifecycle.step(Input::Kill { ticket: 6, signal: 9 });
+    lifecycle.step(Input::Exited);
+    check(&mut lifecycle, Input::Cleaned, &[]);
 }
 
 #[test]
-fn a_signal_between_two_runs_ends_the_series() {
+fn kill_between_runs_cancels_restarts() {
     let kill = |ticket, signal| Input::Kill { ticket, signal };
-    let ended = || {
-        let mut life = Lifecycle::idle(false).with_policy(Policy::Always, 0);
-        life.step(Input::Start(1));
-        life.step(Input::Launched);
-        life.step(Input::Exited);
-        life
+    let exited = || {
+        let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
+        lifecycle.step(Input::Start(1));
+        lifecycle.step(Input::Launched);
+        lifecycle.step(Input::Exited);
+        lifecycle
     };
-    let mut life = ended();
-    check(&mut life, kill(2, 1), &[Effect::Settle]);
-    check(&mut life, Input::Cleaned, &[done(2)]);
-    assert_eq!(life.phase(), Phase::Idle);
-    let mut life = ended();
-    life.step(Input::Cleaned);
-    check(&mut life, kill(2, SIGKILL), &[Effect::Settle, done(2)]);
-    check(&mut life, Input::RestartDue(1), &[]);
+    let mut lifecycle = exited();
+    check(&mut lifecycle, kill(2, 1), &[Effect::CancelRestart]);
+    check(&mut lifecycle, Input::Cleaned, &[done(2)]);
+    assert_eq!(lifecycle.phase(), Phase::Idle);
+    let mut lifecycle = exited();
+    lifecycle.step(Input::Cleaned);
+    check(
+        &mut lifecycle,
+        kill(2, SIGKILL),
+        &[Effect::CancelRestart, done(2)],
+    );
+    check(&mut lifecycle, Input::RestartDue(1), &[]);
     // The next run has begun to start.
-    let mut life = ended();
-    life.step(Input::Cleaned);
-    life.step(Input::RestartDue(1));
-    check(&mut life, kill(2, SIGKILL), &[]);
-    let signalled = [Effect::Emit(LifeEvent::Started), Effect::Signal(SIGKILL)];
-    check(&mut life, Input::Launched, &signalled);
-    life.step(Input::Exited);
-    check(&mut life, Input::Cleaned, &[done(2)]);
-    assert_eq!(life.phase(), Phase::Idle);
+    let mut lifecycle = exited();
+    lifecycle.step(Input::Cleaned);
+    lifecycle.step(Input::RestartDue(1));
+    check(&mut lifecycle, kill(2, SIGKILL), &[]);
+    let signalled = [Effect::Emit(LifecycleEvent::Started), Effect::Signal(SIGKILL)];
+    check(&mut lifecycle, Input::Launched, &signalled);
+    lifecycle.step(Input::Exited);
+    check(&mut lifecycle, Input::Cleaned, &[done(2)]);
+    assert_eq!(lifecycle.phase(), Phase::Idle);
 }
 
 #[test]
-fn a_start_that_fails_is_tried_again_unless_somebody_asked_for_it() {
+fn failed_start_is_retried_unless_manual() {
     let wait = |number, milliseconds| Effect::ArmRestart { number, milliseconds };
     let failed = |ticket| Effect::Outcome(ticket, Outcome::LaunchFailed);
-    let mut life = Lifecycle::idle(false).with_policy(Policy::Always, 0);
-    life.step(Input::Start(1));
-    check(&mut life, Input::LaunchFailed, &[failed(1)]);
+    let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
+    lifecycle.step(Input::Start(1));
+    check(&mut lifecycle, Input::LaunchFailed, &[failed(1)]);
     // With the engine.
-    life.step(Input::StartByPolicy(2));
-    check(&mut life, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
-    life.step(Input::RestartDue(1));
-    check(&mut life, Input::LaunchFailed, &[wait(2, 200)]);
-    life.step(Input::RestartDue(2));
-    life.step(Input::Launched);
+    lifecycle.step(Input::StartByPolicy(2));
+    check(&mut lifecycle, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
+    lifecycle.step(Input::RestartDue(1));
+    check(&mut lifecycle, Input::LaunchFailed, &[wait(2, 200)]);
+    lifecycle.step(Input::RestartDue(2));
+    lifecycle.step(Input::Launched);
     // A restart of what ran.
     let restart = Input::Restart {
         ticket: 3,
         signal: TERM,
         grace: Grace::Endless,
     };
-    life.step(restart);
-    life.step(Input::Exited);
-    life.step(Input::Cleaned);
-    check(&mut life, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
+    lifecycle.step(restart);
+    lifecycle.step(Input::Exited);
+    lifecycle.step(Input::Cleaned);
+    check(&mut lifecycle, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
     // Somebody stops it while it is being started.
-    life.step(Input::RestartDue(3));
+    lifecycle.step(Input::RestartDue(3));
     let stop = Input::Stop {
         ticket: 4,
         signal: TERM,
         grace: Grace::Endless,
     };
-    life.step(stop);
-    check(&mut life, Input::LaunchFailed, &[Effect::Settle, done(4)]);
-    assert_eq!(life.phase(), Phase::Idle);
+    lifecycle.step(stop);
+    check(
+        &mut lifecycle,
+        Input::LaunchFailed,
+        &[Effect::CancelRestart, done(4)],
+    );
+    assert_eq!(lifecycle.phase(), Phase::Idle);
 }

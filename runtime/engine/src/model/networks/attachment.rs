@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
-use super::{Network, Networks, masked6, pseudo};
+use super::{Network, Networks, find_pseudo_network, masked6};
 use crate::model::attachments::{Attachment, BRIDGE, TargetAlias};
 use crate::model::network_failure::NetworkFailure;
 
@@ -12,14 +12,14 @@ use crate::model::network_failure::NetworkFailure;
 const MAX_ALIASES: usize = 64;
 
 /// Bytes of a name in the domain name system.
-const LONGEST_NAME: usize = 253;
+const MAX_NAME_BYTES: usize = 253;
 
 /// Options of Docker's driver that mean something: ignoring them would be wrong.
-const OPTIONS: &str = "com.docker.network.endpoint.";
+const ENDPOINT_OPTION_PREFIX: &str = "com.docker.network.endpoint.";
 
 /// Has a request call the networks `host` and `none` by their names: it may know them by the ids that lists print.
-pub(crate) fn name_predefined(request: &mut CreateRequest) {
-    let Some((name, _)) = pseudo(&request.host_config.network_mode) else {
+pub(crate) fn normalize_pseudo_networks(request: &mut CreateRequest) {
+    let Some((name, _)) = find_pseudo_network(&request.host_config.network_mode) else {
         return;
     };
     let mode = std::mem::replace(&mut request.host_config.network_mode, name.to_owned());
@@ -58,11 +58,11 @@ pub(crate) fn attachments(
     {
         first.mac_address.clone_from(&request.config.mac_address);
     }
-    let understood = all.into_iter().map(|(name, settings)| match networks.find(name) {
-        Ok(network) => Attachment::understand(network, &settings, id_of),
+    let parsed = all.into_iter().map(|(name, settings)| match networks.find(name) {
+        Ok(network) => Attachment::from_settings(network, &settings, id_of),
         Err(_) => Ok(Attachment::plain(name, name)),
     });
-    understood.collect()
+    parsed.collect()
 }
 
 fn public_name(name: &str) -> &str {
@@ -74,14 +74,14 @@ fn public_name(name: &str) -> &str {
 
 impl Attachment {
     /// Checks what a container wishes of a network.
-    pub(crate) fn understand(
+    pub(crate) fn from_settings(
         network: &Network,
         settings: &EndpointSettings,
         id_of: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, NetworkFailure> {
         let mut attachment = Self::plain(&network.id, &network.name);
         attachment.aliases = aliases(settings.aliases.as_deref().unwrap_or_default())?;
-        if network.is_own() && !attachment.aliases.is_empty() {
+        if network.is_default_bridge() && !attachment.aliases.is_empty() {
             return Err(NetworkFailure::Refused(
                 "network-scoped alias is supported only for containers in user defined networks",
             ));
@@ -100,13 +100,17 @@ impl Attachment {
             attachment.mac = Some(mac(&settings.mac_address)?);
         }
         attachment.options = settings.driver_opts.clone().unwrap_or_default();
-        if attachment.options.keys().any(|key| key.starts_with(OPTIONS)) {
+        if attachment
+            .options
+            .keys()
+            .any(|key| key.starts_with(ENDPOINT_OPTION_PREFIX))
+        {
             return Err(NetworkFailure::Refused(
                 "not supported: settings and names of a container's interface (EndpointsConfig.DriverOpts)",
             ));
         }
-        for word in settings.links.iter().flatten() {
-            attachment.links.push(TargetAlias::later(word, id_of)?);
+        for link in settings.links.iter().flatten() {
+            attachment.links.push(TargetAlias::parse_deferred(link, id_of)?);
         }
         Ok(attachment)
     }
@@ -114,56 +118,56 @@ impl Attachment {
 
 impl TargetAlias {
     /// The same in a network of users, where the other one may come later.
-    pub(crate) fn later(word: &str, id_of: &dyn Fn(&str) -> Option<String>) -> Result<Self, NetworkFailure> {
-        Self::understand(word, &|name| id_of(name).or_else(|| Some(name.to_owned())))
+    pub(crate) fn parse_deferred(
+        link: &str,
+        id_of: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, NetworkFailure> {
+        Self::parse(link, &|name| id_of(name).or_else(|| Some(name.to_owned())))
     }
 
     /// `NAME:ALIAS`, or a name alone.
-    pub(crate) fn understand(
-        word: &str,
-        id_of: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Self, NetworkFailure> {
-        let (name, alias) = word.split_once(':').unwrap_or((word, word));
+    pub(crate) fn parse(link: &str, id_of: &dyn Fn(&str) -> Option<String>) -> Result<Self, NetworkFailure> {
+        let (name, alias) = link.split_once(':').unwrap_or((link, link));
         let name = name.strip_prefix('/').unwrap_or(name);
         // An inspect writes `/db:/web/db`.
         let alias = alias.rsplit('/').next().unwrap_or(alias);
-        if name.is_empty() || !is_name(alias) {
+        if name.is_empty() || !is_valid_name(alias) {
             return Err(NetworkFailure::Invalid {
                 option: "link",
-                value: word.to_owned(),
+                value: link.to_owned(),
                 reason: "NAME:ALIAS is expected",
             });
         }
-        let target = id_of(name).ok_or_else(|| NetworkFailure::NoLinked {
-            word: name.to_owned(),
+        let target = id_of(name).ok_or_else(|| NetworkFailure::NoSuchLinkTarget {
+            reference: name.to_owned(),
         })?;
         Ok(Self {
             target,
             alias: alias.to_owned(),
-            word: word.to_owned(),
+            word: link.to_owned(),
             service: None,
         })
     }
 }
 
-fn aliases(asked: &[String]) -> Result<Vec<String>, NetworkFailure> {
-    if asked.len() > MAX_ALIASES {
+fn aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure> {
+    if requested.len() > MAX_ALIASES {
         return Err(NetworkFailure::Refused("too many aliases: the limit is 64"));
     }
-    match asked.iter().find(|alias| !is_name(alias)) {
+    match requested.iter().find(|alias| !is_valid_name(alias)) {
         Some(alias) => Err(NetworkFailure::Invalid {
             option: "alias",
             value: alias.clone(),
             reason: "not a name of at most 253 letters",
         }),
-        None => Ok(asked.to_vec()),
+        None => Ok(requested.to_vec()),
     }
 }
 
 /// It can be a name in a hosts file and in the domain name system.
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let letter = |letter: char| !letter.is_whitespace() && !letter.is_control() && !"#/:".contains(letter);
-    (1..=LONGEST_NAME).contains(&text.len()) && text.chars().all(letter)
+    (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(letter)
 }
 
 fn parse_address<T: std::str::FromStr>(
@@ -180,11 +184,11 @@ fn parse_address<T: std::str::FromStr>(
     })
 }
 
-fn check_addresses(network: &Network, wanted: &Attachment) -> Result<(), NetworkFailure> {
-    if wanted.ipv4.is_none() && wanted.ipv6.is_none() {
+fn check_addresses(network: &Network, attachment: &Attachment) -> Result<(), NetworkFailure> {
+    if attachment.ipv4.is_none() && attachment.ipv6.is_none() {
         return Ok(());
     }
-    if network.is_own() {
+    if network.is_default_bridge() {
         return Err(NetworkFailure::Refused(
             "user specified IP address is supported on user defined networks only",
         ));
@@ -194,12 +198,12 @@ fn check_addresses(network: &Network, wanted: &Attachment) -> Result<(), Network
             "user specified IP address is supported only when connecting to networks with user configured subnets",
         ));
     }
-    if let Some(address) = wanted.ipv4
+    if let Some(address) = attachment.ipv4
         && !network.pool().contains(address)
     {
         return Err(NetworkFailure::NotInSubnet(address.to_string()));
     }
-    if let Some(address) = wanted.ipv6 {
+    if let Some(address) = attachment.ipv6 {
         let inside = network
             .ipv6
             .as_ref()

@@ -28,30 +28,30 @@ const PREFIXES: std::ops::RangeInclusive<u8> = 8..=30;
 const PREFIXES6: std::ops::RangeInclusive<u8> = 16..=112;
 
 /// Bytes of a name, and of all labels and options; more are refused.
-const MAX_TEXT: usize = 16 * 1024;
+const MAX_METADATA_BYTES: usize = 16 * 1024;
 
 /// Checks and completes a request. The subnet is chosen here when nobody chose one.
-pub(crate) fn understand(
+pub(crate) fn resolve_network(
     networks: &Networks,
     spec: &NetworkSpec,
     id: &str,
-    own_bridge: &str,
+    default_bridge: &str,
     now: i64,
 ) -> Result<Network, Failure> {
     let request = &spec.request;
     check(request)?;
     networks.check_new(&request.name)?;
-    let options = Options::of(&request.options)?;
+    let options = Options::parse(&request.options)?;
     let configs = request.ipam.iter().flat_map(|ipam| &ipam.config);
-    let (six, four): (Vec<&IpamConfig>, Vec<&IpamConfig>) = configs
+    let (v6_configs, v4_config): (Vec<&IpamConfig>, Vec<&IpamConfig>) = configs
         .filter(|config| **config != IpamConfig::default())
         .partition(|config| config.subnet.contains(':'));
-    let four = match four.as_slice() {
+    let v4_config = match v4_config.as_slice() {
         [] => None,
         [one] => Some(*one),
         _ => return Err(Failure::Unsupported("more than one IPv4 subnet of a network")),
     };
-    let ipv6 = ipv6(networks, spec, &six, id)?;
+    let ipv6 = ipv6(networks, spec, &v6_configs, id)?;
     let mut network = Network {
         id: id.to_owned(),
         name: request.name.clone(),
@@ -61,16 +61,18 @@ pub(crate) fn understand(
         attachable: request.attachable,
         internal: request.internal,
         masquerade: options.masquerade,
-        connected: options.connected,
-        bridge: options.name.unwrap_or_else(|| networks.interface(own_bridge, id)),
+        connected: options.enable_icc,
+        bridge: options
+            .name
+            .unwrap_or_else(|| networks.interface(default_bridge, id)),
         subnet: (Ipv4Addr::UNSPECIFIED, 0),
         gateway: Ipv4Addr::UNSPECIFIED,
         range: None,
         kept: BTreeMap::new(),
-        chosen: four.is_some_and(|config| !config.subnet.is_empty()),
+        chosen: v4_config.is_some_and(|config| !config.subnet.is_empty()),
         ipv6,
     };
-    ipv4(networks, spec, four, &mut network)?;
+    ipv4(networks, spec, v4_config, &mut network)?;
     Ok(network)
 }
 
@@ -82,7 +84,7 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
     };
     let pairs = request.labels.iter().chain(&request.options);
     let text: usize = pairs.map(|(key, value)| key.len() + value.len()).sum();
-    if text + request.name.len() > MAX_TEXT {
+    if text + request.name.len() > MAX_METADATA_BYTES {
         return Err(NetworkFailure::Refused(
             "name, labels and options of a network are over the limit of 16 KiB",
         )
@@ -109,7 +111,7 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
         .config_from
         .as_ref()
         .is_some_and(|from| !from.network.is_empty());
-    for (asked, name) in [
+    for (requested, name) in [
         (request.ingress, "an ingress network"),
         (
             request.config_only || from,
@@ -125,7 +127,7 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
             "an option of the IPAM driver",
         ),
     ] {
-        if asked {
+        if requested {
             return Err(Failure::Unsupported(name));
         }
     }
@@ -137,23 +139,23 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
 struct Options {
     name: Option<String>,
     masquerade: bool,
-    connected: bool,
+    enable_icc: bool,
 }
 
 impl Options {
-    fn of(asked: &BTreeMap<String, String>) -> Result<Self, Failure> {
+    fn parse(requested: &BTreeMap<String, String>) -> Result<Self, Failure> {
         let mut options = Self {
             name: None,
             masquerade: true,
-            connected: true,
+            enable_icc: true,
         };
-        for (key, value) in asked {
+        for (key, value) in requested {
             let invalid = |reason| NetworkFailure::Invalid {
                 option: "network option",
                 value: format!("{key}={value}"),
                 reason,
             };
-            let truth = || match value.as_str() {
+            let parse_bool = || match value.as_str() {
                 "true" | "1" => Ok(true),
                 "false" | "0" => Ok(false),
                 _ => Err(invalid("neither true nor false")),
@@ -161,24 +163,25 @@ impl Options {
             match key.as_str() {
                 "com.docker.network.bridge.name" => {
                     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-                    let fits = (1..=super::INTERFACE_NAME).contains(&value.len()) && value.bytes().all(plain);
+                    let fits = (1..=super::MAX_INTERFACE_NAME_LEN).contains(&value.len())
+                        && value.bytes().all(plain);
                     if !fits || value == "." || value == ".." {
                         return Err(invalid("not a name of an interface").into());
                     }
                     options.name = Some(value.clone());
                 }
-                "com.docker.network.bridge.enable_ip_masquerade" => options.masquerade = truth()?,
-                "com.docker.network.bridge.enable_icc" => options.connected = truth()?,
-                super::MTU => {
-                    let known = value.parse().is_ok_and(|mtu| super::MTUS.contains(&mtu));
-                    if !known {
+                "com.docker.network.bridge.enable_ip_masquerade" => options.masquerade = parse_bool()?,
+                "com.docker.network.bridge.enable_icc" => options.enable_icc = parse_bool()?,
+                super::MTU_OPTION => {
+                    let is_valid = value.parse().is_ok_and(|mtu| super::MTU_RANGE.contains(&mtu));
+                    if !is_valid {
                         return Err(invalid("not a number of bytes from 68 to 65535").into());
                     }
                 }
-                super::HOST_BINDING if value.parse::<Ipv4Addr>().is_err() => {
+                super::HOST_BINDING_OPTION if value.parse::<Ipv4Addr>().is_err() => {
                     return Err(invalid("not an IPv4 address").into());
                 }
-                super::HOST_BINDING => {}
+                super::HOST_BINDING_OPTION => {}
                 // Labels for the driver's own messages, as Compose writes them.
                 key if key.starts_with("com.docker.network.bridge.")
                     || key.starts_with("com.docker.network.driver.") =>
@@ -201,7 +204,7 @@ fn invalid(option: &'static str, value: &str, reason: &'static str) -> NetworkFa
 }
 
 /// An address and the length of its prefix.
-fn prefixed<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<(T, u8), NetworkFailure> {
+fn parse_cidr<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<(T, u8), NetworkFailure> {
     let parts = text.split_once('/').and_then(|(address, length)| {
         let plain = length.bytes().all(|byte| byte.is_ascii_digit());
         // A prefix is no longer than an address.
@@ -232,7 +235,7 @@ fn ipv4(
             .free_subnet(&spec.used)
             .ok_or(NetworkFailure::NoSubnetLeft)?
     } else {
-        let (address, length): (Ipv4Addr, u8) = prefixed("subnet", &config.subnet)?;
+        let (address, length): (Ipv4Addr, u8) = parse_cidr("subnet", &config.subnet)?;
         if !PREFIXES.contains(&length) {
             return Err(invalid(
                 "subnet",
@@ -264,12 +267,12 @@ fn ipv4(
             .map_err(|_| invalid("gateway", &config.gateway, "not an IPv4 address"))?;
         address
     };
-    let all = berth_plan::ipam::Pool::of_network(network.subnet, None, []);
+    let all = berth_plan::ipam::Pool::with_range(network.subnet, None, []);
     if !all.contains(network.gateway) {
         return Err(NetworkFailure::NotInSubnet(network.gateway.to_string()));
     }
     if !config.ip_range.is_empty() {
-        let part: (Ipv4Addr, u8) = prefixed("ip-range", &config.ip_range)?;
+        let part: (Ipv4Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
         if part.1 < length || part.1 > 32 || !berth_plan::ipam::overlap(part, network.subnet) {
             return Err(invalid(
                 "ip-range",
@@ -297,20 +300,20 @@ fn ipv6(
     configs: &[&IpamConfig],
     id: &str,
 ) -> Result<Option<Network6>, Failure> {
-    let wanted = spec.request.enable_ipv6 == Some(true);
+    let enabled = spec.request.enable_ipv6 == Some(true);
     let config = match configs {
-        [] if !wanted => return Ok(None),
-        _ if wanted && !spec.has_ipv6 => {
+        [] if !enabled => return Ok(None),
+        _ if enabled && !spec.has_ipv6 => {
             return Err(NetworkFailure::Refused("the kernel of this host has no IPv6").into());
         }
-        [] => return Ok(Some(local6(networks, id))),
-        [_] if !wanted => {
+        [] => return Ok(Some(unique_local_ipv6(networks, id))),
+        [_] if !enabled => {
             return Err(NetworkFailure::Refused("an IPv6 subnet needs --ipv6").into());
         }
         [one] => *one,
         _ => return Err(Failure::Unsupported("more than one IPv6 subnet of a network")),
     };
-    let (address, length): (Ipv6Addr, u8) = prefixed("subnet", &config.subnet)?;
+    let (address, length): (Ipv6Addr, u8) = parse_cidr("subnet", &config.subnet)?;
     if !PREFIXES6.contains(&length) {
         return Err(invalid(
             "subnet",
@@ -342,7 +345,7 @@ fn ipv6(
         subnet: (subnet, length),
         gateway,
         range: range6(config, (subnet, length))?,
-        kept: kept6(config, (subnet, length))?,
+        kept: auxiliary_ipv6(config, (subnet, length))?,
     }))
 }
 
@@ -350,7 +353,7 @@ fn range6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Option<(Ipv6Add
     if config.ip_range.is_empty() {
         return Ok(None);
     }
-    let (address, length): (Ipv6Addr, u8) = prefixed("ip-range", &config.ip_range)?;
+    let (address, length): (Ipv6Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
     if length < subnet.1 || masked6(address, subnet.1) != subnet.0 {
         return Err(invalid(
             "ip-range",
@@ -361,7 +364,10 @@ fn range6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Option<(Ipv6Add
     Ok(Some((masked6(address, length), length)))
 }
 
-fn kept6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
+fn auxiliary_ipv6(
+    config: &IpamConfig,
+    subnet: (Ipv6Addr, u8),
+) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
     let address = |(name, text): (&String, &String)| {
         let address: Ipv6Addr = text
             .parse()
@@ -375,7 +381,7 @@ fn kept6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMap<String,
 }
 
 /// A subnet that is nobody else's, as RFC 4193 has them: 40 bits of the network's id, which is random.
-fn local6(networks: &Networks, id: &str) -> Network6 {
+fn unique_local_ipv6(networks: &Networks, id: &str) -> Network6 {
     /// How such addresses begin.
     const LOCAL: u128 = 0xfd << 120;
     const DIGITS: usize = 10;

@@ -7,11 +7,11 @@ use crate::host::random::new_id;
 use crate::model::error::Failure;
 
 fn networks() -> Networks {
-    let own = Network::own("172.29.0.0/16".parse().expect("a subnet"), "berth0");
+    let own = Network::default_bridge("172.29.0.0/16".parse().expect("a subnet"), "berth0");
     Networks::new(own, Vec::new())
 }
 
-fn make(networks: &mut Networks, request: &str) -> String {
+fn create(networks: &mut Networks, request: &str) -> String {
     let number = networks.by_id.len();
     let digits = "0123456789abcdef";
     let id = format!("000{}{}", &digits[number..=number], digits.repeat(4));
@@ -22,7 +22,7 @@ fn make(networks: &mut Networks, request: &str) -> String {
         used: vec![(Ipv4Addr::new(192, 0, 2, 2), 24)],
         has_ipv6: true,
     };
-    match understand(networks, &spec, &id, "berth0", 1) {
+    match resolve_network(networks, &spec, &id, "berth0", 1) {
         Ok(network) => {
             let text = format!(
                 "{}/{} via {} on {}{}",
@@ -36,7 +36,7 @@ fn make(networks: &mut Networks, request: &str) -> String {
                     .map(|ipv6| format!(" and {}/{} via {}", ipv6.subnet.0, ipv6.subnet.1, ipv6.gateway))
                     .unwrap_or_default()
             );
-            networks.insert(network, Stage::Ready);
+            networks.insert(network, NetworkPhase::Ready);
             text
         }
         Err(Failure::Network(failure)) => failure.to_string(),
@@ -45,9 +45,10 @@ fn make(networks: &mut Networks, request: &str) -> String {
 }
 
 #[test]
-fn requests() {
+fn create_requests_are_validated() {
     let mut all = networks();
-    let mut check = |request: &str, wanted: &str| assert_eq!(make(&mut all, request), wanted, "{request}");
+    let mut check =
+        |request: &str, expected: &str| assert_eq!(create(&mut all, request), expected, "{request}");
     check(
         r#"{"Name":"a"}"#,
         "172.18.0.0/16 via 172.18.0.1 on berth0000101234",
@@ -115,92 +116,97 @@ fn requests() {
 
 /// Pools run out with a word, and whatever is asked of the table, no address has two owners.
 #[test]
-fn places() {
+fn addresses_are_allocated_exclusively() {
     let mut all = networks();
-    make(
+    create(
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
     let network = all.find("n").expect("made").clone();
     let attachment = |settings: &str| {
         let settings = serde_json::from_str(settings).expect("settings");
-        Attachment::understand(&network, &settings, &|_| None)
+        Attachment::from_settings(&network, &settings, &|_| None)
     };
     let plain = attachment("{}").expect("nothing special");
     let id = "c".repeat(64);
-    let places: Vec<Address> =
-        std::iter::from_fn(|| all.place(&plain, &id, "eth0".to_owned(), new_id()).ok()).collect();
-    let found: Vec<String> = places
+    let endpoints: Vec<Address> = std::iter::from_fn(|| {
+        all.allocate_endpoint(&plain, &id, "eth0".to_owned(), new_id())
+            .ok()
+    })
+    .collect();
+    let found: Vec<String> = endpoints
         .iter()
         .flat_map(Address::all)
         .map(|address| address.to_string())
         .collect();
     assert_eq!(found[..4], ["10.9.0.2", "fd00:9::2", "10.9.0.3", "fd00:9::3"]);
-    assert_eq!(places.len(), 5);
-    let interfaces: BTreeSet<_> = places
+    assert_eq!(endpoints.len(), 5);
+    let interfaces: BTreeSet<_> = endpoints
         .iter()
-        .filter_map(|place| Some(place.endpoint.as_ref()?.host_interface.clone()))
+        .filter_map(|endpoint| Some(endpoint.endpoint.as_ref()?.host_interface.clone()))
         .collect();
     assert_eq!(interfaces.len(), 5);
-    assert!(interfaces.iter().all(|name| name.len() == INTERFACE_NAME));
-    all.release(&places[2]);
+    assert!(interfaces.iter().all(|name| name.len() == MAX_INTERFACE_NAME_LEN));
+    all.release(&endpoints[2]);
     let again = attachment(r#"{"IPAMConfig":{"IPv4Address":"10.9.0.4"},"MacAddress":"02-42-0a-01-02-03"}"#)
         .expect("wish");
-    let place = all.place(&again, &id, "eth0".to_owned(), new_id()).expect("free");
+    let endpoint = all
+        .allocate_endpoint(&again, &id, "eth0".to_owned(), new_id())
+        .expect("free");
     assert_eq!(
-        (place.address.to_string().as_str(), place.mac.as_str()),
+        (endpoint.address.to_string().as_str(), endpoint.mac.as_str()),
         ("10.9.0.4", "02:42:0a:01:02:03")
     );
     let other = "d".repeat(64);
     assert_eq!(
-        all.place(&again, &other, String::new(), new_id()),
+        all.allocate_endpoint(&again, &other, String::new(), new_id()),
         Err(NetworkFailure::AddressTaken)
     );
     // The next run of the same container has it, and the end of the last one does not take it away.
     let next = all
-        .place(&again, &id, "eth0".to_owned(), new_id())
+        .allocate_endpoint(&again, &id, "eth0".to_owned(), new_id())
         .expect("its own");
-    all.release(&place);
+    all.release(&endpoint);
     assert_eq!(
-        all.place(&again, &other, String::new(), new_id()),
+        all.allocate_endpoint(&again, &other, String::new(), new_id()),
         Err(NetworkFailure::AddressTaken)
     );
     all.release(&next);
-    all.place(&again, &other, "eth0".to_owned(), new_id())
+    all.allocate_endpoint(&again, &other, "eth0".to_owned(), new_id())
         .expect("free again");
 }
 
 #[test]
-fn what_a_container_cannot_wish_for() {
+fn invalid_endpoint_settings_are_rejected() {
     let mut all = networks();
-    make(
+    create(
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
     let network = all.find("n").expect("made").clone();
     let attachment = |settings: &str| {
         let settings = serde_json::from_str(settings).expect("settings");
-        Attachment::understand(&network, &settings, &|_| None)
+        Attachment::from_settings(&network, &settings, &|_| None)
     };
-    let refused = |settings: &str| attachment(settings).expect_err("refused").to_string();
+    let error_of = |settings: &str| attachment(settings).expect_err("refused").to_string();
     assert_eq!(
-        refused(r#"{"IPAMConfig":{"IPv4Address":"10.9.0.7"}}"#),
+        error_of(r#"{"IPAMConfig":{"IPv4Address":"10.9.0.7"}}"#),
         "invalid address 10.9.0.7: It does not belong to any of this network's subnets"
     );
     assert_eq!(
-        refused(r#"{"IPAMConfig":{"IPv6Address":"fd00:8::7"}}"#),
+        error_of(r#"{"IPAMConfig":{"IPv6Address":"fd00:8::7"}}"#),
         "invalid address fd00:8::7: It does not belong to any of this network's subnets"
     );
     assert_eq!(
-        refused(r#"{"MacAddress":"01:00:00:00:00:01"}"#),
+        error_of(r#"{"MacAddress":"01:00:00:00:00:01"}"#),
         "invalid MAC address: \"01:00:00:00:00:01\": not the address of one interface"
     );
     assert_eq!(
-        refused(r#"{"Aliases":["a b"]}"#),
+        error_of(r#"{"Aliases":["a b"]}"#),
         "invalid alias: \"a b\": not a name of at most 253 letters"
     );
     assert_eq!(
-        refused(r#"{"Links":["db:a b"]}"#),
+        error_of(r#"{"Links":["db:a b"]}"#),
         "invalid link: \"db:a b\": NAME:ALIAS is expected"
     );
     assert_eq!(
@@ -213,10 +219,10 @@ fn what_a_container_cannot_wish_for() {
 }
 
 #[test]
-fn references() {
+fn finds_networks_by_name_or_id_prefix() {
     let mut all = networks();
-    make(&mut all, r#"{"Name":"0"}"#);
-    make(&mut all, r#"{"Name":"b"}"#);
+    create(&mut all, r#"{"Name":"0"}"#);
+    create(&mut all, r#"{"Name":"b"}"#);
     let find = |reference: &str| all.find(reference).map(|network| network.name.clone());
     assert_eq!(find("bridge").as_deref(), Ok("bridge"));
     assert_eq!(find("62726").as_deref(), Ok("bridge"));
@@ -236,20 +242,23 @@ fn references() {
 }
 
 #[test]
-fn ranges_of_ipv6() {
+fn ipv6_addresses_come_from_ip_range() {
     let mut all = networks();
     let ranged = r#"{"Name":"r","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.8.0.0/24"},
         {"Subnet":"fd00:8::/64","IPRange":"fd00:8::10/126","AuxiliaryAddresses":{"x":"fd00:8::11"}}]}}"#;
-    make(&mut all, ranged);
-    let in_range = Attachment::understand(
+    create(&mut all, ranged);
+    let in_range = Attachment::from_settings(
         &all.find("r").expect("made").clone(),
         &serde_json::from_str("{}").expect("settings"),
         &|_| None,
     )
     .expect("nothing special");
-    let six: Vec<String> = std::iter::from_fn(|| all.place(&in_range, "c", "eth0".to_owned(), new_id()).ok())
-        .take(9)
-        .filter_map(|place| Some(place.endpoint?.ipv6?.address.to_string()))
-        .collect();
+    let six: Vec<String> = std::iter::from_fn(|| {
+        all.allocate_endpoint(&in_range, "c", "eth0".to_owned(), new_id())
+            .ok()
+    })
+    .take(9)
+    .filter_map(|endpoint| Some(endpoint.endpoint?.ipv6?.address.to_string()))
+    .collect();
     assert_eq!(six[..1], ["fd00:8::10"]);
 }

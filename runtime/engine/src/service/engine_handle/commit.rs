@@ -39,14 +39,14 @@ impl Containers<'_> {
         let container = Arc::clone(files.container());
         let config = merged(&container.config, &commit.config)?;
         let pauses = commit.pauses && container.run.status == Status::Running && !container.run.paused;
-        let (engine, own, source) = (self.0.clone(), commit.clone(), Arc::clone(&container));
+        let (engine, options, source) = (self.0.clone(), commit.clone(), Arc::clone(&container));
         // A client that goes away must not leave it paused.
-        let made = tokio::spawn(async move {
+        let result = tokio::spawn(async move {
             let id = &source.id;
             if pauses {
                 engine.handle.change(id, Change::Pause).await?;
             }
-            let made = make(&engine, &source, own, config).await;
+            let result = create_image(&engine, &source, options, config).await;
             if pauses {
                 // It may have been ended meanwhile; then there is nothing to go on.
                 if let Err(error) = engine.handle.change(id, Change::Unpause).await {
@@ -54,21 +54,21 @@ impl Containers<'_> {
                 }
             }
             drop(files);
-            made
+            result
         });
-        let id = made.await.map_err(|_| Failure::Stopping)??;
-        let told = [
+        let id = result.await.map_err(|_| Failure::Stopping)??;
+        let attributes = [
             ("comment", commit.comment),
             ("imageID", id.clone()),
             ("imageRef", commit.name.unwrap_or_default()),
         ];
-        let told = told.map(|(key, value)| (key.to_owned(), value));
-        self.tell(&container, "commit", told.into());
+        let attributes = attributes.map(|(key, value)| (key.to_owned(), value));
+        self.emit(&container, "commit", attributes.into());
         Ok(id)
     }
 }
 
-async fn make(
+async fn create_image(
     engine: &EngineHandle,
     container: &Container,
     commit: Commit,
@@ -81,10 +81,10 @@ async fn make(
         .config
         .cmd
         .as_ref()
-        .map(|words| words.0.join(" "))
+        .map(|args| args.0.join(" "))
         .unwrap_or_default();
-    let made = engine.actions.with_images(move |images| {
-        images.commit(berth_images::Commit {
+    let result = engine.actions.with_images(move |images| {
+        images.commit(berth_images::CommitOptions {
             image: &image_id,
             container_dir: &container_dir,
             ids,
@@ -96,21 +96,21 @@ async fn make(
             created_by: &created_by,
         })
     });
-    Ok(made.await?.id)
+    Ok(result.await?.id)
 }
 
 /// What containers of the image take over: what the request says, completed from the container's own configuration as a
 /// container is from its image's.
-fn merged(config: &ContainerConfig, own: &Value) -> Result<ImageConfig, Failure> {
-    let own = if own.is_null() {
+fn merged(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Failure> {
+    let overrides = if overrides.is_null() {
         ContainerConfig::default()
     } else {
-        ContainerConfig::deserialize(own)?
+        ContainerConfig::deserialize(overrides)?
     };
     let mut container = image_config(config)?;
-    let (shell, triggers) = (own.shell.clone(), own.on_build.clone());
+    let (shell, triggers) = (overrides.shell.clone(), overrides.on_build.clone());
     let request = CreateRequest {
-        config: own,
+        config: overrides,
         ..CreateRequest::default()
     };
     let mut merged = image_config(&merge::config(&request, &container, ""))?;
@@ -128,19 +128,19 @@ fn image_config(config: &ContainerConfig) -> Result<ImageConfig, Failure> {
 mod tests {
     use super::*;
 
-    fn of(own: &str) -> ImageConfig {
+    fn merge_with(overrides: &str) -> ImageConfig {
         let config: ContainerConfig = serde_json::from_str(
             r#"{"Env":["A=1","Q=1"],"Cmd":["x"],"Entrypoint":["/bin/sh"],"User":"me","Image":"app","Tty":true,
                 "Labels":{"l":"1"},"ExposedPorts":{"5/tcp":{}},"Volumes":{"/v":{}},"Shell":["/bin/ash","-c"]}"#,
         )
         .expect("a configuration");
-        merged(&config, &serde_json::from_str(own).expect("a value")).expect("merged")
+        merged(&config, &serde_json::from_str(overrides).expect("a value")).expect("merged")
     }
 
     #[test]
-    fn what_the_request_says_is_added_to_the_containers_configuration() {
+    fn request_is_merged_over_container_config() {
         for nothing in ["null", "{}", r#"{"User":"","Env":null,"Labels":null,"Cmd":[]}"#] {
-            let config = of(nothing);
+            let config = merge_with(nothing);
             assert_eq!(config.env, ["A=1", "Q=1"], "{nothing}");
             assert_eq!(config.cmd.expect("words").0, ["x"], "{nothing}");
             assert_eq!(config.entrypoint.expect("words").0, ["/bin/sh"], "{nothing}");
@@ -151,7 +151,7 @@ mod tests {
                 "{nothing}"
             );
         }
-        let config = of(
+        let config = merge_with(
             r#"{"Env":["A=b"],"Cmd":["y"],"Labels":{"z":"1"},"ExposedPorts":{"6/tcp":{}},"Volumes":{"/w":{}}}"#,
         );
         assert_eq!(config.env, ["A=b", "Q=1"]);
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_entry_point_takes_the_containers_away() {
-        let config = of(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
-        assert!(config.entrypoint.is_none_or(|words| words.0.is_empty()));
+    fn empty_entrypoint_clears_the_containers() {
+        let config = merge_with(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
+        assert!(config.entrypoint.is_none_or(|args| args.0.is_empty()));
         assert_eq!(config.cmd.expect("words").0, ["echo"]);
     }
 
     #[test]
-    fn an_entry_point_of_its_own_has_arguments_of_its_own() {
-        assert!(of(r#"{"Entrypoint":["/app"]}"#).cmd.is_none());
+    fn new_entrypoint_resets_cmd() {
+        assert!(merge_with(r#"{"Entrypoint":["/app"]}"#).cmd.is_none());
     }
 }

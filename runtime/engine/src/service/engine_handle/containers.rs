@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_exec::{Attach, ExecError, Usage};
+use berth_exec::{AttachStreams, ExecError, Usage};
 use berth_wire::docker::{CreateRequest, HostConfig};
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -21,12 +21,12 @@ use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
-use crate::model::inputs::{Change, CreateSpec, Created, Found, Identity};
+use crate::model::inputs::{Change, ContainerSnapshot, CreateSpec, Created, Identity};
 use crate::model::lifecycle::Outcome;
-use crate::model::processes::View;
+use crate::model::processes::PsFormat;
 
 /// How long the answer to a kill waits for the end; Docker's. A process that the kernel holds ends when it is let go.
-const KILLED: Duration = Duration::from_secs(10);
+const KILL_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SIGKILL: i32 = 9;
 
@@ -56,7 +56,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When it means none, or several.
-    pub async fn find(self, reference: &str) -> Result<Found, Failure> {
+    pub async fn find(self, reference: &str) -> Result<ContainerSnapshot, Failure> {
         self.0.handle.find(reference).await
     }
 
@@ -81,26 +81,26 @@ impl Containers<'_> {
         check_sources(&request).await?;
         // A link may be to a service that runs elsewhere.
         if has_links(&request) {
-            self.0.actions.shared.service_links.known().await;
+            self.0.actions.shared.service_links.wait_until_loaded().await;
         }
-        let _under_way = self.0.actions.shared.starts.begin();
-        let _gate = self.0.gate.read().await;
+        let _in_progress = self.0.actions.shared.starts.begin();
+        let _guard = self.0.removal_lock.read().await;
         let image = identity.image.as_ref().unwrap_or(&request.config.image);
         let image = self.0.actions.image(image).await?;
-        let asked = &request.config.working_dir;
-        let begins_elsewhere = !["", "/", &image.config.working_dir].contains(&asked.as_str())
+        let working_dir = &request.config.working_dir;
+        let has_custom_working_dir = !["", "/", &image.config.working_dir].contains(&working_dir.as_str())
             && !request.config.labels.contains_key(STEP_LABEL);
-        let wish = CreateSpec {
+        let spec = CreateSpec {
             request,
             name,
             id: identity.id,
             image_id: image.id,
             image: image.config,
         };
-        let created = self.0.handle.create(wish).await?;
-        if begins_elsewhere {
+        let created = self.0.handle.create(spec).await?;
+        if has_custom_working_dir {
             let container = self.find(&created.id).await?.container;
-            match self.0.actions.make_working_dir(container).await {
+            match self.0.actions.create_working_dir(container).await {
                 Err(refusal @ Failure::Launch(_)) => {
                     let removal = Change::Remove {
                         force: false,
@@ -122,7 +122,7 @@ impl Containers<'_> {
     /// # Errors
     /// When it cannot run, or is paused.
     pub async fn start(self, reference: &str) -> Result<bool, Failure> {
-        let _under_way = self.0.actions.shared.starts.begin();
+        let _in_progress = self.0.actions.shared.starts.begin();
         if self.find(reference).await?.container.run.paused {
             return Err(Failure::StartPaused);
         }
@@ -134,7 +134,7 @@ impl Containers<'_> {
     /// # Errors
     /// When its state does not allow that.
     pub async fn change(self, reference: &str, change: Change) -> Result<bool, Failure> {
-        Ok(self.0.handle.change(reference, change).await? != Outcome::AlreadyThere)
+        Ok(self.0.handle.change(reference, change).await? != Outcome::NotModified)
     }
 
     /// Sends a signal. Waits for the end if it is one that nobody survives.
@@ -142,22 +142,22 @@ impl Containers<'_> {
     /// # Errors
     /// When it does not run.
     pub async fn kill(self, reference: &str, signal: i32) -> Result<(), Failure> {
-        let nobody = |failure| {
+        let as_kill_error = |failure| {
             if matches!(failure, Failure::NoSuchContainer(_)) {
-                Failure::KillNobody(reference.to_owned())
+                Failure::KillNoSuchContainer(reference.to_owned())
             } else {
                 failure
             }
         };
-        let mut run = self.find(reference).await.map_err(nobody)?.run;
-        let ended = run.borrow_and_update().exits;
+        let mut run = self.find(reference).await.map_err(as_kill_error)?.run;
+        let exits = run.borrow_and_update().exits;
         self.change(reference, Change::Kill { signal })
             .await
-            .map_err(nobody)?;
+            .map_err(as_kill_error)?;
         if signal == SIGKILL {
             // Whoever removes it next must not find it running.
-            let over = run.wait_for(|run| !run.running || run.exits > ended);
-            drop(tokio::time::timeout(KILLED, over).await);
+            let exited = run.wait_for(|run| !run.running || run.exits > exits);
+            drop(tokio::time::timeout(KILL_WAIT_TIMEOUT, exited).await);
         }
         Ok(())
     }
@@ -174,14 +174,18 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When that cannot be changed.
-    pub async fn update(self, reference: &str, mut wish: HostConfig) -> Result<Vec<&'static str>, Failure> {
-        let weightless = wish.blkio_weight != 0 && self.0.facts().io_weight.is_none();
-        if weightless {
-            wish.blkio_weight = 0;
+    pub async fn update(
+        self,
+        reference: &str,
+        mut changes: HostConfig,
+    ) -> Result<Vec<&'static str>, Failure> {
+        let is_weight_unsupported = changes.blkio_weight != 0 && self.0.host_info().io_weight.is_none();
+        if is_weight_unsupported {
+            changes.blkio_weight = 0;
         }
-        let kernel = wish.kernel_memory != 0;
-        self.0.handle.update(reference, wish).await?;
-        let warnings = [(kernel, NO_KERNEL_MEMORY), (weightless, NO_IO_WEIGHT)];
+        let kernel = changes.kernel_memory != 0;
+        self.0.handle.update(reference, changes).await?;
+        let warnings = [(kernel, NO_KERNEL_MEMORY), (is_weight_unsupported, NO_IO_WEIGHT)];
         let due = warnings.into_iter().filter(|(due, _)| *due);
         Ok(due.map(|(_, text)| text).collect())
     }
@@ -194,9 +198,9 @@ impl Containers<'_> {
         self,
         reference: &str,
         request: CreateRequest,
-        moves: bool,
+        sets_networks: bool,
     ) -> Result<(), Failure> {
-        self.0.handle.configure(reference, request, moves).await
+        self.0.handle.configure(reference, request, sets_networks).await
     }
 
     /// Removes those that do not run and for which `goes` is true. Returns their ids, and the bytes that they had.
@@ -205,7 +209,7 @@ impl Containers<'_> {
     /// When the engine ends.
     pub async fn prune(
         self,
-        goes: impl Fn(&Container) -> bool + Send,
+        should_prune: impl Fn(&Container) -> bool + Send,
     ) -> Result<(Vec<String>, u64), Failure> {
         let idle = |container: &Container| {
             matches!(
@@ -213,12 +217,12 @@ impl Containers<'_> {
                 Status::Created | Status::Exited | Status::Dead
             )
         };
-        let mut going = self.list().await?;
-        going.retain(|container| idle(container) && goes(container));
+        let mut candidates = self.list().await?;
+        candidates.retain(|container| idle(container) && should_prune(container));
         let mut deleted = Vec::new();
         let mut reclaimed = 0;
-        for container in going {
-            let size = self.0.actions.changed_size(&container.id).await?;
+        for container in candidates {
+            let size = self.0.actions.writable_layer_size(&container.id).await?;
             let gate = self.0.actions.shared.gate.as_ref();
             if gate.is_some_and(|gate| gate.is_needed(&container.id)) {
                 continue;
@@ -233,7 +237,7 @@ impl Containers<'_> {
                 reclaimed += size;
             }
         }
-        self.0.tell_pruned("container", reclaimed);
+        self.0.emit_pruned("container", reclaimed);
         Ok((deleted, reclaimed))
     }
 
@@ -241,8 +245,8 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When the engine ends.
-    pub async fn changed_sizes(self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
-        self.0.actions.changed_sizes(ids).await
+    pub async fn writable_layer_sizes(self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
+        self.0.actions.writable_layer_sizes(ids).await
     }
 
     /// Where its files are.
@@ -254,13 +258,13 @@ impl Containers<'_> {
     /// The AppArmor profile that it runs with, or would.
     #[must_use]
     pub fn profile(self, container: &Container) -> String {
-        let facts = self.0.actions.shared.facts_now();
-        berth_plan::shown_profile(&container.spec, &facts).to_owned()
+        let facts = self.0.actions.shared.current_host_info();
+        berth_plan::reported_profile(&container.spec, &facts).to_owned()
     }
 
     /// Reads its log; the receiver gives batches of frames and ends when there is no more to come.
     #[must_use]
-    pub fn logs(self, found: &Found, options: LogOptions) -> mpsc::Receiver<io::Result<Bytes>> {
+    pub fn logs(self, found: &ContainerSnapshot, options: LogOptions) -> mpsc::Receiver<io::Result<Bytes>> {
         let path = self.paths(&found.container).log;
         logs::read(path.into(), options, found.run.clone())
     }
@@ -269,13 +273,13 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When it does not run.
-    pub async fn attach(self, id: &str, attach: Attach) -> Result<Attached, Failure> {
+    pub async fn attach(self, id: &str, attach: AttachStreams) -> Result<Attached, Failure> {
         self.0.actions.attach(id, attach).await
     }
 
     /// Tells that a client has attached itself.
-    pub fn tell_attached(self, container: &Container) {
-        self.tell(container, "attach", BTreeMap::new());
+    pub fn emit_attached(self, container: &Container) {
+        self.emit(container, "attach", BTreeMap::new());
     }
 
     /// Sets the size of its terminal.
@@ -295,7 +299,7 @@ impl Containers<'_> {
         }
         let size = [("height", rows), ("width", columns)];
         let size = size.map(|(key, value)| (key.to_owned(), value.to_string()));
-        self.tell(&container, "resize", size.into());
+        self.emit(&container, "resize", size.into());
         Ok(())
     }
 
@@ -304,16 +308,16 @@ impl Containers<'_> {
     /// # Errors
     /// When it does not run, or the arguments are not understood.
     pub async fn processes(self, reference: &str, arguments: &str) -> Result<ProcessTable, Failure> {
-        let view = View::parse(arguments)?;
+        let view = PsFormat::parse(arguments)?;
         let container = self.find(reference).await?.container;
         if container.run.pid == 0 {
             let id = container.id.clone();
             return Err(Failure::ContainerNotRunning { id });
         }
         let found = self.0.actions.processes(&container).await?;
-        let host = proc::host(self.0.facts().memory_total, clock::now()).await;
+        let host = proc::host(self.0.host_info().memory_total, clock::now()).await;
         let rows = found.iter().map(|process| view.row(process, &host)).collect();
-        self.tell(&container, "top", BTreeMap::new());
+        self.emit(&container, "top", BTreeMap::new());
         Ok(ProcessTable {
             titles: view.titles(),
             rows,
@@ -337,7 +341,7 @@ impl Containers<'_> {
     }
 
     /// Tells of it with all its attributes, and these.
-    pub(super) fn tell(self, container: &Container, action: &str, more: BTreeMap<String, String>) {
+    pub(super) fn emit(self, container: &Container, action: &str, more: BTreeMap<String, String>) {
         let mut attributes = container.attributes();
         attributes.extend(more);
         self.0
@@ -347,8 +351,8 @@ impl Containers<'_> {
 }
 
 fn has_links(request: &CreateRequest) -> bool {
-    let places = request.networking_config.endpoints_config.values().flatten();
-    let named = places.flat_map(|place| place.links.iter().flatten());
+    let endpoints = request.networking_config.endpoints_config.values().flatten();
+    let named = endpoints.flat_map(|endpoint| endpoint.links.iter().flatten());
     request
         .host_config
         .links
@@ -363,11 +367,11 @@ fn has_links(request: &CreateRequest) -> bool {
 async fn check_sources(request: &CreateRequest) -> Result<(), Failure> {
     let mounts = request.host_config.mounts.iter().flatten();
     let sources = mounts.filter(|mount| {
-        let makes = mount
+        let creates = mount
             .bind_options
             .as_ref()
             .is_some_and(|options| options.create_mountpoint);
-        mount.kind == "bind" && mount.source.starts_with('/') && !makes
+        mount.kind == "bind" && mount.source.starts_with('/') && !creates
     });
     for mount in sources {
         if !tokio::fs::try_exists(&mount.source).await.unwrap_or(false) {

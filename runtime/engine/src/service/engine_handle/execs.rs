@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use berth_exec::Attach;
+use berth_exec::AttachStreams;
 use berth_wire::docker::{ExecConfig, ExecStart};
 
 use super::EngineHandle;
 use crate::host::attached::Attached;
 use crate::model::error::Failure;
-use crate::model::execs::FoundExec;
-use crate::model::inputs::Begun;
+use crate::model::execs::ExecHandle;
+use crate::model::inputs::PendingExec;
 
 /// How long a new size waits for a process that is being started.
-const LAUNCH: Duration = Duration::from_secs(5);
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The execs of an engine.
 #[derive(Debug, Clone, Copy)]
@@ -20,9 +20,9 @@ pub struct Execs<'a>(pub(super) &'a EngineHandle);
 
 /// An exec that is to be launched now: it can be done once.
 #[derive(Debug)]
-pub struct BegunExec {
+pub struct ClaimedExec {
     engine: EngineHandle,
-    begun: Begun,
+    pending: PendingExec,
 }
 
 impl Execs<'_> {
@@ -38,7 +38,7 @@ impl Execs<'_> {
     ///
     /// # Errors
     /// When there is none.
-    pub async fn find(self, id: &str) -> Result<FoundExec, Failure> {
+    pub async fn find(self, id: &str) -> Result<ExecHandle, Failure> {
         self.0.handle.find_exec(id).await
     }
 
@@ -46,9 +46,9 @@ impl Execs<'_> {
     ///
     /// # Errors
     /// When it was taken before, or the container does not run.
-    pub async fn begin(self, id: &str, start: ExecStart) -> Result<BegunExec, Failure> {
-        Ok(BegunExec {
-            begun: self.0.handle.begin_exec(id, start).await?,
+    pub async fn claim(self, id: &str, start: ExecStart) -> Result<ClaimedExec, Failure> {
+        Ok(ClaimedExec {
+            pending: self.0.handle.begin_exec(id, start).await?,
             engine: self.0.clone(),
         })
     }
@@ -62,8 +62,8 @@ impl Execs<'_> {
         // The client tells the size as soon as it has its answer, which may be before the process is there.
         let settled = found
             .state
-            .wait_for(|state| !state.begun || state.pid != 0 || !state.running);
-        drop(tokio::time::timeout(LAUNCH, settled).await);
+            .wait_for(|state| !state.was_started || state.pid != 0 || !state.running);
+        drop(tokio::time::timeout(LAUNCH_TIMEOUT, settled).await);
         if !found.state.borrow().running {
             return Err(Failure::ExecNotRunning(id.to_owned()));
         }
@@ -71,11 +71,11 @@ impl Execs<'_> {
     }
 }
 
-impl BegunExec {
+impl ClaimedExec {
     /// What was asked for, and what becomes of it.
     #[must_use]
-    pub fn found(&self) -> &FoundExec {
-        &self.begun.found
+    pub fn handle(&self) -> &ExecHandle {
+        &self.pending.handle
     }
 
     /// The ends of its input and output. Whether output comes in frames is what the start says, also where the creation
@@ -84,9 +84,9 @@ impl BegunExec {
     /// # Errors
     /// When the keeper refuses; the exec has ended then.
     pub async fn attach(&self, raw: bool) -> Result<Attached, Failure> {
-        let exec = &self.begun.found.exec;
+        let exec = &self.pending.handle.exec;
         let config = &exec.config;
-        let attach = Attach {
+        let attach = AttachStreams {
             stdin: config.attach_stdin,
             stdout: config.attach_stdout,
             stderr: config.attach_stderr && !config.tty,
@@ -104,7 +104,7 @@ impl BegunExec {
     /// # Errors
     /// When that does not start.
     pub async fn launch(self) -> Result<(), Failure> {
-        let Begun { container, spec, .. } = self.begun;
+        let PendingExec { container, spec, .. } = self.pending;
         self.engine.actions.launch_exec(&container, spec).await
     }
 }

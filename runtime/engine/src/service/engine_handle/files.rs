@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::Root;
-use berth_images::{Difference, Extract};
+use berth_images::{DiffEntry, ExtractOptions};
 use berth_wire::docker::PathStat;
 
 use super::{Containers, EngineHandle};
 use crate::host::archive::HeldContainer;
-use crate::host::transfers::{Patience, TransferPlaces};
+use crate::host::transfers::{StallPolicy, TransferSlots};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
 /// How long the news of an end may take once its process is gone; then the look at it fails.
-const END_NEWS: Duration = Duration::from_secs(5);
+const EXIT_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The files of a container. As long as this is held it is neither started nor removed.
 #[derive(Debug, Clone)]
 pub struct Files {
     engine: EngineHandle,
-    looked: Arc<HeldContainer>,
+    held: Arc<HeldContainer>,
 }
 
 /// Everything that a container has, ready to be written.
@@ -39,29 +39,29 @@ impl Containers<'_> {
     /// # Errors
     /// When there is no such container.
     pub async fn files(self, reference: &str) -> Result<Files, Failure> {
-        let looked = Arc::new(self.look(reference).await?);
+        let held = Arc::new(self.lock_for_file_access(reference).await?);
         let engine = self.0.clone();
-        Ok(Files { engine, looked })
+        Ok(Files { engine, held })
     }
 
-    async fn look(self, reference: &str) -> Result<HeldContainer, Failure> {
+    async fn lock_for_file_access(self, reference: &str) -> Result<HeldContainer, Failure> {
         let (handle, actions) = (&self.0.handle, &self.0.actions);
         let id = handle.find(reference).await?.container.id.clone();
-        let view = Arc::new(actions.shared.views.look(&id).await);
+        let view = Arc::new(actions.shared.views.lock_shared(&id).await);
         let mut found = handle.find(&id).await?;
         let mut root = None;
         if found.container.run.status == Status::Running {
-            let (container, own) = (Arc::clone(&found.container), Arc::clone(&view));
+            let (container, guard) = (Arc::clone(&found.container), Arc::clone(&view));
             let opener = actions.clone();
             let opened = actions
-                .blocking(move || own.root(|| opener.root_of_process(&container)))
+                .blocking(move || guard.root(|| opener.root_of_process(&container)))
                 .await?;
             match opened {
                 Ok(opened) => root = Some(opened),
                 Err(failure) => {
                     // It may have ended a moment ago.
-                    let ended = found.run.wait_for(|run| !run.running);
-                    if tokio::time::timeout(END_NEWS, ended).await.is_err() {
+                    let exited = found.run.wait_for(|run| !run.running);
+                    if tokio::time::timeout(EXIT_EVENT_TIMEOUT, exited).await.is_err() {
                         return Err(failure);
                     }
                     found = handle.find(&id).await?;
@@ -80,13 +80,13 @@ impl Files {
     /// Whose they are.
     #[must_use]
     pub fn container(&self) -> &Arc<Container> {
-        &self.looked.container
+        &self.held.container
     }
 
     /// How long a client may pause in the middle of an archive of them.
     #[must_use]
-    pub fn patience(&self, places: &TransferPlaces) -> Patience {
-        places.patience_with(Arc::downgrade(&self.looked.view))
+    pub fn stall_policy(&self, slots: &TransferSlots) -> StallPolicy {
+        slots.stall_policy_with(Arc::downgrade(&self.held.view))
     }
 
     /// What is at a path.
@@ -97,7 +97,7 @@ impl Files {
         let (files, path) = (self.clone(), path.to_owned());
         let actions = &self.engine.actions;
         actions
-            .blocking(move || files.engine.actions.spot(&files.looked, &path)?.stat())
+            .blocking(move || files.engine.actions.resolve_path(&files.held, &path)?.stat())
             .await?
     }
 
@@ -106,7 +106,7 @@ impl Files {
     /// # Errors
     /// When nothing is there, or the writer refuses.
     pub fn pack(&self, path: &str, writer: &mut dyn Write) -> Result<(), Failure> {
-        self.engine.actions.spot(&self.looked, path)?.pack(writer)
+        self.engine.actions.resolve_path(&self.held, path)?.pack(writer)
     }
 
     /// Puts an archive into the directory at a path. With `keep_files` no file takes a directory's place, or the other way
@@ -119,42 +119,42 @@ impl Files {
         path: &str,
         archive: impl Read + Send,
         keep_files: bool,
-        own: bool,
+        chown: bool,
     ) -> Result<(), Failure> {
         let actions = &self.engine.actions;
-        let owner = if own {
-            actions.account_of(&self.looked)?
+        let owner = if chown {
+            actions.account_of(&self.held)?
         } else {
             None
         };
-        let how = Extract {
+        let options = ExtractOptions {
             keep_files,
             owner,
-            ..Extract::default()
+            ..ExtractOptions::default()
         };
-        actions.spot(&self.looked, path)?.extract(archive, how)
+        actions.resolve_path(&self.held, path)?.extract(archive, options)
     }
 
     /// Makes directories for the container's root where nothing is.
     ///
     /// # Errors
     /// When the disk refuses.
-    pub(crate) async fn make_directories(&self, paths: Vec<String>) -> Result<(), Failure> {
+    pub(crate) async fn create_directories(&self, paths: Vec<String>) -> Result<(), Failure> {
         let files = self.clone();
-        let make = move || {
+        let create = move || {
             let actions = &files.engine.actions;
-            let root = actions.root_of(&files.looked)?;
+            let root = actions.root_of(&files.held)?;
             let ids = actions.ids_of(files.container());
             let owner = ids.map_or((0, 0), |ids| (ids.first_user, ids.first_group));
             for path in paths {
                 let path = Path::new("/").join(path);
-                if root.look(&path, true)?.is_none() {
-                    root.make_directory(&path, owner)?;
+                if root.metadata(&path, true)?.is_none() {
+                    root.create_dir_all(&path, owner)?;
                 }
             }
             Ok(())
         };
-        self.engine.actions.blocking(make).await?
+        self.engine.actions.blocking(create).await?
     }
 
     /// Refuses a path that nobody can write to.
@@ -162,20 +162,20 @@ impl Files {
     /// # Errors
     /// What is read-only.
     pub fn check_writable(&self, path: &str) -> Result<(), Failure> {
-        let refusal = self.engine.actions.is_read_only(self.container(), path);
-        refusal.map_or(Ok(()), Err)
+        let error = self.engine.actions.read_only_error(self.container(), path);
+        error.map_or(Ok(()), Err)
     }
 
     /// What the container has changed of its image.
     ///
     /// # Errors
     /// When the disk refuses.
-    pub async fn changes(&self) -> Result<Vec<Difference>, Failure> {
+    pub async fn changes(&self) -> Result<Vec<DiffEntry>, Failure> {
         let actions = &self.engine.actions;
         let container = Arc::clone(self.container());
         let directory = actions.directory(&container.id);
         actions
-            .with_images(move |images| images.differences(&container.image_id, &directory))
+            .with_images(move |images| images.diff(&container.image_id, &directory))
             .await
     }
 
@@ -188,10 +188,10 @@ impl Files {
         let root = self
             .engine
             .actions
-            .blocking(move || files.engine.actions.root_of(&files.looked))
+            .blocking(move || files.engine.actions.root_of(&files.held))
             .await??;
         let containers = self.engine.containers();
-        containers.tell(self.container(), "export", BTreeMap::new());
+        containers.emit(self.container(), "export", BTreeMap::new());
         Ok(Export { files: self, root })
     }
 }
@@ -202,7 +202,7 @@ impl Export {
     /// # Errors
     /// When the disk or the writer refuses.
     pub fn write(&self, writer: &mut dyn Write) -> Result<(), Failure> {
-        let Files { engine, looked } = &self.files;
-        engine.actions.export(looked, &self.root, writer)
+        let Files { engine, held } = &self.files;
+        engine.actions.export(held, &self.root, writer)
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use berth_images::{
-    History, Image, ImageError, ImageStore, ImageUser, KeptByBuilds, Limits, PackMode, Removal, Removed,
+    ArchiveLimits, BuildCacheEntry, Image, ImageError, ImageHistoryEntry, ImageStore, ImageUser, PackMode,
+    RemoveImageOptions, RemovedImageItem,
 };
 use berth_wire::docker::DiskCache;
 use berth_wire::oci::Platform;
@@ -18,10 +19,10 @@ use crate::model::clock;
 use crate::model::container::Container;
 use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
-use crate::model::names::SHORT_ID;
+use crate::model::names::SHORT_ID_LEN;
 
 /// Only what nobody calls by a name is pruned, or what nobody needs: conflicts do not count.
-const BY_FORCE: Removal = Removal {
+const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
     force: true,
     keep_parents: true,
 };
@@ -72,7 +73,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When there is no such image.
-    pub async fn history(self, reference: &str) -> Result<Vec<(History, u64)>, Failure> {
+    pub async fn history(self, reference: &str) -> Result<Vec<(ImageHistoryEntry, u64)>, Failure> {
         let reference = reference.to_owned();
         self.0
             .actions
@@ -84,12 +85,12 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When there is no such image.
-    pub async fn named_at(self, reference: &str) -> Result<i64, Failure> {
+    pub async fn last_tag_time(self, reference: &str) -> Result<i64, Failure> {
         let reference = reference.to_owned();
         let named = self
             .0
             .actions
-            .with_images(move |images| images.named_at(&reference));
+            .with_images(move |images| images.last_tag_time(&reference));
         let since = named.await?.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
     }
@@ -130,22 +131,26 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When the archive is none, an instruction is not understood, or the disk refuses.
-    pub async fn import(self, archive: impl Read + Send + 'static, wanted: Import) -> Result<Image, Failure> {
-        let name = wanted.name.clone();
-        let imported = self.0.actions.with_images_aside(move |images| {
+    pub async fn import(
+        self,
+        archive: impl Read + Send + 'static,
+        options: Import,
+    ) -> Result<Image, Failure> {
+        let name = options.name.clone();
+        let imported = self.0.actions.with_images_low_priority(move |images| {
             let Import {
                 name,
                 changes,
                 message,
                 platform,
-            } = wanted;
-            images.import_for(&platform, archive, (name.as_deref(), &changes, &message))
+            } = options;
+            images.import_for_platform(&platform, archive, (name.as_deref(), &changes, &message))
         });
         let image = imported.await?;
         if let Some(name) = &name {
-            self.tell("tag", &image.id, name);
+            self.emit("tag", &image.id, name);
         }
-        self.tell("import", &image.id, &image.id);
+        self.emit("import", &image.id, &image.id);
         Ok(image)
     }
 
@@ -153,9 +158,13 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When the server does not have it, and as above.
-    pub async fn import_url(self, url: &str, wanted: Import) -> Result<Image, Failure> {
-        let file = self.0.registries().file(url, Limits::default().bytes).await?;
-        self.import(file.into_reader(), wanted).await
+    pub async fn import_url(self, url: &str, options: Import) -> Result<Image, Failure> {
+        let file = self
+            .0
+            .registries()
+            .download(url, ArchiveLimits::default().bytes)
+            .await?;
+        self.import(file.into_reader(), options).await
     }
 
     /// Gives one a further name.
@@ -167,7 +176,7 @@ impl Images<'_> {
         let tagged = self.0.actions.with_images(move |images| images.tag(&from, &to));
         tagged.await?;
         let image = self.find(source).await?;
-        self.tell("tag", &image.id, name);
+        self.emit("tag", &image.id, name);
         Ok(())
     }
 
@@ -175,21 +184,25 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When a container needs it, or it has several names.
-    pub async fn remove(self, reference: &str, how: Removal) -> Result<Vec<Removed>, Failure> {
-        let gate = self.0.gate.write().await;
+    pub async fn remove(
+        self,
+        reference: &str,
+        options: RemoveImageOptions,
+    ) -> Result<Vec<RemovedImageItem>, Failure> {
+        let guard = self.0.removal_lock.write().await;
         let used = users(&self.0.handle.list().await?);
         let id = self.find(reference).await?.id;
         let name = reference.to_owned();
         let removed = self
             .0
             .actions
-            .with_images(move |images| images.remove(&name, how, |id| used.get(id).cloned()))
+            .with_images(move |images| images.remove(&name, options, |id| used.get(id).cloned()))
             .await;
-        drop(gate);
+        drop(guard);
         let removed = removed?;
         self.sweep().await?;
         for removed in &removed {
-            self.tell_removed(&id, removed);
+            self.emit_removed(&id, removed);
         }
         Ok(removed)
     }
@@ -198,21 +211,24 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub async fn prune(self, goes: impl Fn(&Image) -> bool + Send) -> Result<(Vec<Removed>, u64), Failure> {
-        let gate = self.0.gate.write().await;
-        let mut going = self.list().await?;
-        going.retain(goes);
-        let (removed, reclaimed) = self.remove_unused(gate, going).await?;
-        self.0.tell_pruned("image", reclaimed);
+    pub async fn prune(
+        self,
+        should_prune: impl Fn(&Image) -> bool + Send,
+    ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
+        let guard = self.0.removal_lock.write().await;
+        let mut candidates = self.list().await?;
+        candidates.retain(should_prune);
+        let (removed, reclaimed) = self.remove_unused(guard, candidates).await?;
+        self.0.emit_pruned("image", reclaimed);
         Ok((removed, reclaimed))
     }
 
     /// Removes what earlier versions of the engine had built in.
     pub(crate) async fn remove_outdated_builtins(self) -> Result<(), Failure> {
-        let gate = self.0.gate.write().await;
+        let guard = self.0.removal_lock.write().await;
         let outdated = self.0.actions.with_images(ImageStore::outdated_builtins).await?;
         if !outdated.is_empty() {
-            self.remove_unused(gate, outdated).await?;
+            self.remove_unused(guard, outdated).await?;
         }
         Ok(())
     }
@@ -221,24 +237,24 @@ impl Images<'_> {
     /// Returns what is gone, and the bytes that it had.
     async fn remove_unused(
         self,
-        gate: RwLockWriteGuard<'_, ()>,
-        mut going: Vec<Image>,
-    ) -> Result<(Vec<Removed>, u64), Failure> {
+        guard: RwLockWriteGuard<'_, ()>,
+        mut candidates: Vec<Image>,
+    ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
         let used = users(&self.0.handle.list().await?);
-        going.retain(|image| !used.contains_key(&image.id));
+        candidates.retain(|image| !used.contains_key(&image.id));
         let (removed, reclaimed) = self
             .0
             .actions
             .with_images(move |images| {
                 let before = images.layers_size();
-                let removed = remove_all(images, going, &used)?;
+                let removed = remove_all(images, candidates, &used)?;
                 Ok::<_, ImageError>((removed, before.saturating_sub(images.layers_size())))
             })
             .await?;
-        drop(gate);
+        drop(guard);
         self.sweep().await?;
         for (id, removed) in &removed {
-            self.tell_removed(id, removed);
+            self.emit_removed(id, removed);
         }
         Ok((
             removed.into_iter().map(|(_, removed)| removed).collect(),
@@ -251,8 +267,8 @@ impl Images<'_> {
     /// # Errors
     /// When the disk refuses.
     pub async fn build_cache(self) -> Result<Vec<DiskCache>, Failure> {
-        let kept = self.0.actions.with_images(ImageStore::kept_by_builds).await?;
-        Ok(kept.into_iter().map(cache_row).collect())
+        let cached = self.0.actions.with_images(ImageStore::list_build_cache).await?;
+        Ok(cached.into_iter().map(cache_row).collect())
     }
 
     /// Writes all files of one as an archive, as a container would see them.
@@ -268,14 +284,14 @@ impl Images<'_> {
         let opened = self
             .0
             .actions
-            .with_images(move |images| Ok((images.draft(Some(&id))?, images.workplace()?)));
-        let (draft, place) = opened.await?;
+            .with_images(move |images| Ok((images.start_image(Some(&id))?, images.create_build_dir()?)));
+        let (draft, workspace) = opened.await?;
         let actions = self.0.actions.clone();
         let writing = self.0.actions.blocking(move || {
-            let root = actions.draft_root(&draft, place.path())?;
+            let root = actions.mount_build_rootfs(&draft, workspace.path())?;
             if let Some(directory) = root.directory(Path::new("/"))? {
-                let manner = PackMode::OneFileSystem;
-                berth_images::pack_directory(directory, b"", manner, &[], None, &mut writer)?;
+                let mode = PackMode::OneFileSystem;
+                berth_images::pack_directory(directory, b"", mode, &[], None, &mut writer)?;
             }
             berth_images::end_archive(&mut writer)?;
             Ok(writer.flush()?)
@@ -287,53 +303,53 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub async fn prune_steps(self) -> Result<(Vec<String>, u64), Failure> {
-        let dropped = self.0.actions.with_images(ImageStore::drop_steps).await?;
-        self.0.tell_pruned("builder", dropped.1);
+    pub async fn prune_build_cache(self) -> Result<(Vec<String>, u64), Failure> {
+        let dropped = self.0.actions.with_images(ImageStore::prune_build_cache).await?;
+        self.0.emit_pruned("builder", dropped.1);
         Ok(dropped)
     }
 
     /// Erases the files of what was removed, while nobody waits for the gate.
     async fn sweep(self) -> Result<(), Failure> {
         let swept = self.0.actions.with_images(|images| {
-            images.sweep();
+            images.empty_trash();
             Ok(())
         });
         swept.await
     }
 
-    fn tell_removed(self, id: &str, removed: &Removed) {
+    fn emit_removed(self, id: &str, removed: &RemovedImageItem) {
         match removed {
-            Removed::Untagged(_) => self.tell("untag", id, id),
-            Removed::Deleted(id) => self.tell("delete", id, id),
+            RemovedImageItem::Untagged(_) => self.emit("untag", id, id),
+            RemovedImageItem::Deleted(id) => self.emit("delete", id, id),
         }
     }
 
-    pub(crate) fn tell(self, action: &str, id: &str, name: &str) {
+    pub(crate) fn emit(self, action: &str, id: &str, name: &str) {
         // As docker shows names: newer clients send them with their registry.
         let short = name.strip_prefix("docker.io/").unwrap_or(name);
         let short = short
             .strip_prefix("library/")
             .filter(|_| short != name)
             .unwrap_or(short);
-        self.0.tell("image", action, id, &[("name", short)]);
+        self.0.emit("image", action, id, &[("name", short)]);
     }
 }
 
-fn cache_row(kept: KeptByBuilds) -> DiskCache {
-    let used = clock::render(clock::nanos(kept.used));
+fn cache_row(cached: BuildCacheEntry) -> DiskCache {
+    let used = clock::render(clock::nanos(cached.last_used));
     DiskCache {
-        id: kept.id,
-        kind: if kept.is_directory {
+        id: cached.id,
+        kind: if cached.is_cache_mount {
             "exec.cachemount"
         } else {
             "regular"
         }
         .to_owned(),
-        description: kept.description,
-        in_use: kept.in_use,
+        description: cached.description,
+        in_use: cached.in_use,
         shared: false,
-        size: i64::try_from(kept.size).unwrap_or(i64::MAX),
+        size: i64::try_from(cached.size).unwrap_or(i64::MAX),
         // Nobody notes the first use.
         created_at: used.clone(),
         last_used_at: used,
@@ -344,25 +360,25 @@ fn cache_row(kept: KeptByBuilds) -> DiskCache {
 /// Removes images, and what they were made of after them; what others are made of stays.
 fn remove_all(
     images: &ImageStore,
-    mut going: Vec<Image>,
+    mut candidates: Vec<Image>,
     used: &BTreeMap<String, ImageUser>,
-) -> Result<Vec<(String, Removed)>, ImageError> {
+) -> Result<Vec<(String, RemovedImageItem)>, ImageError> {
     let mut removed = Vec::new();
     loop {
-        let (before, mut left) = (removed.len(), Vec::new());
-        for image in going {
-            match images.remove(&image.id, BY_FORCE, |id| used.get(id).cloned()) {
+        let (before, mut remaining) = (removed.len(), Vec::new());
+        for image in candidates {
+            match images.remove(&image.id, FORCE_REMOVAL, |id| used.get(id).cloned()) {
                 Ok(gone) => removed.extend(gone.into_iter().map(|gone| (image.id.clone(), gone))),
-                Err(ImageError::HasChildren { .. }) => left.push(image),
+                Err(ImageError::HasChildren { .. }) => remaining.push(image),
                 // It went with another one.
                 Err(ImageError::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        if left.is_empty() || removed.len() == before {
+        if remaining.is_empty() || removed.len() == before {
             return Ok(removed);
         }
-        going = left;
+        candidates = remaining;
     }
 }
 
@@ -372,7 +388,7 @@ fn users(containers: &[Arc<Container>]) -> BTreeMap<String, ImageUser> {
     for container in containers {
         let running = container.run.status.counts_as_running();
         let user = ImageUser {
-            container: container.id.chars().take(SHORT_ID).collect(),
+            container: container.id.chars().take(SHORT_ID_LEN).collect(),
             running,
         };
         if running {

@@ -16,13 +16,13 @@ use crate::host::download::Download;
 use crate::model::error::Failure;
 
 /// Layers that are fetched at once.
-const DOWNLOADS: usize = 4;
+const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 
 /// Layers that are unpacked at once, however many processors there are.
-const MOST_UNPACKED: usize = 8;
+const MAX_CONCURRENT_UNPACKS: usize = 8;
 
 /// Pieces between the network and the disk.
-const PIECES: usize = 16;
+const MAX_BUFFERED_CHUNKS: usize = 16;
 
 /// How far a layer is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,8 +72,8 @@ impl Default for LayerJobs {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             running: Mutex::default(),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS)),
-            unpackers: Arc::new(Semaphore::new(processors.min(MOST_UNPACKED))),
+            downloads: Arc::new(Semaphore::new(MAX_CONCURRENT_DOWNLOADS)),
+            unpackers: Arc::new(Semaphore::new(processors.min(MAX_CONCURRENT_UNPACKS))),
         }
     }
 }
@@ -94,7 +94,7 @@ impl LayerJobs {
         {
             return job;
         }
-        let (stage, seen) = watch::channel(LayerStage::Waiting);
+        let (stage, receiver) = watch::channel(LayerStage::Waiting);
         let work = LayerWork {
             actions: actions.clone(),
             repository: Arc::clone(repository),
@@ -110,7 +110,10 @@ impl LayerJobs {
             };
             work.stage.send_replace(end);
         });
-        let job = Arc::new(LayerJob { stage: seen, task });
+        let job = Arc::new(LayerJob {
+            stage: receiver,
+            task,
+        });
         running.insert(layer.diff_id.clone(), Arc::downgrade(&job));
         job
     }
@@ -128,27 +131,27 @@ struct LayerWork {
 
 impl LayerWork {
     async fn run(&self) -> Result<(), Failure> {
-        let mut begun = false;
-        let done = self.once(&mut begun).await;
-        if !self.forget_wrong(&done).await? || !begun {
-            return done;
+        let mut resumed = false;
+        let result = self.attempt(&mut resumed).await;
+        if !self.discard_if_corrupt(&result).await? || !resumed {
+            return result;
         }
         // What an earlier try has left was damaged: from the beginning, then.
-        let done = self.once(&mut begun).await;
-        self.forget_wrong(&done).await?;
-        done
+        let result = self.attempt(&mut resumed).await;
+        self.discard_if_corrupt(&result).await?;
+        result
     }
 
     /// Removes what was gathered if it is not what it should be, and says whether it was so. Where only the disk was full, the
     /// next pull finds it.
-    async fn forget_wrong(&self, done: &Result<(), Failure>) -> Result<bool, Failure> {
-        let is_wrong = matches!(done, Err(Failure::Image(error)) if error.is_of_content());
-        if !is_wrong {
+    async fn discard_if_corrupt(&self, result: &Result<(), Failure>) -> Result<bool, Failure> {
+        let is_corrupt = matches!(result, Err(Failure::Image(error)) if error.is_content_error());
+        if !is_corrupt {
             return Ok(false);
         }
         let digest = self.archive.digest.clone();
         let removed = self.actions.with_images(move |images| {
-            let path = images.partial(&digest)?;
+            let path = images.partial_download_path(&digest)?;
             // It may have gone with a layer that is there.
             drop(fs::remove_file(path));
             Ok(true)
@@ -157,8 +160,8 @@ impl LayerWork {
     }
 
     /// `begun` says whether there was something of it.
-    async fn once(&self, begun: &mut bool) -> Result<(), Failure> {
-        let place = self
+    async fn attempt(&self, resumed: &mut bool) -> Result<(), Failure> {
+        let permit = self
             .jobs
             .downloads
             .acquire()
@@ -166,38 +169,38 @@ impl LayerWork {
             .map_err(|_| Failure::Stopping)?;
         let (digest, size) = (self.archive.digest.clone(), self.archive.size);
         let opened = self.actions.with_images(move |images| {
-            let path = images.partial(&digest)?;
+            let path = images.partial_download_path(&digest)?;
             let opened = Download::open(&path, size);
             Ok(opened.map(|opened| (opened, path)))
         });
         let ((download, reader, writer, from), path) = opened.await??;
-        *begun = from > 0;
-        let (pieces, arrived) = mpsc::channel(PIECES);
+        *resumed = from > 0;
+        let (chunks, received) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let stage = Arc::clone(&self.stage);
         stage.send_replace(LayerStage::Downloading(from, size));
         let writing = tokio::task::spawn_blocking(move || {
-            writer.write(arrived, |length| {
+            writer.write(received, |length| {
                 stage.send_replace(LayerStage::Downloading(length, size));
             })
         });
         let fetching = async {
-            let fetched = self.repository.download(&self.archive, from, &pieces).await;
-            drop(pieces);
+            let fetched = self.repository.download(&self.archive, from, &chunks).await;
+            drop(chunks);
             let written = writing.await.map_err(|_| Failure::Stopping)?;
-            let done = match (written, fetched) {
+            let result = match (written, fetched) {
                 (Err(error), _) => Err(Failure::Io(error)),
                 (Ok(()), Err(error)) => Err(error.into()),
                 (Ok(()), Ok(())) => Ok(()),
             };
-            download.end(done.as_ref().copied().map_err(ToString::to_string));
-            drop(place);
-            if done.is_ok() {
+            download.finish(result.as_ref().copied().map_err(ToString::to_string));
+            drop(permit);
+            if result.is_ok() {
                 self.stage.send_replace(LayerStage::Extracting(size));
             }
-            done
+            result
         };
         let unpacking = async {
-            let _place = self
+            let _permit = self
                 .jobs
                 .unpackers
                 .acquire()
@@ -206,7 +209,7 @@ impl LayerWork {
             let layer = self.layer.clone();
             let taken = self
                 .actions
-                .with_images_aside(move |images| images.take_layer(&layer, reader, &path));
+                .with_images_low_priority(move |images| images.ingest_layer(&layer, reader, &path));
             taken.await
         };
         // Whichever fails first is the reason; the other one ends with it. A download that breaks off ends the unpacking in the

@@ -50,13 +50,13 @@ impl Networks<'_> {
             .blocking(move || shared.launcher.taken_subnets())
             .await??;
         let used = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
-        let wish = NetworkSpec {
+        let spec = NetworkSpec {
             request,
             id,
             used: used.collect(),
-            has_ipv6: self.0.facts().ipv6,
+            has_ipv6: self.0.host_info().ipv6,
         };
-        self.0.handle.create_network(wish).await
+        self.0.handle.create_network(spec).await
     }
 
     /// Removes one.
@@ -100,26 +100,29 @@ impl Networks<'_> {
     ///
     /// # Errors
     /// When the engine ends.
-    pub async fn prune(self, goes: impl Fn(&Network) -> bool + Send) -> Result<Vec<String>, Failure> {
+    pub async fn prune(self, should_prune: impl Fn(&Network) -> bool + Send) -> Result<Vec<String>, Failure> {
         // A container that does not run has a claim too.
         let containers = self.0.handle.list().await?;
-        let wanted = |network: &Network| {
+        let is_referenced = |network: &Network| {
             let mut attachments = containers.iter().flat_map(|container| &container.attachments);
             attachments.any(|attachment| attachment.network == network.id)
         };
-        let mut going = self.list().await?;
-        going.retain(|view| {
+        let mut candidates = self.list().await?;
+        candidates.retain(|view| {
             let network = &view.network;
-            !network.is_own() && view.rows.is_empty() && !wanted(network) && goes(network)
+            !network.is_default_bridge()
+                && view.rows.is_empty()
+                && !is_referenced(network)
+                && should_prune(network)
         });
         let mut deleted = Vec::new();
-        for NetworkView { network, .. } in going {
+        for NetworkView { network, .. } in candidates {
             // One that somebody uses by now is left alone.
             if self.remove(&network.id).await.is_ok() {
                 deleted.push(network.name);
             }
         }
-        self.0.tell_pruned("network", 0);
+        self.0.emit_pruned("network", 0);
         Ok(deleted)
     }
 }

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_images::{ImageStore, Incoming, Reference, architecture, is_own_platform};
+use berth_images::{ImageStore, IncomingImage, Reference, architecture, is_host_platform};
 use berth_registry::{Credentials, RegistryError, RegistryErrorKind, Repository};
 use berth_wire::oci::{Descriptor, Index};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
 use super::layer_jobs::{LayerJob, LayerStage};
-use super::{Images, tell_or_stop};
+use super::{Images, send_progress};
 use crate::model::error::Failure;
 
 /// The least time between two messages about the same layer.
-const PAUSE: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is to be pulled.
 #[derive(Debug, Clone, Default)]
@@ -33,14 +33,14 @@ pub struct PullRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PullEvent {
     /// A tag or digest of a repository is being pulled.
-    Begun {
+    Started {
         /// The repository, without its registry.
         repository: String,
         /// The tag or digest.
         version: String,
     },
     /// A layer was there.
-    Known(String),
+    LayerExists(String),
     /// A layer, by the digest of its archive, is as far.
     Layer(String, LayerStage),
     /// The digest of the manifest.
@@ -55,7 +55,7 @@ pub enum PullEvent {
 }
 
 /// Who hears of it; once nobody does, the pull ends.
-type Hearer = mpsc::Sender<PullEvent>;
+type EventSender = mpsc::Sender<PullEvent>;
 
 /// The manifest of the image for this host's processor: that which was fetched, or one that it lists.
 async fn manifest_for_host(
@@ -67,10 +67,11 @@ async fn manifest_for_host(
     if index.manifests.is_empty() {
         return Ok(fetched);
     }
-    let own = index.for_platform(architecture());
-    let own = own.ok_or_else(|| berth_images::ImageError::OtherPlatform(architecture().to_owned()))?;
-    let own = repository.manifest(&own.digest).await;
-    Ok(own.map_err(|error| refused(name, &error))?.bytes.to_vec())
+    let for_host = index.for_platform(architecture());
+    let for_host =
+        for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(architecture().to_owned()))?;
+    let for_host = repository.manifest(&for_host.digest).await;
+    Ok(for_host.map_err(|error| pull_error(name, &error))?.bytes.to_vec())
 }
 
 impl Images<'_> {
@@ -78,7 +79,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// In docker's words, when the registry has it not, not for this user, or breaks off again and again.
-    pub async fn pull(self, request: PullRequest, events: Hearer) -> Result<(), Failure> {
+    pub async fn pull(self, request: PullRequest, events: EventSender) -> Result<(), Failure> {
         let name = Reference::parse(&request.reference).map_err(berth_images::ImageError::from)?;
         check_platform(&request.platform)?;
         let cleared = self.0.actions.with_images(|images| images.drop_old_downloads());
@@ -87,7 +88,10 @@ impl Images<'_> {
         let repository = registries.repository(name.registry(), name.repository(), request.credentials);
         let repository = Arc::new(repository);
         let names = if request.all_tags {
-            let tags = repository.tags().await.map_err(|error| refused(&name, &error))?;
+            let tags = repository
+                .tags()
+                .await
+                .map_err(|error| pull_error(&name, &error))?;
             tags.iter().filter_map(|tag| name.with_tag(tag).ok()).collect()
         } else {
             vec![name]
@@ -102,39 +106,39 @@ impl Images<'_> {
         self,
         repository: &Arc<Repository>,
         name: &Reference,
-        events: &Hearer,
+        events: &EventSender,
     ) -> Result<(), Failure> {
         // Registries count what is fetched, not what is only described. One that does not describe it is asked for it.
         let described = match repository.describe(name.version()).await {
-            Err(error @ RegistryError::Unreachable { .. }) => return Err(refused(name, &error)),
+            Err(error @ RegistryError::Unreachable { .. }) => return Err(pull_error(name, &error)),
             described => described.ok().flatten(),
         };
-        let begun = PullEvent::Begun {
+        let started = PullEvent::Started {
             repository: name.repository().to_owned(),
             version: name.version().to_owned(),
         };
         if let Some(described) = described {
-            let known = name.with_digest(&described.digest);
-            let text = known.to_string();
+            let by_digest = name.with_digest(&described.digest);
+            let text = by_digest.to_string();
             // One that has lost a layer gets it again.
-            let whole = self
+            let complete = self
                 .0
                 .actions
-                .with_images(move |images| images.resolve_whole(&text));
-            if whole.await.is_ok() {
-                tell_or_stop(events, begun).await?;
-                return self.name_pulled(name, &known, events).await;
+                .with_images(move |images| images.resolve_complete(&text));
+            if complete.await.is_ok() {
+                send_progress(events, started).await?;
+                return self.tag_existing(name, &by_digest, events).await;
             }
         }
         let fetched = repository
             .manifest(name.version())
             .await
-            .map_err(|error| refused(name, &error))?;
-        tell_or_stop(events, begun).await?;
-        let known = name.with_digest(&fetched.descriptor.digest);
+            .map_err(|error| pull_error(name, &error))?;
+        send_progress(events, started).await?;
+        let by_digest = name.with_digest(&fetched.descriptor.digest);
         let manifest = manifest_for_host(repository, name, fetched.bytes.to_vec()).await?;
-        let incoming = self.expected(repository, name, manifest).await?;
-        let taken = self.take_layers(repository, &incoming, events).await;
+        let incoming = self.prepare_incoming(repository, name, manifest).await?;
+        let downloaded = self.pull_layers(repository, &incoming, events).await;
         let tag = name.tag().is_some().then(|| name.clone());
         let is_new = match &tag {
             Some(tag) => self
@@ -143,12 +147,12 @@ impl Images<'_> {
                 .map_or(true, |image| image.id != incoming.id()),
             None => true,
         };
-        let names = tag.into_iter().chain([known.clone()]).collect();
-        let completed = match taken {
+        let names = tag.into_iter().chain([by_digest.clone()]).collect();
+        let completed = match downloaded {
             Ok(()) => {
                 self.0
                     .actions
-                    .with_images(move |images| images.complete(incoming, names))
+                    .with_images(move |images| images.finish_ingest(incoming, names))
                     .await
             }
             Err(failure) => {
@@ -160,18 +164,24 @@ impl Images<'_> {
             self.0
                 .actions
                 .with_images(|images| {
-                    images.give_up();
+                    images.abort_pull();
                     Ok(())
                 })
                 .await?;
         }
         let image = completed?;
-        self.pulled(&image.id, name, &known, is_new, events).await
+        self.report_pulled(&image.id, name, &by_digest, is_new, events)
+            .await
     }
 
     /// The image was there: only its name may be new.
-    async fn name_pulled(self, name: &Reference, known: &Reference, events: &Hearer) -> Result<(), Failure> {
-        let image = self.find(&known.to_string()).await?;
+    async fn tag_existing(
+        self,
+        name: &Reference,
+        by_digest: &Reference,
+        events: &EventSender,
+    ) -> Result<(), Failure> {
+        let image = self.find(&by_digest.to_string()).await?;
         let mut is_new = false;
         if name.tag().is_some() {
             is_new = self
@@ -186,76 +196,77 @@ impl Images<'_> {
                     .await?;
             }
         }
-        self.pulled(&image.id, name, known, is_new, events).await
+        self.report_pulled(&image.id, name, by_digest, is_new, events)
+            .await
     }
 
-    async fn pulled(
+    async fn report_pulled(
         self,
         id: &str,
         name: &Reference,
-        known: &Reference,
+        by_digest: &Reference,
         is_new: bool,
-        events: &Hearer,
+        events: &EventSender,
     ) -> Result<(), Failure> {
-        self.tell("pull", id, &name.familiar());
-        tell_or_stop(events, PullEvent::Digest(known.version().to_owned())).await?;
+        self.emit("pull", id, &name.familiar());
+        send_progress(events, PullEvent::Digest(by_digest.version().to_owned())).await?;
         let done = PullEvent::Done {
             name: name.familiar(),
             is_new,
         };
-        tell_or_stop(events, done).await
+        send_progress(events, done).await
     }
 
     /// Looks at the configuration: from now on the layers that are there stay.
-    async fn expected(
+    async fn prepare_incoming(
         self,
         repository: &Repository,
         name: &Reference,
         manifest: Vec<u8>,
-    ) -> Result<Incoming, Failure> {
+    ) -> Result<IncomingImage, Failure> {
         let parsed: berth_wire::oci::Manifest = serde_json::from_slice(&manifest).map_err(|error| {
-            berth_images::ImageError::NoImage(format!("its manifest cannot be read ({error})"))
+            berth_images::ImageError::InvalidImage(format!("its manifest cannot be read ({error})"))
         })?;
         if parsed.config.digest.is_empty() {
             let reason = "its manifest names no configuration, as those of the first kind do not";
-            return Err(berth_images::ImageError::NoImage(reason.to_owned()).into());
+            return Err(berth_images::ImageError::InvalidImage(reason.to_owned()).into());
         }
         let config = repository
-            .document(&parsed.config)
+            .fetch_small_blob(&parsed.config)
             .await
-            .map_err(|error| refused(name, &error))?;
+            .map_err(|error| pull_error(name, &error))?;
         self.0
             .actions
-            .with_images(move |images| images.expect(config, Some(manifest)))
+            .with_images(move |images| images.start_ingest(config, Some(manifest)))
             .await
     }
 
-    async fn take_layers(
+    async fn pull_layers(
         self,
         repository: &Arc<Repository>,
-        incoming: &Incoming,
-        events: &Hearer,
+        incoming: &IncomingImage,
+        events: &EventSender,
     ) -> Result<(), Failure> {
         let mut jobs: Vec<(String, Arc<LayerJob>)> = Vec::new();
         let layers = incoming.layers().to_vec();
         let lacking = self.0.actions.with_images(move |images: &ImageStore| {
             Ok(layers
                 .into_iter()
-                .map(|layer| (images.lacks(&layer), layer))
+                .map(|layer| (images.needs_layer(&layer), layer))
                 .collect::<Vec<_>>())
         });
         let mut missing = Vec::new();
         for (is_missing, layer) in lacking.await? {
             let archive: Descriptor = layer.archive.clone().unwrap_or_default();
             if is_missing {
-                tell_or_stop(
+                send_progress(
                     events,
                     PullEvent::Layer(archive.digest.clone(), LayerStage::Waiting),
                 )
                 .await?;
                 missing.push((layer, archive));
             } else {
-                tell_or_stop(events, PullEvent::Known(archive.digest)).await?;
+                send_progress(events, PullEvent::LayerExists(archive.digest)).await?;
             }
         }
         // The longest first: it would be the last one to wait for.
@@ -270,7 +281,7 @@ impl Images<'_> {
 }
 
 /// Tells how far a layer is until it is there.
-async fn follow(digest: &str, job: &LayerJob, events: &Hearer) -> Result<(), Failure> {
+async fn follow(digest: &str, job: &LayerJob, events: &EventSender) -> Result<(), Failure> {
     let mut stage = job.stage();
     loop {
         let now = stage.borrow_and_update().clone();
@@ -282,12 +293,12 @@ async fn follow(digest: &str, job: &LayerJob, events: &Hearer) -> Result<(), Fai
         }
         let is_done = now == LayerStage::Done;
         if now != LayerStage::Waiting {
-            tell_or_stop(events, PullEvent::Layer(digest.to_owned(), now)).await?;
+            send_progress(events, PullEvent::Layer(digest.to_owned(), now)).await?;
         }
         if is_done {
             return Ok(());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
         // A job that is gone without an end was that of an engine that ends.
         stage.changed().await.map_err(|_| Failure::Stopping)?;
     }
@@ -295,7 +306,7 @@ async fn follow(digest: &str, job: &LayerJob, events: &Hearer) -> Result<(), Fai
 
 /// Only images for this machine run here.
 fn check_platform(platform: &str) -> Result<(), Failure> {
-    if is_own_platform(platform) {
+    if is_host_platform(platform) {
         return Ok(());
     }
     Err(Failure::Registry {
@@ -308,7 +319,7 @@ fn check_platform(platform: &str) -> Result<(), Failure> {
 }
 
 /// A refusal in docker's words, by which clients know it.
-pub(super) fn refused(name: &Reference, error: &RegistryError) -> Failure {
+pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
     let kind = error.kind();
     let message = match kind {
         RegistryErrorKind::NotFound if error.to_string().starts_with("name unknown") => {
@@ -319,7 +330,7 @@ pub(super) fn refused(name: &Reference, error: &RegistryError) -> Failure {
             "pull access denied for {}, repository does not exist or may require 'docker login': {error}",
             name.familiar_name()
         ),
-        RegistryErrorKind::TooMany => {
+        RegistryErrorKind::RateLimited => {
             format!("{error} (who is logged in may pull more: berth login, or docker login)")
         }
         RegistryErrorKind::Temporary | RegistryErrorKind::Other => error.to_string(),

@@ -4,25 +4,25 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use berth_images::{Image, Loaded, LoadedLayer, Outgoing, OutgoingLayer, Reference, Saving};
-use berth_registry::{Credentials, RegistryErrorKind, Repository, Upload};
+use berth_images::{Image, LoadedImage, LoadedLayer, OutgoingImage, OutgoingLayer, PreparedSave, Reference};
+use berth_registry::{Credentials, RegistryErrorKind, Repository, UploadOutcome};
 use berth_wire::docker::SearchResult;
 use berth_wire::oci::Descriptor;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 
-use super::{Images, tell_or_stop};
+use super::{Images, send_progress};
 use crate::model::error::Failure;
 
 /// Layers that are sent at once.
-const UPLOADS: usize = 3;
+const MAX_CONCURRENT_UPLOADS: usize = 3;
 
 /// Repositories that are asked for a layer, one after the other, before it is sent.
-const SOURCES: usize = 3;
+const MAX_MOUNT_SOURCES: usize = 3;
 
 /// Read from the disk at once.
-const PIECE: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// What is to be pushed.
 #[derive(Debug, Clone, Default)]
@@ -39,13 +39,13 @@ pub struct PushRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushEvent {
     /// It goes to this repository.
-    Begun(String),
+    Started(String),
     /// A layer, by the digest of its archive, is next.
     Preparing(String),
     /// So many bytes of so many of it were sent.
     Pushing(String, u64, u64),
     /// The registry has it; how that came.
-    Pushed(String, Upload),
+    Pushed(String, UploadOutcome),
     /// A tag means the image there now.
     Done {
         /// The tag.
@@ -55,7 +55,7 @@ pub enum PushEvent {
     },
 }
 
-type Hearer = mpsc::Sender<PushEvent>;
+type EventSender = mpsc::Sender<PushEvent>;
 
 impl Images<'_> {
     /// Whether a registry knows a user; it may give a token to use instead of the password.
@@ -63,8 +63,8 @@ impl Images<'_> {
     /// # Errors
     /// When it does not, or cannot be asked.
     pub async fn login(self, credentials: Credentials) -> Result<Option<String>, Failure> {
-        let known = self.0.registries().login(credentials).await;
-        Ok(known?)
+        let token = self.0.registries().login(credentials).await;
+        Ok(token?)
     }
 
     /// Repositories that a registry finds for a term, which begins with the registry unless it is Docker Hub.
@@ -85,21 +85,21 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When there is no such image, or the registry does not take it.
-    pub async fn push(self, request: PushRequest, events: Hearer) -> Result<(), Failure> {
-        let name = Reference::parse_new(&request.reference).map_err(berth_images::ImageError::from)?;
+    pub async fn push(self, request: PushRequest, events: EventSender) -> Result<(), Failure> {
+        let name = Reference::parse_tag_target(&request.reference).map_err(berth_images::ImageError::from)?;
         let registries = self.0.registries();
         let repository = registries.repository(name.registry(), name.repository(), request.credentials);
-        let begun = PushEvent::Begun(name.name());
+        let started = PushEvent::Started(name.name());
         let names = if request.all_tags {
-            let wanted = name.to_string();
+            let repository_name = name.to_string();
             self.0
                 .actions
-                .with_images(move |images| images.tags_in(&wanted))
+                .with_images(move |images| images.tags_in(&repository_name))
                 .await
         } else {
             self.find(&name.to_string()).await.map(|_| vec![name.clone()])
         };
-        tell_or_stop(&events, begun).await?;
+        send_progress(&events, started).await?;
         let names = names.map_err(|_| Failure::Registry {
             message: format!(
                 "An image does not exist locally with the tag: {}",
@@ -117,25 +117,25 @@ impl Images<'_> {
         self,
         repository: &Repository,
         name: &Reference,
-        events: &Hearer,
+        events: &EventSender,
     ) -> Result<(), Failure> {
         let image = self.find(&name.to_string()).await?;
         let text = name.to_string();
         let outgoing = self
             .0
             .actions
-            .with_images(move |images| images.outgoing(&text))
+            .with_images(move |images| images.prepare_push(&text))
             .await?;
         let from = other_repositories(&image, name);
         for layer in &outgoing.layers {
-            tell_or_stop(events, PushEvent::Preparing(layer.archive.digest.clone())).await?;
+            send_progress(events, PushEvent::Preparing(layer.archive.digest.clone())).await?;
         }
         let mut sending = Vec::new();
         for layer in outgoing.layers.clone() {
             sending.push(send(repository, layer, &from, events));
         }
         stream::iter(sending)
-            .buffer_unordered(UPLOADS)
+            .buffer_unordered(MAX_CONCURRENT_UPLOADS)
             .try_collect::<Vec<()>>()
             .await?;
         let config = Bytes::copy_from_slice(&outgoing.config);
@@ -154,17 +154,17 @@ impl Images<'_> {
             tag: name.version().to_owned(),
             manifest: outgoing.descriptor.clone(),
         };
-        self.remember(outgoing, name).await?;
-        self.tell("push", &image.id, &name.familiar());
-        tell_or_stop(events, done).await
+        self.record_push(outgoing, name).await?;
+        self.emit("push", &image.id, &name.familiar());
+        send_progress(events, done).await
     }
 
-    async fn remember(self, outgoing: Outgoing, name: &Reference) -> Result<(), Failure> {
+    async fn record_push(self, outgoing: OutgoingImage, name: &Reference) -> Result<(), Failure> {
         let name = name.clone();
         let remembered = self
             .0
             .actions
-            .with_images(move |images| images.pushed(&outgoing, &name));
+            .with_images(move |images| images.record_push(&outgoing, &name));
         remembered.await
     }
 
@@ -172,10 +172,10 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When one of them is not there, or the disk refuses.
-    pub async fn saving(self, references: Vec<String>) -> Result<Saving, Failure> {
+    pub async fn prepare_save(self, references: Vec<String>) -> Result<PreparedSave, Failure> {
         self.0
             .actions
-            .with_images(move |images| images.saving(&references))
+            .with_images(move |images| images.prepare_save(&references))
             .await
     }
 
@@ -186,14 +186,14 @@ impl Images<'_> {
     pub async fn load(
         self,
         archive: impl Read + Send + 'static,
-        tell: impl Fn(&str, u64) + Send + 'static,
-    ) -> Result<Vec<Loaded>, Failure> {
-        let loaded = self.0.actions.with_images_aside(move |images| {
-            images.load(archive, |LoadedLayer { diff_id, size }| tell(diff_id, size))
+        on_layer: impl Fn(&str, u64) + Send + 'static,
+    ) -> Result<Vec<LoadedImage>, Failure> {
+        let loaded = self.0.actions.with_images_low_priority(move |images| {
+            images.load(archive, |LoadedLayer { diff_id, size }| on_layer(diff_id, size))
         });
         let loaded = loaded.await?;
-        for Loaded { image, .. } in &loaded {
-            self.tell("load", &image.id, &image.id);
+        for LoadedImage { image, .. } in &loaded {
+            self.emit("load", &image.id, &image.id);
         }
         Ok(loaded)
     }
@@ -212,7 +212,7 @@ fn other_repositories(image: &Image, name: &Reference) -> Vec<String> {
             found.push(repository);
         }
     }
-    found.truncate(SOURCES);
+    found.truncate(MAX_MOUNT_SOURCES);
     found
 }
 
@@ -220,20 +220,20 @@ async fn send(
     repository: &Repository,
     layer: OutgoingLayer,
     from: &[String],
-    events: &Hearer,
+    events: &EventSender,
 ) -> Result<(), Failure> {
     let OutgoingLayer { archive: blob, path } = layer;
     let uploaded = repository
-        .upload(&blob, from, || pieces(path.clone(), &blob, events))
+        .upload(&blob, from, || chunks(path.clone(), &blob, events))
         .await;
-    tell_or_stop(events, PushEvent::Pushed(blob.digest.clone(), uploaded?)).await
+    send_progress(events, PushEvent::Pushed(blob.digest.clone(), uploaded?)).await
 }
 
 /// The bytes of an archive, and word of how many were taken.
-fn pieces(
+fn chunks(
     path: PathBuf,
     blob: &Descriptor,
-    events: &Hearer,
+    events: &EventSender,
 ) -> impl stream::Stream<Item = std::io::Result<Bytes>> + Send + Unpin + use<> {
     let (sender, receiver) = mpsc::channel(2);
     let (digest, size, events) = (Arc::<str>::from(blob.digest.as_str()), blob.size, events.clone());
@@ -241,9 +241,9 @@ fn pieces(
         let mut sent = 0;
         let read = std::fs::File::open(&path).and_then(|mut file| {
             loop {
-                let mut piece = Vec::with_capacity(PIECE);
-                let count = (&mut file).take(PIECE as u64).read_to_end(&mut piece)?;
-                if count == 0 || sender.blocking_send(Ok(Bytes::from(piece))).is_err() {
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                let count = (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+                if count == 0 || sender.blocking_send(Ok(Bytes::from(chunk))).is_err() {
                     return Ok(());
                 }
                 sent += count as u64;
@@ -256,7 +256,7 @@ fn pieces(
         }
     });
     Box::pin(stream::unfold(receiver, |mut receiver| async move {
-        let piece = receiver.recv().await?;
-        Some((piece, receiver))
+        let chunk = receiver.recv().await?;
+        Some((chunk, receiver))
     }))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::EngineHandle;
 use crate::host::random::new_id;
-use crate::host::volumes::{self, Taken, Volume, check_options};
+use crate::host::volumes::{self, RemovedVolume, Volume, check_options};
 use crate::model::error::Failure;
 
 /// The one driver.
@@ -59,7 +59,7 @@ impl Volumes<'_> {
             .blocking(move |volumes| volumes.ensure(&name, (&labels, &options), anonymous))
             .await?;
         if new {
-            self.tell("create", &volume.name);
+            self.emit("create", &volume.name);
         }
         Ok(volume)
     }
@@ -70,19 +70,19 @@ impl Volumes<'_> {
     /// When there is none, or a container has it.
     pub async fn remove(self, name: &str) -> Result<(), Failure> {
         // No container is made meanwhile that would have it.
-        let gate = self.0.gate.write().await;
+        let guard = self.0.removal_lock.write().await;
         if let Some(users) = self.used().await?.remove(name) {
             return Err(Failure::VolumeInUse {
                 name: name.to_owned(),
                 users: users.into_iter().collect(),
             });
         }
-        let gone = name.to_owned();
-        let taken = self.blocking(move |volumes| volumes.take(&gone)).await;
-        drop(gate);
-        let taken = taken?;
-        self.tell("destroy", name);
-        self.blocking(move |_| Ok(taken.erase())).await?;
+        let owned_name = name.to_owned();
+        let removed = self.blocking(move |volumes| volumes.remove(&owned_name)).await;
+        drop(guard);
+        let removed = removed?;
+        self.emit("destroy", name);
+        self.blocking(move |_| Ok(removed.erase())).await?;
         Ok(())
     }
 
@@ -90,22 +90,27 @@ impl Volumes<'_> {
     ///
     /// # Errors
     /// When the engine ends.
-    pub async fn prune(self, goes: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
+    pub async fn prune(
+        self,
+        should_prune: impl Fn(&Volume) -> bool + Send,
+    ) -> Result<(Vec<String>, u64), Failure> {
         // Their files go when nobody waits for them any more.
-        let gate = self.0.gate.write().await;
+        let guard = self.0.removal_lock.write().await;
         let used = self.used().await?;
-        let mut going = self.list();
-        going.retain(|volume| !used.contains_key(&volume.name) && goes(volume));
-        let taken = self.blocking(move |volumes| Ok(volumes.take_all(&going))).await?;
-        drop(gate);
-        let names: Vec<String> = taken.iter().map(|taken| taken.name().to_owned()).collect();
+        let mut candidates = self.list();
+        candidates.retain(|volume| !used.contains_key(&volume.name) && should_prune(volume));
+        let removed = self
+            .blocking(move |volumes| Ok(volumes.remove_all(&candidates)))
+            .await?;
+        drop(guard);
+        let names: Vec<String> = removed.iter().map(|removed| removed.name().to_owned()).collect();
         for name in &names {
-            self.tell("destroy", name);
+            self.emit("destroy", name);
         }
         let reclaimed = self
-            .blocking(move |_| Ok(taken.into_iter().map(Taken::erase).sum()))
+            .blocking(move |_| Ok(removed.into_iter().map(RemovedVolume::erase).sum()))
             .await?;
-        self.0.tell_pruned("volume", reclaimed);
+        self.0.emit_pruned("volume", reclaimed);
         Ok((names, reclaimed))
     }
 
@@ -147,7 +152,7 @@ impl Volumes<'_> {
         self.0.actions.blocking(move || work(&shared.volumes)).await?
     }
 
-    fn tell(self, action: &str, name: &str) {
-        self.0.tell("volume", action, name, &[("driver", DRIVER)]);
+    fn emit(self, action: &str, name: &str) {
+        self.0.emit("volume", action, name, &[("driver", DRIVER)]);
     }
 }

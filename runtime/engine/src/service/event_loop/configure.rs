@@ -5,7 +5,7 @@ use berth_plan::Spec;
 use berth_wire::docker::{CreateRequest, ImageConfig};
 
 use super::EventLoop;
-use super::joined::name_volumes;
+use super::sharing::name_volumes;
 use crate::model::error::Failure;
 use crate::model::lifecycle::Phase;
 
@@ -16,15 +16,15 @@ impl EventLoop {
         &mut self,
         reference: &str,
         request: &CreateRequest,
-        moves: bool,
+        sets_networks: bool,
     ) -> Result<(), Failure> {
         let id = self.id_of(reference)?;
         let entry = &self.containers[&id];
-        if entry.life.phase() != Phase::Idle {
+        if entry.lifecycle.phase() != Phase::Idle {
             return Ok(());
         }
         let old = std::sync::Arc::clone(&entry.container);
-        let mut given = self.given(request)?;
+        let mut given = self.references(request)?;
         // Its own level is free for itself.
         let own = old.spec.labels.as_ref();
         if let Some(level) = own.and_then(|labels| berth_plan::level_of(&labels.mount)) {
@@ -33,22 +33,22 @@ impl EventLoop {
         // The image has been taken into the configuration when the container was made.
         let image = ImageConfig::default();
         let mut resolved = self.actions.resolve(request, &image, &id, &old.name, &given)?;
-        self.adopt_modes(&given, &mut resolved.host_config);
-        let (attachments, links) = if moves {
+        self.pin_modes_to_ids(&given, &mut resolved.host_config);
+        let (attachments, links) = if sets_networks {
             self.connections(request)?
         } else {
             (old.attachments.clone(), old.links.clone())
         };
-        resolved.host_config.links = self.link_targets().documents(&old.name, &links);
+        resolved.host_config.links = self.link_targets().inspect_links(&old.name, &links);
         keep_volumes(&old.spec, &mut resolved.spec);
         name_volumes(&mut resolved.spec)?;
-        self.offer(&id, |container| {
+        self.try_update(&id, |container| {
             container.host_config = resolved.host_config;
             container.spec = resolved.spec;
             container.attachments = attachments;
             container.links = links;
         })?;
-        self.make_volumes(&self.containers[&id].container.spec)
+        self.create_volumes(&self.containers[&id].container.spec)
     }
 }
 

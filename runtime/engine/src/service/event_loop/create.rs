@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use super::joined::name_volumes;
+use super::sharing::name_volumes;
 use super::{Entry, EventLoop};
 use crate::host::random::random_bytes;
-use crate::model::checks::OwnChecks;
+use crate::model::checks::LabelChecks;
 use crate::model::container::{Container, Run};
 use crate::model::error::Failure;
-use crate::model::inputs::{CreateSpec, Created, Found};
+use crate::model::inputs::{ContainerSnapshot, CreateSpec, Created};
 use crate::model::names::{LookupError, id_from, is_valid};
-use crate::model::networks::name_predefined;
+use crate::model::networks::normalize_pseudo_networks;
 use crate::model::{clock, drain};
 
 impl EventLoop {
@@ -28,21 +28,21 @@ impl EventLoop {
             });
         }
         let name = match spec.name {
-            Some(name) => self.free_name(&name)?,
+            Some(name) => self.validate_name(&name)?,
             None => self
                 .names
-                .choose(u64::from_le_bytes(random[..8].try_into().unwrap_or_default())),
+                .generate(u64::from_le_bytes(random[..8].try_into().unwrap_or_default())),
         };
-        name_predefined(&mut spec.request);
-        let given = self.given(&spec.request)?;
+        normalize_pseudo_networks(&mut spec.request);
+        let given = self.references(&spec.request)?;
         let mut resolved = self
             .actions
             .resolve(&spec.request, &spec.image, &id, &name, &given)?;
-        self.adopt_modes(&given, &mut resolved.host_config);
-        drain::time(&resolved.config.labels)?;
-        OwnChecks::of_labels(&resolved.config.labels, None)?;
+        self.pin_modes_to_ids(&given, &mut resolved.host_config);
+        drain::drain_time(&resolved.config.labels)?;
+        LabelChecks::from_labels(&resolved.config.labels, None)?;
         let (attachments, links) = self.connections(&spec.request)?;
-        resolved.host_config.links = self.link_targets().documents(&name, &links);
+        resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_volumes(&mut resolved.spec)?;
         let container = Container {
             id: id.clone(),
@@ -57,8 +57,8 @@ impl EventLoop {
             attachments,
             links,
         };
-        for wrong in container.service_checks().1 {
-            tracing::warn!(container = name, error = %wrong, "a check of the container's service is left out");
+        for invalid in container.service_checks().1 {
+            tracing::warn!(container = name, error = %invalid, "a check of the container's service is left out");
         }
         for warning in &resolved.warnings {
             tracing::warn!(container = name, "{warning}");
@@ -66,15 +66,15 @@ impl EventLoop {
         if may_be_reused {
             self.free_id(&id)?;
         }
-        self.records.offer(&container)?;
+        self.records.try_save(&container)?;
         // After its record: a volume without a name that no record tells of would stay for ever.
-        if let Err(failure) = self.make_volumes(&container.spec) {
+        if let Err(failure) = self.create_volumes(&container.spec) {
             self.drop_anonymous(&container);
             let saved = self.records.remove(&id);
             self.log_unsaved(&id, saved);
             return Err(failure);
         }
-        self.names.take(&name, &id);
+        self.names.reserve(&name, &id);
         self.emit(&container, "create", []);
         self.containers.insert(id.clone(), self.new_entry(container));
         self.send_log(&id);
@@ -97,13 +97,13 @@ impl EventLoop {
     /// Timers of an earlier life with the same id may be pending, so their numbers are not used again.
     fn new_entry(&self, container: Container) -> Entry {
         let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
-        entry.life.number_from(first);
-        entry.probes = first;
+        entry.lifecycle.number_from(first);
+        entry.probe_generation = first;
         entry
     }
 
     /// Checks a wished name and takes off its slash.
-    fn free_name(&self, name: &str) -> Result<String, Failure> {
+    fn validate_name(&self, name: &str) -> Result<String, Failure> {
         let name = name.strip_prefix('/').unwrap_or(name);
         if !is_valid(name) {
             return Err(Failure::BadName(name.to_owned()));
@@ -124,7 +124,7 @@ impl EventLoop {
             return Err(Failure::SameName);
         }
         let name = self
-            .free_name(name)
+            .validate_name(name)
             .map_err(|reason| {
                 if let Failure::BadName(name) = reason {
                     Failure::BadName(format!("/{name}"))
@@ -133,18 +133,18 @@ impl EventLoop {
                 }
             })
             .map_err(|reason| Failure::Rename(Box::new(reason)))?;
-        self.offer(&id, |container| container.name.clone_from(&name))?;
+        self.try_update(&id, |container| container.name.clone_from(&name))?;
         self.names.release(&old);
-        self.names.take(&name, &id);
+        self.names.reserve(&name, &id);
         let container = Arc::clone(&self.containers[&id].container);
         self.emit(&container, "rename", [("oldName", format!("/{old}"))]);
         self.publish_registrations();
         Ok(())
     }
 
-    pub(super) fn find(&self, reference: &str) -> Result<Found, Failure> {
+    pub(super) fn find(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
         let entry = &self.containers[&self.id_of(reference)?];
-        Ok(Found {
+        Ok(ContainerSnapshot {
             container: Arc::clone(&entry.container),
             run: entry.run.subscribe(),
             execs: self.execs.running_in(&entry.container.id),

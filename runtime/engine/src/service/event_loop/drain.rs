@@ -10,21 +10,21 @@ use crate::model::{clock, drain};
 impl EventLoop {
     /// Has a stop wait for that, if there is anything to wait for. A restart keeps its place in the registrations, unless
     /// connections are to have time: new ones would be cut off then.
-    pub(super) fn drained_first(&self, id: &str, request: Input) -> Input {
+    pub(super) fn with_drain(&self, id: &str, request: Input) -> Input {
         let stops = matches!(request, Input::Stop { .. });
         if !stops && !matches!(request, Input::Restart { .. }) {
             return request;
         }
         let entry = &self.containers[id];
         let container = &entry.container;
-        if entry.life.phase() != Phase::Running || entry.life.is_frozen() {
+        if entry.lifecycle.phase() != Phase::Running || entry.lifecycle.is_frozen() {
             return request;
         }
         let registration = self.registration(container);
-        let has_time = drain::time(&container.config.labels).is_ok_and(|time| !time.is_zero());
-        let is_found = registration.as_ref().is_some_and(Registration::is_found);
-        let waits_for_keys = stops && is_found && self.confirmed.borrow().is_some();
-        if container.run.draining || waits_for_keys || (has_time && registration.is_some()) {
+        let has_drain_time = drain::drain_time(&container.config.labels).is_ok_and(|time| !time.is_zero());
+        let is_discoverable = registration.as_ref().is_some_and(Registration::is_found);
+        let waits_for_keys = stops && is_discoverable && self.confirmed.borrow().is_some();
+        if container.run.draining || waits_for_keys || (has_drain_time && registration.is_some()) {
             Input::Drain(Box::new(request))
         } else {
             request
@@ -32,7 +32,7 @@ impl EventLoop {
     }
 
     pub(super) fn drain(&mut self, id: &str, number: u64) {
-        self.note(id, |container| {
+        self.update_in_memory(id, |container| {
             container.run.draining = true;
             container.run.state_since = clock::now();
         });

@@ -10,18 +10,18 @@ use super::Entry;
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     all: BTreeMap<String, Entry>,
-    touched: Touched,
+    dirty: DirtyIds,
 }
 
 /// The ids of entries that were lent out for changes, for each who follows them.
 #[derive(Debug, Default)]
-struct Touched {
+struct DirtyIds {
     names: BTreeSet<String>,
     registrations: BTreeSet<String>,
 }
 
-impl Touched {
-    fn note(&mut self, id: &str) {
+impl DirtyIds {
+    fn mark(&mut self, id: &str) {
         for ids in [&mut self.names, &mut self.registrations] {
             if !ids.contains(id) {
                 ids.insert(id.to_owned());
@@ -33,11 +33,11 @@ impl Touched {
 impl From<BTreeMap<String, Entry>> for Entries {
     fn from(all: BTreeMap<String, Entry>) -> Self {
         let ids = || all.keys().cloned().collect();
-        let touched = Touched {
+        let dirty = DirtyIds {
             names: ids(),
             registrations: ids(),
         };
-        Self { all, touched }
+        Self { all, dirty }
     }
 }
 
@@ -53,32 +53,32 @@ impl Entries {
     /// An entry to change.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
         let entry = self.all.get_mut(id)?;
-        self.touched.note(id);
+        self.dirty.mark(id);
         Some(entry)
     }
 
     /// An entry for a change of what was published of it, which changes nothing about the container.
-    pub(super) fn published(&mut self, id: &str) -> Option<&mut Entry> {
+    pub(super) fn get_mut_untracked(&mut self, id: &str) -> Option<&mut Entry> {
         self.all.get_mut(id)
     }
 
     pub(crate) fn insert(&mut self, id: String, entry: Entry) {
-        self.touched.note(&id);
+        self.dirty.mark(&id);
         self.all.insert(id, entry);
     }
 
     pub(crate) fn remove(&mut self, id: &str) -> Option<Entry> {
-        self.touched.note(id);
+        self.dirty.mark(id);
         self.all.remove(id)
     }
 
     /// Those that may have changed since the resolvers were told last.
     pub(super) fn take_for_names(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.touched.names)
+        std::mem::take(&mut self.dirty.names)
     }
 
     /// Those that may have changed since the announcer was told last.
     pub(super) fn take_for_registrations(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.touched.registrations)
+        std::mem::take(&mut self.dirty.registrations)
     }
 }

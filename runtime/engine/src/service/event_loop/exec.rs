@@ -8,8 +8,8 @@ use super::EventLoop;
 use crate::host::random::new_id;
 use crate::model::container::Container;
 use crate::model::error::Failure;
-use crate::model::execs::{Exec, FoundExec, MAX_EXECS};
-use crate::model::inputs::{Begun, ExecCommand};
+use crate::model::execs::{Exec, ExecHandle, MAX_EXECS};
+use crate::model::inputs::{ExecCommand, PendingExec};
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
@@ -21,7 +21,7 @@ impl EventLoop {
                 config,
                 reply,
             } => drop(reply.send(self.create_exec(&reference, *config))),
-            ExecCommand::Begin { id, start, reply } => drop(reply.send(self.begin_exec(&id, &start))),
+            ExecCommand::Start { id, start, reply } => drop(reply.send(self.begin_exec(&id, &start))),
             ExecCommand::Find { id, reply } => drop(reply.send(self.find_exec(&id))),
         }
     }
@@ -39,19 +39,19 @@ impl EventLoop {
             container_id: container.id.clone(),
             config,
         };
-        let words = words(&exec);
+        let command = command_line(&exec);
         if !self.execs.insert(exec) {
             return Err(Failure::TooManyExecs(MAX_EXECS));
         }
         self.emit(
             &container,
-            &format!("exec_create: {words}"),
+            &format!("exec_create: {command}"),
             [("execID", id.clone())],
         );
         Ok(id)
     }
 
-    pub(super) fn begin_exec(&mut self, id: &str, start: &ExecStart) -> Result<Begun, Failure> {
+    pub(super) fn begin_exec(&mut self, id: &str, start: &ExecStart) -> Result<PendingExec, Failure> {
         if self.closed {
             return Err(Failure::Stopping);
         }
@@ -60,25 +60,25 @@ impl EventLoop {
         let mut spec = berth_plan::resolve_exec(&found.exec.config, start, id, &container.spec)?;
         container.add_link_variables(&mut spec.env);
         if !self.execs.begin(id) {
-            return Err(Failure::ExecBegun {
+            return Err(Failure::ExecAlreadyStarted {
                 id: id.to_owned(),
                 running: found.state.borrow().running,
             });
         }
-        let words = words(&found.exec);
+        let command = command_line(&found.exec);
         self.emit(
             &container,
-            &format!("exec_start: {words}"),
+            &format!("exec_start: {command}"),
             [("execID", id.to_owned())],
         );
-        Ok(Begun {
+        Ok(PendingExec {
             container,
-            found,
+            handle: found,
             spec,
         })
     }
 
-    fn find_exec(&self, id: &str) -> Result<FoundExec, Failure> {
+    fn find_exec(&self, id: &str) -> Result<ExecHandle, Failure> {
         let found = self.execs.find(id);
         found.ok_or_else(|| Failure::NoSuchExec(id.to_owned()))
     }
@@ -88,10 +88,10 @@ impl EventLoop {
             .containers
             .get(id)
             .ok_or_else(|| Failure::NoSuchContainer(id.to_owned()))?;
-        if entry.life.phase() != Phase::Running {
+        if entry.lifecycle.phase() != Phase::Running {
             return Err(Failure::ContainerNotRunning { id: id.to_owned() });
         }
-        if entry.life.is_frozen() {
+        if entry.lifecycle.is_frozen() {
             let name = entry.container.name.clone();
             return Err(Failure::ContainerPaused { name });
         }
@@ -102,14 +102,14 @@ impl EventLoop {
     pub(super) fn exec_launched(&mut self, id: &str, result: Result<i64, i64>) {
         match result {
             Ok(pid) => self.execs.started(id, pid),
-            Err(exit_code) => drop(self.execs.ended(id, exit_code)),
+            Err(exit_code) => drop(self.execs.record_exit(id, exit_code)),
         }
     }
 
     /// The keeper reports an end that is no container's.
     pub(super) fn exec_exited(&mut self, id: &str, exit_code: i64) {
         self.actions.forget(id);
-        let Some(exec) = self.execs.ended(id, exit_code) else {
+        let Some(exec) = self.execs.record_exit(id, exit_code) else {
             return;
         };
         if let Some(entry) = self.containers.get(&exec.container_id) {
@@ -121,6 +121,6 @@ impl EventLoop {
 }
 
 /// The command in one line, as events show it.
-fn words(exec: &Exec) -> String {
+fn command_line(exec: &Exec) -> String {
     exec.config.cmd.clone().unwrap_or_default().0.join(" ")
 }

@@ -21,17 +21,17 @@ impl EventLoop {
             return;
         };
         let container = &entry.container;
-        let (Some(check), Some(health)) = (container.check(), &container.run.health) else {
+        let (Some(check), Some(health)) = (container.health_check(), &container.run.health) else {
             return;
         };
-        entry.probes += 1;
+        entry.probe_generation += 1;
         let delay = check.delay(health, entry.age());
-        self.actions.arm_probe(id, entry.probes, delay);
+        self.actions.arm_probe(id, entry.probe_generation, delay);
     }
 
     /// Those that were running before this engine.
     pub(super) fn arm_probes(&mut self) {
-        let runs = |id: &&String| self.containers[*id].life.phase() == Phase::Running;
+        let runs = |id: &&String| self.containers[*id].lifecycle.phase() == Phase::Running;
         let running: Vec<String> = self.containers.keys().filter(runs).cloned().collect();
         for id in running {
             self.arm_probe(&id);
@@ -39,31 +39,33 @@ impl EventLoop {
     }
 
     /// A run has ended: late results are nobody's.
-    pub(super) fn end_health(&mut self, id: &str) {
+    pub(super) fn stop_health_checks(&mut self, id: &str) {
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.probes += 1;
+            entry.probe_generation += 1;
         }
-        self.note(id, |container| {
+        self.update_in_memory(id, |container| {
             if let Some(health) = &mut container.run.health {
-                health.end();
+                health.stop();
             }
         });
     }
 
-    fn awaits(&self, id: &str, number: u64) -> bool {
+    fn is_current_probe(&self, id: &str, number: u64) -> bool {
         let entry = self.containers.get(id);
-        let current = |entry: &super::Entry| entry.probes == number && entry.life.phase() == Phase::Running;
+        let current = |entry: &super::Entry| {
+            entry.probe_generation == number && entry.lifecycle.phase() == Phase::Running
+        };
         !self.closed && entry.is_some_and(current)
     }
 
     pub(super) fn probe_due(&mut self, id: &str, number: u64) {
-        if !self.awaits(id, number) {
+        if !self.is_current_probe(id, number) {
             return;
         }
-        if self.containers[id].life.is_frozen() {
+        if self.containers[id].lifecycle.is_frozen() {
             return self.arm_probe(id);
         }
-        let Some(check) = self.containers[id].container.check() else {
+        let Some(check) = self.containers[id].container.health_check() else {
             return;
         };
         if let Some(entry) = self.containers.get_mut(id) {
@@ -77,18 +79,16 @@ impl EventLoop {
 
     fn begin_probe(&mut self, id: &str, probe: Probe) -> DueProbe {
         let container = Arc::clone(&self.containers[id].container);
-        let address = self
-            .network_owner(&container)
-            .and_then(Container::checked_address);
+        let address = self.network_owner(&container).and_then(Container::probe_address);
         let at = |port: u16| Some(SocketAddr::new(address?, port));
-        let no_address = || DueProbe::Refused("the container has no address of its own".to_owned());
+        let no_address = || DueProbe::Unavailable("the container has no address of its own".to_owned());
         match probe {
             Probe::Connect(port) => at(port).map_or_else(no_address, DueProbe::Connect),
             Probe::Get { port, path } => match at(port) {
                 Some(address) => DueProbe::Get { address, path },
                 None => no_address(),
             },
-            Probe::Report { within, path } => DueProbe::Report {
+            Probe::HeartbeatFile { within, path } => DueProbe::HeartbeatFile {
                 container,
                 within,
                 path,
@@ -110,8 +110,8 @@ impl EventLoop {
                 };
                 let exec = self.create_exec(id, config);
                 match exec.and_then(|exec| self.begin_exec(&exec, &ExecStart::default())) {
-                    Ok(begun) => DueProbe::Run(Box::new(begun)),
-                    Err(failure) => DueProbe::Refused(failure.to_string()),
+                    Ok(pending) => DueProbe::Run(Box::new(pending)),
+                    Err(failure) => DueProbe::Unavailable(failure.to_string()),
                 }
             }
         }
@@ -121,19 +121,19 @@ impl EventLoop {
         for exec in execs {
             self.execs.forget(exec);
         }
-        if !self.awaits(id, number) {
+        if !self.is_current_probe(id, number) {
             return;
         }
-        let Some(check) = self.containers[id].container.check() else {
+        let Some(check) = self.containers[id].container.health_check() else {
             return;
         };
         let age = self.containers[id].probed_at;
         let mut changed = false;
         let health = self.containers[id].container.run.health.as_ref();
         let was_starting = health.is_some_and(|health| health.status == HealthStatus::Starting);
-        self.note(id, |container| {
+        self.update_in_memory(id, |container| {
             if let Some(health) = &mut container.run.health {
-                changed = health.take(&check, probed, age);
+                changed = health.record(&check, probed, age);
             }
         });
         if changed {
@@ -158,45 +158,47 @@ impl EventLoop {
     /// Its health is another one; once too often, and it stays out for a while.
     fn damp(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
-        let Some(rest) = entry.and_then(|entry| entry.damping.changed(Instant::now())) else {
+        let Some(hold_down) = entry.and_then(|entry| entry.damping.changed(Instant::now())) else {
             return;
         };
-        let until = clock::render_zulu(clock::nanos(SystemTime::now() + rest), false);
-        self.keep_out(id, damping::reason(&until));
-        self.actions.arm_damping(id, rest);
+        let until = clock::render_zulu(clock::nanos(SystemTime::now() + hold_down), false);
+        self.suppress_registration(id, damping::reason(&until));
+        self.actions.arm_damping(id, hold_down);
     }
 
-    fn keep_out(&mut self, id: &str, reason: String) {
+    fn suppress_registration(&mut self, id: &str, reason: String) {
         tracing::warn!(container = id, reason, "not found for a while");
         let since = clock::now();
-        self.note(id, |container| {
+        self.update_in_memory(id, |container| {
             container.run.damped = Some(Damped { reason, since });
         });
     }
 
     /// It ends by itself and is started again; once too often, and it stays out until a run lasts.
-    pub(super) fn damp_ends(&mut self, id: &str) {
+    pub(super) fn damp_exits(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
-        if let Some(rest) = entry.and_then(|entry| entry.ends.changed(Instant::now())) {
-            self.keep_out(id, damping::reason_of_ends(rest));
+        if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.changed(Instant::now())) {
+            self.suppress_registration(id, damping::crash_loop_reason(hold_down));
         }
     }
 
     /// A run begins: the time that it has to last counts from now.
-    pub(super) fn begin_rest(&mut self, id: &str) {
+    pub(super) fn restart_uptime_timer(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
-        if let Some(rest) = entry.and_then(|entry| entry.ends.begin_again(Instant::now())) {
-            self.actions.arm_damping(id, rest);
+        if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.restart_timer(Instant::now())) {
+            self.actions.arm_damping(id, hold_down);
         }
     }
 
     pub(super) fn damping_over(&mut self, id: &str) {
         let (entry, now) = (self.containers.get(id), Instant::now());
         let is_over = |entry: &super::Entry| {
-            entry.container.run.damped.is_some() && entry.damping.is_over(now) && entry.ends.is_over(now)
+            entry.container.run.damped.is_some()
+                && entry.damping.is_over(now)
+                && entry.exit_damping.is_over(now)
         };
         if entry.is_some_and(is_over) {
-            self.note(id, |container| {
+            self.update_in_memory(id, |container| {
                 container.run.damped = None;
                 container.run.state_since = clock::now();
             });

@@ -19,7 +19,7 @@ use crate::model::services::LinkedService;
 
 /// What a container gets to know by its links.
 #[derive(Debug, Default)]
-pub(super) struct Linked {
+pub(super) struct ResolvedLinks {
     /// Lines of its hosts file.
     pub(super) hosts: Vec<LinkedHost>,
     pub(super) variables: Vec<String>,
@@ -31,7 +31,11 @@ impl Container {
     /// Adds the variables that tell of its links to those of a process, which go before.
     pub(super) fn add_link_variables(&self, env: &mut Vec<String>) {
         let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-        let given = self.run.place.iter().flat_map(|place| &place.link_env);
+        let given = self
+            .run
+            .place
+            .iter()
+            .flat_map(|network_state| &network_state.link_env);
         let given: Vec<String> = given
             .filter(|variable| env.iter().all(|own| name(own) != name(variable)))
             .cloned()
@@ -50,13 +54,13 @@ pub(super) struct LinkTargets<'a> {
 
 impl LinkTargets<'_> {
     /// Links as an inspect shows them.
-    pub(super) fn documents(&self, name: &str, links: &[TargetAlias]) -> Option<Vec<String>> {
+    pub(super) fn inspect_links(&self, name: &str, links: &[TargetAlias]) -> Option<Vec<String>> {
         let documents = links.iter().filter_map(|link| {
             let target = match &link.service {
                 Some(_) => &link.target,
                 None => &self.containers.get(&link.target)?.container.name,
             };
-            Some(links::document(target, name, link))
+            Some(links::inspect_format(target, name, link))
         });
         Some(documents.collect()).filter(|documents: &Vec<String>| !documents.is_empty())
     }
@@ -64,20 +68,20 @@ impl LinkTargets<'_> {
     /// Understands a link: to a container that is here, or else to a service that runs elsewhere.
     pub(super) fn link(
         &self,
-        word: &str,
+        text: &str,
         services: &mut BTreeMap<String, LinkedService>,
     ) -> Result<TargetAlias, NetworkFailure> {
-        let id_of = |word: &str| {
+        let id_of = |text: &str| {
             self.names
-                .find(word, self.containers.keys())
+                .find(text, self.containers.keys())
                 .ok()
                 .map(ToOwned::to_owned)
         };
-        let missing = match TargetAlias::understand(word, &id_of) {
-            Err(missing @ NetworkFailure::NoLinked { .. }) => missing,
-            understood => return understood,
+        let missing = match TargetAlias::parse(text, &id_of) {
+            Err(missing @ NetworkFailure::NoSuchLinkTarget { .. }) => missing,
+            parsed => return parsed,
         };
-        let mut link = TargetAlias::later(word, &id_of)?;
+        let mut link = TargetAlias::parse_deferred(text, &id_of)?;
         self.add_service(&mut link, services)?;
         if link.service.is_some() {
             Ok(link)
@@ -107,10 +111,13 @@ impl LinkTargets<'_> {
     }
 
     /// What a container gets to know by its links; those it is linked to must run.
-    pub(super) fn linked(&self, container: &Container) -> Result<Linked, LaunchFailure> {
-        let mut linked = Linked::default();
+    pub(super) fn linked(&self, container: &Container) -> Result<ResolvedLinks, LaunchFailure> {
+        let mut linked = ResolvedLinks::default();
         // In a network of users a link is a name, which the resolver knows.
-        let named = container.attachments.iter().flat_map(|place| &place.links);
+        let named = container
+            .attachments
+            .iter()
+            .flat_map(|attachment| &attachment.links);
         for link in container.links.iter().chain(named) {
             let ports = link.service.iter();
             for port in ports.flat_map(|service| self.service_ports(link, service)) {
@@ -172,19 +179,19 @@ impl EventLoop {
         let linked: Vec<String> = self
             .containers
             .values()
-            .filter(|entry| entry.life.phase() == Phase::Running)
+            .filter(|entry| entry.lifecycle.phase() == Phase::Running)
             .filter(|entry| entry.container.links.iter().any(|link| link.target == id))
             .map(|entry| entry.container.id.clone())
             .collect();
         for other in linked {
             let container = Arc::clone(&self.containers[&other].container);
             // One of several may be down just now: its line stays as it is then.
-            let Ok(Linked { hosts, .. }) = self.link_targets().linked(&container) else {
+            let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().linked(&container) else {
                 continue;
             };
             let saved = self.update(&other, |container| {
-                if let Some(place) = &mut container.run.place {
-                    place.links = hosts;
+                if let Some(network_state) = &mut container.run.place {
+                    network_state.links = hosts;
                 }
             });
             self.log_unsaved(&other, saved);
@@ -200,7 +207,7 @@ impl EventLoop {
                 "Cannot get parent /{parent} for name /{parent}/{alias}"
             )));
         }
-        self.offer(&id, |container| {
+        self.try_update(&id, |container| {
             container.links.retain(|link| link.alias != alias);
             // The list has the name that the container had at its creation.
             let suffix = format!("/{alias}");
@@ -229,7 +236,7 @@ fn address_of(
         )));
     }
     let mut addresses = target.run.place.iter().flat_map(NetworkState::addresses);
-    let own = addresses.find(|address| address.is_own());
+    let own = addresses.find(|address| address.is_default_bridge());
     own.map(|address| address.address).ok_or_else(|| {
         conflict(format!(
             "Cannot link to /{}, as it does not belong to the default network",

@@ -14,10 +14,12 @@ use crate::model::error::Failure;
 use crate::model::inputs::{NetworkCommand, NetworkInput, NetworkRow, NetworkView, Reply};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
-use crate::model::networks::{Network, NetworkSpec, Stage, attachments, pseudo, understand};
+use crate::model::networks::{
+    Network, NetworkPhase, NetworkSpec, attachments, find_pseudo_network, resolve_network,
+};
 
 /// Interfaces of one container; more are refused.
-const MAX_PLACES: usize = 64;
+const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 
 /// How often another subnet is taken when the chosen one turns out to be used.
 const SUBNET_TRIES: u32 = 8;
@@ -52,26 +54,26 @@ impl EventLoop {
             } => self.disconnect(&reference, &container, force, reply),
             NetworkCommand::Unlink { parent, alias, reply } => {
                 let unlinked = self.unlink(&parent, &alias);
-                self.answer(reply, unlinked);
+                self.reply_when_durable(reply, unlinked);
             }
         }
     }
 
     pub(super) fn network_input(&mut self, input: NetworkInput) {
         match input {
-            NetworkInput::Made {
+            NetworkInput::Created {
                 id,
                 result,
                 spec,
                 tries,
                 reply,
-            } => self.network_made(&id, result, *spec, tries, reply),
-            NetworkInput::Gone { id, result, reply } => {
+            } => self.network_created(&id, result, *spec, tries, reply),
+            NetworkInput::Removed { id, result, reply } => {
                 match &result {
-                    Ok(()) => self.network_gone(&id),
-                    Err(_) => self.networks.set_stage(&id, Stage::Ready),
+                    Ok(()) => self.network_removed(&id),
+                    Err(_) => self.networks.set_phase(&id, NetworkPhase::Ready),
                 }
-                self.answer(reply, result.map_err(Failure::from));
+                self.reply_when_durable(reply, result.map_err(Failure::from));
             }
             NetworkInput::Ports {
                 id,
@@ -88,9 +90,9 @@ impl EventLoop {
                 if result.is_ok() {
                     self.emit_endpoint_of(&id, &address, "connect");
                 } else {
-                    self.forget_place(&id, &address);
+                    self.roll_back_endpoint(&id, &address);
                 }
-                self.answer(reply, result);
+                self.reply_when_durable(reply, result);
             }
             NetworkInput::Left {
                 id,
@@ -103,7 +105,7 @@ impl EventLoop {
                     self.networks.release(&address);
                 }
                 self.emit_endpoint_of(&id, &address, "disconnect");
-                self.answer(reply, result);
+                self.reply_when_durable(reply, result);
             }
         }
     }
@@ -118,7 +120,7 @@ impl EventLoop {
             return drop(reply.send(Err(taken.into())));
         }
         let own = self.actions.shared.bridge.clone();
-        let network = match understand(&self.networks, &spec, &id, &own, clock::now()) {
+        let network = match resolve_network(&self.networks, &spec, &id, &own, clock::now()) {
             Ok(network) => network,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
@@ -126,11 +128,11 @@ impl EventLoop {
         if let Err(error) = self.records.save_network(&network) {
             return drop(reply.send(Err(error.into())));
         }
-        self.networks.insert(network.clone(), Stage::Making);
-        self.actions.make_network(network, spec, tries, reply);
+        self.networks.insert(network.clone(), NetworkPhase::Creating);
+        self.actions.create_network(network, spec, tries, reply);
     }
 
-    fn network_made(
+    fn network_created(
         &mut self,
         id: &str,
         result: Result<(), berth_exec::ExecError>,
@@ -139,9 +141,9 @@ impl EventLoop {
         reply: Reply<String>,
     ) {
         let Err(error) = result else {
-            self.networks.set_stage(id, Stage::Ready);
+            self.networks.set_phase(id, NetworkPhase::Ready);
             self.emit_network(id, "create");
-            return self.answer(reply, Ok(id.to_owned()));
+            return self.reply_when_durable(reply, Ok(id.to_owned()));
         };
         let network = self.networks.remove(id);
         if let Err(error) = self.records.remove_network(id) {
@@ -163,11 +165,13 @@ impl EventLoop {
     }
 
     fn remove_network(&mut self, reference: &str, reply: Reply<()>) {
-        if let Some((name, _)) = pseudo(reference) {
+        if let Some((name, _)) = find_pseudo_network(reference) {
             return drop(reply.send(Err(NetworkFailure::Predefined(name.to_owned()).into())));
         }
         let network = match self.networks.find(reference) {
-            Ok(network) if network.is_own() => Err(NetworkFailure::Predefined(network.name.clone())),
+            Ok(network) if network.is_default_bridge() => {
+                Err(NetworkFailure::Predefined(network.name.clone()))
+            }
             Ok(network) if !self.rows(&network.id).is_empty() => Err(NetworkFailure::InUse {
                 name: network.name.clone(),
                 id: network.id.clone(),
@@ -176,14 +180,14 @@ impl EventLoop {
         };
         match network {
             Ok(network) => {
-                self.networks.set_stage(&network.id, Stage::Removing);
+                self.networks.set_phase(&network.id, NetworkPhase::Removing);
                 self.actions.drop_network(&network, reply);
             }
             Err(failure) => drop(reply.send(Err(failure.into()))),
         }
     }
 
-    fn network_gone(&mut self, id: &str) {
+    fn network_removed(&mut self, id: &str) {
         // Its bridge is gone: a record that stays for want of room is owed.
         if let Err(error) = self.records.remove_network(id) {
             tracing::error!(network = id, %error, "the record of a removed network could not be removed");
@@ -229,27 +233,29 @@ impl EventLoop {
         &self,
         request: &CreateRequest,
     ) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
-        let id_of = |word: &str| self.id_of(word).ok();
-        let mut wanted = attachments(&self.networks, request, &id_of)?;
+        let id_of = |container_ref: &str| self.id_of(container_ref).ok();
+        let mut requested = attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
         let (targets, mut services) = (self.link_targets(), BTreeMap::new());
         // In a network of users a link is a name.
-        if let Some(first) = wanted
+        if let Some(first) = requested
             .first_mut()
             .filter(|first| first.network != crate::model::attachments::BRIDGE_NETWORK_ID)
         {
-            for word in links {
-                first.links.push(TargetAlias::later(word, &id_of)?);
+            for text in links {
+                first.links.push(TargetAlias::parse_deferred(text, &id_of)?);
             }
-            let places = wanted.iter_mut().filter(|place| !place.is_own());
-            for link in places.flat_map(|place| &mut place.links) {
+            let user_defined = requested
+                .iter_mut()
+                .filter(|attachment| !attachment.is_default_bridge());
+            for link in user_defined.flat_map(|attachment| &mut attachment.links) {
                 targets.add_service(link, &mut services)?;
             }
-            return Ok((wanted, Vec::new()));
+            return Ok((requested, Vec::new()));
         }
         let links: Result<Vec<TargetAlias>, _> =
-            links.map(|word| targets.link(word, &mut services)).collect();
-        Ok((wanted, links?))
+            links.map(|text| targets.link(text, &mut services)).collect();
+        Ok((requested, links?))
     }
 
     /// Refuses a start for which a network is missing: clients are to see that it is not there.
@@ -266,13 +272,19 @@ impl EventLoop {
         Ok(())
     }
 
-    fn connect(&mut self, reference: &str, word: &str, settings: &EndpointSettings, reply: Reply<()>) {
-        match self.begin_connect(reference, word, settings) {
+    fn connect(
+        &mut self,
+        reference: &str,
+        container_ref: &str,
+        settings: &EndpointSettings,
+        reply: Reply<()>,
+    ) {
+        match self.begin_connect(reference, container_ref, settings) {
             Ok(Some((id, address))) => {
                 let container = Arc::clone(&self.containers[&id].container);
                 self.actions.join(&container, address, reply);
             }
-            Ok(None) => self.answer(reply, Ok(())),
+            Ok(None) => self.reply_when_durable(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
         }
     }
@@ -281,11 +293,11 @@ impl EventLoop {
     fn begin_connect(
         &mut self,
         reference: &str,
-        word: &str,
+        container_ref: &str,
         settings: &EndpointSettings,
     ) -> Result<Option<(String, Address)>, Failure> {
-        let id = self.id_of(word)?;
-        if pseudo(reference).is_some() {
+        let id = self.id_of(container_ref)?;
+        if find_pseudo_network(reference).is_some() {
             return Err(NetworkFailure::HostNetwork.into());
         }
         let network = self.networks.find(reference)?.clone();
@@ -295,27 +307,31 @@ impl EventLoop {
         }
         let same = |attachment: &Attachment| attachment.network == network.id;
         if container.attachments.iter().any(same) {
-            return Err(NetworkFailure::AlreadyThere {
+            return Err(NetworkFailure::AlreadyConnected {
                 container: container.name.clone(),
                 network: network.name,
             }
             .into());
         }
-        if container.attachments.len() >= MAX_PLACES {
+        if container.attachments.len() >= MAX_NETWORKS_PER_CONTAINER {
             return Err(
                 NetworkFailure::Refused("too many networks of one container: the limit is 64").into(),
             );
         }
-        let attachment = Attachment::understand(&network, settings, &|word| self.id_of(word).ok())?;
-        let address = match self.containers[&id].life.phase() {
+        let attachment = Attachment::from_settings(&network, settings, &|container_ref| {
+            self.id_of(container_ref).ok()
+        })?;
+        let address = match self.containers[&id].lifecycle.phase() {
             Phase::Idle | Phase::Waiting => None,
             Phase::Running => {
                 let used: BTreeSet<&str> = container.interfaces().collect();
-                let mut names = (0..=MAX_PLACES).map(|number| format!("eth{number}"));
+                let mut names = (0..=MAX_NETWORKS_PER_CONTAINER).map(|number| format!("eth{number}"));
                 let interface = names
                     .find(|name| !used.contains(name.as_str()))
                     .unwrap_or_default();
-                let mut address = self.networks.place(&attachment, &id, interface, new_id())?;
+                let mut address = self
+                    .networks
+                    .allocate_endpoint(&attachment, &id, interface, new_id())?;
                 if let Some(endpoint) = &mut address.endpoint {
                     endpoint.routed = !network.internal && !container.is_routed();
                 }
@@ -325,27 +341,27 @@ impl EventLoop {
                 return Err(NetworkFailure::Busy.into());
             }
         };
-        let offered = self.offer(&id, |container| {
+        let saved = self.try_update(&id, |container| {
             container.attachments.push(attachment);
             if let Some(address) = &address {
-                container.add_place(address.clone());
+                container.add_endpoint(address.clone());
             }
         });
-        if let (Err(_), Some(address)) = (&offered, &address) {
+        if let (Err(_), Some(address)) = (&saved, &address) {
             self.networks.release(address);
         }
-        offered?;
+        saved?;
         self.publish_registrations();
         Ok(address.map(|address| (id, address)))
     }
 
-    fn disconnect(&mut self, reference: &str, word: &str, force: bool, reply: Reply<()>) {
-        match self.begin_disconnect(reference, word, force) {
+    fn disconnect(&mut self, reference: &str, container_ref: &str, force: bool, reply: Reply<()>) {
+        match self.begin_disconnect(reference, container_ref, force) {
             Ok(Some((id, address))) => {
                 let container = Arc::clone(&self.containers[&id].container);
                 self.actions.leave(&container, address, reply);
             }
-            Ok(None) => self.answer(reply, Ok(())),
+            Ok(None) => self.reply_when_durable(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
         }
     }
@@ -353,28 +369,28 @@ impl EventLoop {
     fn begin_disconnect(
         &mut self,
         reference: &str,
-        word: &str,
+        container_ref: &str,
         force: bool,
     ) -> Result<Option<(String, Address)>, Failure> {
-        if pseudo(reference).is_some_and(|(name, _)| name == "host") {
+        if find_pseudo_network(reference).is_some_and(|(name, _)| name == "host") {
             return Err(NetworkFailure::HostNetwork.into());
         }
         let network = self.networks.find(reference)?.clone();
-        let id = match self.id_of(word) {
-            Err(_) if force => return Err(NetworkFailure::NoEndpoint(word.to_owned()).into()),
+        let id = match self.id_of(container_ref) {
+            Err(_) if force => return Err(NetworkFailure::NoEndpoint(container_ref.to_owned()).into()),
             id => id?,
         };
         let container = Arc::clone(&self.containers[&id].container);
-        let there =
+        let matches =
             |attachment: &Attachment| attachment.network == network.id || attachment.network == network.name;
-        if !self.actions.wants_address(&container.spec) || !container.attachments.iter().any(there) {
+        if !self.actions.wants_address(&container.spec) || !container.attachments.iter().any(matches) {
             return Err(NetworkFailure::NotConnected {
                 container: container.id.clone(),
                 network: network.name,
             }
             .into());
         }
-        match self.containers[&id].life.phase() {
+        match self.containers[&id].lifecycle.phase() {
             Phase::Idle | Phase::Waiting | Phase::Running => {}
             Phase::Starting | Phase::Cleaning | Phase::Erasing | Phase::Gone => {
                 return Err(NetworkFailure::Busy.into());
@@ -382,11 +398,11 @@ impl EventLoop {
         }
         let mut addresses = container.run.place.iter().flat_map(NetworkState::addresses);
         let address = addresses.find(|address| address.network == network.id).cloned();
-        let leading = self.leading();
-        self.offer(&id, |container| {
-            container.attachments.retain(|attachment| !there(attachment));
+        let routable = self.routable_networks();
+        self.try_update(&id, |container| {
+            container.attachments.retain(|attachment| !matches(attachment));
             if let Some(address) = &address {
-                container.remove_place(address, |network| leading.contains(network));
+                container.remove_endpoint(address, |network| routable.contains(network));
             }
         })?;
         self.publish_registrations();
@@ -394,22 +410,22 @@ impl EventLoop {
     }
 
     /// The networks that lead out of themselves.
-    fn leading(&self) -> BTreeSet<String> {
+    fn routable_networks(&self) -> BTreeSet<String> {
         let ready = self.networks.ready().into_iter();
-        let leading = ready.filter(|network| !network.internal);
-        leading.map(|network| network.id.clone()).collect()
+        let routable = ready.filter(|network| !network.internal);
+        routable.map(|network| network.id.clone()).collect()
     }
 
     /// A place that came to nothing.
-    fn forget_place(&mut self, id: &str, address: &Address) {
+    fn roll_back_endpoint(&mut self, id: &str, address: &Address) {
         self.networks.release(address);
         if self.containers.contains_key(id) {
-            let leading = self.leading();
+            let routable = self.routable_networks();
             let saved = self.update(id, |container| {
                 container
                     .attachments
                     .retain(|attachment| attachment.network != address.network);
-                container.remove_place(address, |network| leading.contains(network));
+                container.remove_endpoint(address, |network| routable.contains(network));
             });
             self.log_unsaved(id, saved);
             self.publish_registrations();

@@ -6,19 +6,21 @@ use std::time::Instant;
 use berth_plan::Plan;
 
 use super::EventLoop;
-use crate::model::container::{Container, NetworkState, PublishedAt, Status};
+use crate::model::container::{Container, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
-use crate::model::inputs::{Ended, Launched, Recorded};
+use crate::model::inputs::{Launched, ProcessExit, Recorded};
 use crate::model::lifecycle::{self, Phase};
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
-        let place = self.check_joined(container);
-        let place = match place.and_then(|()| self.choose_places(container)) {
-            Ok(place) => place,
+        let network_state = self.check_joined(container);
+        let network_state = match network_state.and_then(|()| self.prepare_network_state(container)) {
+            Ok(network_state) => network_state,
             Err(failure) => return self.launch_failed(&container.id, &failure),
         };
-        self.note(&container.id, |container| container.run.place = Some(place));
+        self.update_in_memory(&container.id, |container| {
+            container.run.place = Some(network_state)
+        });
         self.publish_names();
         if let Some(entry) = self.containers.get_mut(&container.id) {
             entry.early_exit = None;
@@ -39,22 +41,22 @@ impl EventLoop {
         &mut self,
         id: &str,
         plan: Plan,
-        ports: Vec<PublishedAt>,
+        ports: Vec<PortMapping>,
     ) -> Result<Recorded, RecordError> {
-        self.note(id, |container| {
+        self.update_in_memory(id, |container| {
             container.run.plan = Some(plan);
             container.run.launching = true;
-            if let Some(place) = &mut container.run.place {
-                place.ports = ports;
+            if let Some(network_state) = &mut container.run.place {
+                network_state.ports = ports;
             }
         });
         let container = Arc::clone(&self.containers[id].container);
-        self.records.offer(&container)?;
+        self.records.try_save(&container)?;
         // The disk takes it meanwhile: the answer to the start will not have to wait for that.
         self.when_written(|_| ());
-        let places = container.run.place.iter().flat_map(NetworkState::addresses);
-        let places = places.filter(|address| !address.is_own());
-        let networks = places.filter_map(|address| self.networks.get(&address.network).cloned());
+        let endpoints = container.run.place.iter().flat_map(NetworkState::addresses);
+        let endpoints = endpoints.filter(|address| !address.is_default_bridge());
+        let networks = endpoints.filter_map(|address| self.networks.get(&address.network).cloned());
         let networks = networks.collect();
         Ok((container, networks))
     }
@@ -64,17 +66,17 @@ impl EventLoop {
             return;
         }
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.begun = Instant::now();
-            entry.returning = None;
+            entry.run_started = Instant::now();
+            entry.retained_registration = None;
         }
         let restart_count = self.restarts(id, |restarts| restarts.count());
         // The next engine has it from the keeper; without one, what was to be started counts as started.
-        self.update_unawaited(id, |container| {
+        self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
             container.run.restart_count = restart_count;
         });
         self.containers[id].run.send_modify(|run| run.running = true);
-        self.begin_rest(id);
+        self.restart_uptime_timer(id);
         self.publish_registrations();
         self.refresh_links(id);
         self.step(id, lifecycle::Input::Launched);
@@ -93,10 +95,10 @@ impl EventLoop {
             return;
         };
         entry.failed = Some(failure.kind);
-        entry.life.restarts().not_started();
-        entry.life.restarts().set_fenced(self.actions.is_fenced(id));
-        entry.returning = None;
-        self.release_place(id);
+        entry.lifecycle.restarts().record_failed_start();
+        entry.lifecycle.restarts().set_fenced(self.actions.is_fenced(id));
+        entry.retained_registration = None;
+        self.release_addresses(id);
         let saved = self.update(id, |container| {
             container.run.plan = None;
             container.run.launching = false;
@@ -117,35 +119,38 @@ impl EventLoop {
         self.step(id, lifecycle::Input::LaunchFailed);
     }
 
-    pub(super) fn exited(&mut self, id: &str, exit: Ended) {
+    pub(super) fn exited(&mut self, id: &str, exit: ProcessExit) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
-        if entry.life.phase() == Phase::Starting {
+        if entry.lifecycle.phase() == Phase::Starting {
             entry.early_exit = Some(exit);
             return;
         }
-        if entry.life.phase() != Phase::Running {
+        if entry.lifecycle.phase() != Phase::Running {
             return;
         }
         let duration = entry.age();
-        entry.life.restarts().ended(exit.code, duration);
+        entry.lifecycle.restarts().record_exit(exit.code, duration);
         entry
-            .life
+            .lifecycle
             .restarts()
             .set_fenced(exit.code != 0 && self.actions.is_fenced(id));
         // The end of the engine is no wish of the user's.
-        let held = entry.life.restarts().is_held() && !self.closed;
-        let (comes_back, by_itself) = (entry.life.comes_back(), entry.life.restarts().goes_on());
-        if by_itself && !self.closed {
-            self.damp_ends(id);
+        let manually_stopped = entry.lifecycle.restarts().is_manually_stopped() && !self.closed;
+        let (will_restart, by_policy) = (
+            entry.lifecycle.will_restart(),
+            entry.lifecycle.restarts().should_restart(),
+        );
+        if by_policy && !self.closed {
+            self.damp_exits(id);
         }
-        if comes_back && !self.closed {
-            self.keep_place(id);
+        if will_restart && !self.closed {
+            self.retain_registration(id);
         }
-        self.end_health(id);
+        self.stop_health_checks(id);
         let saved = self.update(id, |container| {
-            container.run.held = held;
+            container.run.held = manually_stopped;
             container.run.status = Status::Exited;
             container.run.pid = 0;
             container.run.paused = false;
@@ -170,16 +175,16 @@ impl EventLoop {
     }
 
     /// It is found where it was, for as long as its next start takes.
-    fn keep_place(&mut self, id: &str) {
+    fn retain_registration(&mut self, id: &str) {
         let registration = self.registration(&self.containers[id].container);
         if let Some(entry) = self.containers.get_mut(id) {
             // What stays out whatever becomes of it is no news either.
-            let stays = entry.container.run.damped.is_some();
-            entry.returning = registration
-                .filter(|found| stays || found.is_found())
+            let is_damped = entry.container.run.damped.is_some();
+            entry.retained_registration = registration
+                .filter(|found| is_damped || found.is_found())
                 .map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
-            self.actions.arm_return(id, exits);
+            self.actions.arm_registration_grace(id, exits);
         }
     }
 
@@ -188,7 +193,7 @@ impl EventLoop {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
-        if entry.life.phase() != Phase::Running || entry.run.borrow().exits != exits {
+        if entry.lifecycle.phase() != Phase::Running || entry.run.borrow().exits != exits {
             return;
         }
         tracing::warn!(
@@ -196,17 +201,17 @@ impl EventLoop {
             reason,
             "a killed container does not end"
         );
-        entry.stuck = reason;
+        entry.stuck_reason = reason;
         entry.drops_volumes = false;
         self.step(id, lifecycle::Input::Stuck);
     }
 
     /// A container that was to be started again takes too long: nobody is to be sent to where it was.
-    pub(super) fn overdue(&mut self, id: &str, exits: u64) {
+    pub(super) fn expire_retained_registration(&mut self, id: &str, exits: u64) {
         if let Some(entry) = self.containers.get_mut(id)
             && entry.run.borrow().exits == exits
         {
-            entry.returning = None;
+            entry.retained_registration = None;
         }
         self.publish_registrations();
     }
@@ -219,7 +224,7 @@ impl EventLoop {
         self.emit_endpoints(&container, "disconnect");
         self.emit_volumes(&container, "unmount");
         // The address is given away when its network is gone.
-        self.update_unawaited(id, |container| {
+        self.update_without_sync(id, |container| {
             container.run.place = None;
             container.run.plan = None;
         });
@@ -231,7 +236,7 @@ impl EventLoop {
             return;
         }
         if !done {
-            self.note(id, |container| container.run.status = Status::Dead);
+            self.update_in_memory(id, |container| container.run.status = Status::Dead);
             if let Some(entry) = self.containers.get_mut(id) {
                 entry.drops_volumes = false;
             }
@@ -245,26 +250,26 @@ impl EventLoop {
         }
         let removed = self.records.remove(id);
         self.log_unsaved(id, removed);
-        let (actions, gone) = (self.actions.clone(), id.to_owned());
-        self.when_written(move |written| actions.erase(&gone, written.is_err()));
+        let (actions, removed_id) = (self.actions.clone(), id.to_owned());
+        self.when_written(move |written| actions.erase(&removed_id, written.is_err()));
         self.names.release(&container.name);
         self.execs.forget_container(id);
         self.emit(&container, "destroy", []);
         self.step(id, lifecycle::Input::Erased);
         if let Some(entry) = self.containers.remove(id) {
             entry.run.send_modify(|run| run.removed = true);
-            self.announced.leave(entry.listed.is_some());
+            self.announced.record_removal(entry.listed.is_some());
         }
     }
 
-    fn release_place(&mut self, id: &str) {
-        let place = self
+    fn release_addresses(&mut self, id: &str) {
+        let network_state = self
             .containers
             .get(id)
             .and_then(|entry| entry.container.run.place.clone());
-        for address in place.iter().flat_map(NetworkState::addresses) {
+        for address in network_state.iter().flat_map(NetworkState::addresses) {
             self.networks.release(address);
         }
-        self.note(id, |container| container.run.place = None);
+        self.update_in_memory(id, |container| container.run.place = None);
     }
 }

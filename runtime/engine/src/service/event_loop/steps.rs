@@ -9,8 +9,8 @@ use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{Change, Reply};
-use crate::model::lifecycle::{self, Effect, Grace, LifeEvent, Outcome, Phase, Ticket};
-use crate::model::restart::Restarts;
+use crate::model::lifecycle::{self, Effect, Grace, LifecycleEvent, Outcome, Phase, Ticket};
+use crate::model::restart::RestartState;
 
 /// Seconds between the stop signal and SIGKILL when nobody says otherwise; Docker's.
 const DEFAULT_GRACE: u64 = 10;
@@ -36,7 +36,7 @@ impl EventLoop {
             && change != Change::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
-            return self.refuse_start(&id, failure, reply);
+            return self.reject_start(&id, failure, reply);
         }
         // A start that fails would end the attempts of a container that waits for the cluster.
         if starts
@@ -44,15 +44,15 @@ impl EventLoop {
             && self.containers[&id].container.run.status == Status::Restarting
             && let Err(failure) = self.actions.deadline(&id)
         {
-            return self.refuse_start(&id, Failure::Launch(failure), reply);
+            return self.reject_start(&id, Failure::Launch(failure), reply);
         }
         if change == Change::StartByPolicy && !self.take_due(&id) {
-            return drop(reply.send(Ok(Outcome::AlreadyThere)));
+            return drop(reply.send(Ok(Outcome::NotModified)));
         }
         let entry = &self.containers[&id];
         if matches!(change, Change::Stop { .. })
             && entry.is_due
-            && entry.life.phase() == Phase::Idle
+            && entry.lifecycle.phase() == Phase::Idle
             && !self.closed
         {
             self.cancel_start(&id);
@@ -60,29 +60,29 @@ impl EventLoop {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         let spec = &self.containers[&id].container.spec;
-        let own_signal = i32::from(spec.stop_signal);
-        let own_grace = spec.stop_timeout.map_or(Grace::Seconds(DEFAULT_GRACE), grace_of);
+        let stop_signal = i32::from(spec.stop_signal);
+        let stop_grace = spec.stop_timeout.map_or(Grace::Seconds(DEFAULT_GRACE), grace_of);
         let signal_or =
-            |signal: Option<i32>| signal.unwrap_or(if own_signal == 0 { SIGTERM } else { own_signal });
+            |signal: Option<i32>| signal.unwrap_or(if stop_signal == 0 { SIGTERM } else { stop_signal });
         let input = match change {
             Change::Start => lifecycle::Input::Start(ticket),
             Change::StartByPolicy => lifecycle::Input::StartByPolicy(ticket),
             Change::Stop { signal, grace } => lifecycle::Input::Stop {
                 ticket,
                 signal: signal_or(signal),
-                grace: grace.unwrap_or(own_grace),
+                grace: grace.unwrap_or(stop_grace),
             },
             Change::Restart { signal, grace } => lifecycle::Input::Restart {
                 ticket,
                 signal: signal_or(signal),
-                grace: grace.unwrap_or(own_grace),
+                grace: grace.unwrap_or(stop_grace),
             },
             Change::Kill { signal } => lifecycle::Input::Kill { ticket, signal },
             Change::Pause => lifecycle::Input::Pause(ticket),
             Change::Unpause => lifecycle::Input::Unpause(ticket),
             Change::Remove { force, .. } => lifecycle::Input::Remove { ticket, force },
         };
-        let input = self.drained_first(&id, input);
+        let input = self.with_drain(&id, input);
         self.waiting.insert(ticket, reply);
         if let Change::Remove { volumes: true, .. } = change {
             self.remove_with_volumes(&id, ticket, input);
@@ -94,13 +94,15 @@ impl EventLoop {
     /// Whether a container is still to start with the engine: no client has stopped it meanwhile.
     fn take_due(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
-        entry.is_some_and(|entry| std::mem::take(&mut entry.is_due) && !entry.life.restarts().is_held())
+        entry.is_some_and(|entry| {
+            std::mem::take(&mut entry.is_due) && !entry.lifecycle.restarts().is_manually_stopped()
+        })
     }
 
     /// A client stops a container that waits to start with the engine.
     fn cancel_start(&mut self, id: &str) {
-        self.restarts(id, Restarts::hold);
-        self.settle(id);
+        self.restarts(id, RestartState::mark_manually_stopped);
+        self.cancel_restart(id);
         if let Some(gate) = &self.actions.shared.gate {
             gate.passed(id);
         }
@@ -114,14 +116,14 @@ impl EventLoop {
         let before = std::mem::replace(&mut entry.drops_volumes, true);
         self.step(id, input);
         if let Some(entry) = self.containers.get_mut(id)
-            && !entry.life.is_removed_for(ticket)
+            && !entry.lifecycle.is_pending_removal(ticket)
         {
             entry.drops_volumes = before;
         }
     }
 
     /// A container that is to go when it ends goes too when it cannot begin, and whoever hears of it finds it removed.
-    fn refuse_start(&mut self, id: &str, failure: Failure, reply: Reply<Outcome>) {
+    fn reject_start(&mut self, id: &str, failure: Failure, reply: Reply<Outcome>) {
         let container = &self.containers[id].container;
         if !container.host_config.auto_remove || container.run.status.counts_as_running() {
             return drop(reply.send(Err(failure)));
@@ -144,12 +146,12 @@ impl EventLoop {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
-        for effect in entry.life.step(input) {
-            self.carry_out(id, effect);
+        for effect in entry.lifecycle.step(input) {
+            self.apply_effect(id, effect);
         }
     }
 
-    fn carry_out(&mut self, id: &str, effect: Effect) {
+    fn apply_effect(&mut self, id: &str, effect: Effect) {
         let Some(container) = self.containers.get(id).map(|entry| Arc::clone(&entry.container)) else {
             return;
         };
@@ -161,7 +163,7 @@ impl EventLoop {
                 self.actions.signal(id, signal, None);
                 if signal == SIGKILL {
                     self.actions
-                        .watch_end(&container, self.containers[id].run.subscribe());
+                        .watch_killed(&container, self.containers[id].run.subscribe());
                 }
             }
             Effect::Deliver { ticket, signal } => {
@@ -172,11 +174,11 @@ impl EventLoop {
             Effect::Thaw(ticket) => self.actions.thaw(&container, ticket),
             Effect::ArmGrace { number, seconds } => self.actions.arm_grace(id, number, seconds),
             Effect::ArmRestart { number, milliseconds } => self.arm_restart(id, number, milliseconds),
-            Effect::Settle => self.settle(id),
+            Effect::CancelRestart => self.cancel_restart(id),
             Effect::Clean => self.actions.clean(&container),
             Effect::Erase => {
                 let drops_volumes = self.containers[id].drops_volumes;
-                self.note(id, |container| {
+                self.update_in_memory(id, |container| {
                     container.run.status = Status::Removing;
                     container.run.drops_volumes = drops_volumes;
                 });
@@ -187,8 +189,8 @@ impl EventLoop {
                 }
                 self.actions.hide(&container);
             }
-            Effect::Outcome(ticket, outcome) => self.tell_outcome(&container, ticket, outcome),
-            Effect::Emit(LifeEvent::Started) => {
+            Effect::Outcome(ticket, outcome) => self.complete_request(&container, ticket, outcome),
+            Effect::Emit(LifecycleEvent::Started) => {
                 // A client was faster than the start with the engine, which must not run the container a second time.
                 if self.take_due(id)
                     && let Some(gate) = &self.actions.shared.gate
@@ -199,10 +201,10 @@ impl EventLoop {
                 self.emit_endpoints(&container, "connect");
                 self.emit(&container, "start", []);
             }
-            Effect::Emit(LifeEvent::Stopped) => self.emit(&container, "stop", []),
-            Effect::Emit(LifeEvent::Paused) => self.paused(id, true),
-            Effect::Emit(LifeEvent::Unpaused) => self.paused(id, false),
-            Effect::Emit(LifeEvent::Restarted) => self.emit(&container, "restart", []),
+            Effect::Emit(LifecycleEvent::Stopped) => self.emit(&container, "stop", []),
+            Effect::Emit(LifecycleEvent::Paused) => self.paused(id, true),
+            Effect::Emit(LifecycleEvent::Unpaused) => self.paused(id, false),
+            Effect::Emit(LifecycleEvent::Restarted) => self.emit(&container, "restart", []),
         }
     }
 
@@ -238,35 +240,37 @@ impl EventLoop {
     }
 
     /// It waits no more for its next start.
-    fn settle(&mut self, id: &str) {
+    fn cancel_restart(&mut self, id: &str) {
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.returning = None;
+            entry.retained_registration = None;
         }
-        let held = !self.closed && self.restarts(id, |restarts| restarts.is_held());
+        let manually_stopped = !self.closed && self.restarts(id, |restarts| restarts.is_manually_stopped());
         let saved = self.update(id, |container| {
             if container.run.status == Status::Restarting {
                 container.run.status = Status::Exited;
             }
-            container.run.held = held;
+            container.run.held = manually_stopped;
         });
         self.log_unsaved(id, saved);
         self.publish_registrations();
     }
 
-    pub(super) fn restarts<T: Default>(&mut self, id: &str, read: impl FnOnce(&mut Restarts) -> T) -> T {
+    pub(super) fn restarts<T: Default>(&mut self, id: &str, read: impl FnOnce(&mut RestartState) -> T) -> T {
         let entry = self.containers.get_mut(id);
-        entry.map(|entry| read(entry.life.restarts())).unwrap_or_default()
+        entry
+            .map(|entry| read(entry.lifecycle.restarts()))
+            .unwrap_or_default()
     }
 
-    fn tell_outcome(&mut self, container: &Container, ticket: Ticket, outcome: Outcome) {
+    fn complete_request(&mut self, container: &Container, ticket: Ticket, outcome: Outcome) {
         let Some(reply) = self.waiting.remove(&ticket) else {
             return;
         };
         let id = container.id.clone();
         let name = container.name.clone();
         let result = match outcome {
-            Outcome::Done => return self.answer_found(&id, reply),
-            Outcome::AlreadyThere => Ok(outcome),
+            Outcome::Done => return self.reply_after_registration(&id, reply),
+            Outcome::NotModified => Ok(outcome),
             Outcome::LaunchFailed => Err(Failure::Launch(LaunchFailure {
                 message: container.run.error.clone(),
                 kind: self
@@ -289,11 +293,11 @@ impl EventLoop {
                 reason: self
                     .containers
                     .get(&id)
-                    .map(|entry| entry.stuck.clone())
+                    .map(|entry| entry.stuck_reason.clone())
                     .unwrap_or_default(),
             }),
         };
-        self.answer(reply, result);
+        self.reply_when_durable(reply, result);
     }
 }
 

@@ -6,7 +6,7 @@ use berth_wire::docker::HostConfig;
 
 use super::EventLoop;
 use crate::model::container::Container;
-use crate::model::error::{Failure, Wrong};
+use crate::model::error::{Failure, InvalidRequest};
 use crate::model::inputs::Reply;
 use crate::model::lifecycle::Phase;
 use crate::model::restart::Policy;
@@ -17,7 +17,7 @@ impl EventLoop {
     pub(super) fn update_options(&mut self, reference: &str, changes: Box<HostConfig>, reply: Reply<()>) {
         let checked = self.id_of(reference).and_then(|id| {
             let entry = &self.containers[&id];
-            match entry.life.phase() {
+            match entry.lifecycle.phase() {
                 Phase::Erasing | Phase::Gone => Err(Failure::BeingRemoved { id }),
                 Phase::Idle | Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => {
                     let steps = self.actions.limit_changes(&entry.container, &changes)?;
@@ -27,13 +27,13 @@ impl EventLoop {
         });
         match checked {
             Err(failure) => drop(reply.send(Err(failure))),
-            Ok((id, steps)) if self.containers[&id].life.phase() == Phase::Running => {
+            Ok((id, steps)) if self.containers[&id].lifecycle.phase() == Phase::Running => {
                 self.actions.change_limits(&id, steps, changes, reply);
             }
             // A launch under way may have its limits already; they are those of its next run then.
             Ok((id, _)) => {
                 let changed = self.options_changed(&id, &changes, false);
-                self.answer(reply, changed);
+                self.reply_when_durable(reply, changed);
             }
         }
     }
@@ -43,29 +43,30 @@ impl EventLoop {
         &mut self,
         id: &str,
         changes: &HostConfig,
-        taken: bool,
+        applied: bool,
     ) -> Result<(), Failure> {
         let Some(entry) = self.containers.get(id) else {
             return Err(Failure::NoSuchContainer(id.to_owned()));
         };
-        let host = merged(&entry.container.host_config, changes).map_err(|reason| Wrong::Update {
-            id: id.to_owned(),
-            reason,
-        })?;
+        let host =
+            merged(&entry.container.host_config, changes).map_err(|reason| InvalidRequest::Update {
+                id: id.to_owned(),
+                reason,
+            })?;
         let limits = berth_plan::resolve_update(&host, &self.actions.shared.facts)?;
         let policy = Policy::of(&host.restart_policy);
         let change = |container: &mut Container| {
             container.host_config = host;
             container.spec.limits = limits;
         };
-        if taken {
+        if applied {
             let saved = self.update(id, change);
             self.log_unsaved(id, saved);
         } else {
-            self.offer(id, change)?;
+            self.try_update(id, change)?;
         }
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.life.restarts().change_policy(policy);
+            entry.lifecycle.restarts().change_policy(policy);
         }
         let container = Arc::clone(&self.containers[id].container);
         self.emit(&container, "update", []);

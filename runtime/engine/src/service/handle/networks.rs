@@ -10,24 +10,24 @@ use crate::model::networks::NetworkSpec;
 impl Handle {
     pub(crate) async fn create_network(&self, spec: NetworkSpec) -> Result<String, Failure> {
         let spec = Box::new(spec);
-        self.ask(|reply| Command::Network(NetworkCommand::Create { spec, reply }))
+        self.call(|reply| Command::Network(NetworkCommand::Create { spec, reply }))
             .await
     }
 
     pub(crate) async fn networks(&self) -> Result<Vec<NetworkView>, Failure> {
-        self.ask(|reply| Command::Network(NetworkCommand::List { reply }))
+        self.call(|reply| Command::Network(NetworkCommand::List { reply }))
             .await
     }
 
     pub(crate) async fn network(&self, reference: &str) -> Result<NetworkView, Failure> {
         let reference = reference.to_owned();
-        self.ask(|reply| Command::Network(NetworkCommand::Find { reference, reply }))
+        self.call(|reply| Command::Network(NetworkCommand::Find { reference, reply }))
             .await
     }
 
     pub(crate) async fn remove_network(&self, reference: &str) -> Result<(), Failure> {
         let reference = reference.to_owned();
-        self.ask(|reply| Command::Network(NetworkCommand::Remove { reference, reply }))
+        self.call(|reply| Command::Network(NetworkCommand::Remove { reference, reply }))
             .await
     }
 
@@ -37,7 +37,7 @@ impl Handle {
         container: &str,
         settings: EndpointSettings,
     ) -> Result<(), Failure> {
-        self.ask(|reply| {
+        self.call(|reply| {
             Command::Network(NetworkCommand::Connect {
                 reference: reference.to_owned(),
                 container: container.to_owned(),
@@ -54,7 +54,7 @@ impl Handle {
         container: &str,
         force: bool,
     ) -> Result<(), Failure> {
-        self.ask(|reply| {
+        self.call(|reply| {
             Command::Network(NetworkCommand::Disconnect {
                 reference: reference.to_owned(),
                 container: container.to_owned(),
@@ -66,7 +66,7 @@ impl Handle {
     }
 
     pub(crate) async fn unlink(&self, parent: &str, alias: &str) -> Result<(), Failure> {
-        self.ask(|reply| {
+        self.call(|reply| {
             Command::Network(NetworkCommand::Unlink {
                 parent: parent.to_owned(),
                 alias: alias.to_owned(),

@@ -20,7 +20,7 @@ const NAMES: [&str; 2] = ["a", "b"];
 const CAPACITY: u64 = 2 * 1024 * 1024;
 
 /// Zeros are written in pieces of so many bytes.
-const PIECE: u64 = 256 * 1024;
+const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Variables of containers may be secrets.
 const PRIVATE: u32 = 0o600;
@@ -31,7 +31,7 @@ type Documents = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Where a line is in the current file.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct LineSpan {
     offset: u64,
     length: u64,
 }
@@ -51,7 +51,7 @@ pub(super) struct Journal {
     /// What is before this place is on the disk.
     synced: u64,
     /// The newest line of each record.
-    places: BTreeMap<Key, Place>,
+    index: BTreeMap<Key, LineSpan>,
     /// What has been written since the last flush: a disk that fails takes it away.
     unsynced: Documents,
     /// A write or a flush has failed. All records are written anew then, to the other file.
@@ -60,13 +60,13 @@ pub(super) struct Journal {
 
 /// What is read of a file: the lines of its newest generation.
 #[derive(Debug, Default)]
-struct Found {
+struct FileContents {
     generation: u64,
     documents: Documents,
     /// The most that a line says to have been on the disk.
     synced: u64,
     /// Bytes of whole lines before that place.
-    whole: u64,
+    valid_bytes: u64,
 }
 
 impl Journal {
@@ -78,7 +78,7 @@ impl Journal {
         let mut found = [first?, second?];
         let newest = usize::from(found[1].generation > found[0].generation);
         let [older, newer] = [1 - newest, newest].map(|file| std::mem::take(&mut found[file]));
-        let is_damaged = newer.whole < newer.synced;
+        let is_damaged = newer.valid_bytes < newer.synced;
         if is_damaged {
             tracing::error!(
                 path = %directory.join(NAMES[newest]).display(),
@@ -87,7 +87,7 @@ impl Journal {
         }
         // Without a line that was written after them the records of the newer file may not be complete: those of the older one are.
         let is_complete = newer.synced > 0;
-        let whole = if is_complete { newest } else { 1 - newest };
+        let complete_file = if is_complete { newest } else { 1 - newest };
         let mut documents = older.documents;
         if is_complete && !is_damaged {
             documents.clear();
@@ -96,16 +96,16 @@ impl Journal {
         let mut journal = Self {
             directory: directory.to_owned(),
             files,
-            current: whole,
+            current: complete_file,
             generation: newer.generation,
             capacity,
             end: 0,
             synced: 0,
-            places: BTreeMap::new(),
+            index: BTreeMap::new(),
             unsynced: documents,
             failed: true,
         };
-        journal.renew()?;
+        journal.compact()?;
         Ok(journal)
     }
 
@@ -113,13 +113,13 @@ impl Journal {
     pub(super) fn has(&self, key: &Key) -> bool {
         match self.unsynced.get(key) {
             Some(document) => document.is_some(),
-            None => self.places.contains_key(key),
+            None => self.index.contains_key(key),
         }
     }
 
     /// All records of a kind, by their ids.
     pub(super) fn all(&self, kind: Kind) -> Result<Vec<(String, Vec<u8>)>, RecordError> {
-        let keys = self.places.keys().filter(|key| key.0 == kind);
+        let keys = self.index.keys().filter(|key| key.0 == kind);
         let documents = keys.map(|key| Ok((key.1.clone(), self.document(key)?)));
         documents.collect()
     }
@@ -129,9 +129,9 @@ impl Journal {
             return Ok(document.clone());
         }
         let read = || -> io::Result<Vec<u8>> {
-            let place = self.places.get(key).ok_or(io::ErrorKind::NotFound)?;
-            let mut line = vec![0; usize::try_from(place.length).unwrap_or_default()];
-            self.files[self.current].read_exact_at(&mut line, place.offset)?;
+            let span = self.index.get(key).ok_or(io::ErrorKind::NotFound)?;
+            let mut line = vec![0; usize::try_from(span.length).unwrap_or_default()];
+            self.files[self.current].read_exact_at(&mut line, span.offset)?;
             match Line::decode(&line).map(|line| line.entry) {
                 Some(Entry::Record(_, Some(document))) => Ok(document.to_vec()),
                 Some(Entry::Record(_, None) | Entry::Begin) | None => Err(io::ErrorKind::InvalidData.into()),
@@ -141,8 +141,8 @@ impl Journal {
     }
 
     /// Writes what may be refused: after a failure it is as if nobody had asked.
-    pub(super) fn offer(&mut self, key: Key, document: Vec<u8>) -> Result<(), RecordError> {
-        self.make_room(&key, document.len() as u64)?;
+    pub(super) fn try_write(&mut self, key: Key, document: Vec<u8>) -> Result<(), RecordError> {
+        self.ensure_capacity(&key, document.len() as u64)?;
         let before = self.unsynced.get(&key).cloned();
         let written = self.write(key.clone(), Some(document));
         if written.is_err() {
@@ -162,26 +162,23 @@ impl Journal {
             entry: Entry::Record(key.clone(), document.as_deref()),
         };
         let line = line.encode();
-        let is_there = document.is_some();
+        let exists = document.is_some();
         self.unsynced.insert(key.clone(), document);
-        let place = Place {
+        let span = LineSpan {
             offset: self.end,
             length: line.len() as u64,
         };
-        if self.failed || place.offset + place.length > self.capacity {
-            return self.renew();
+        if self.failed || span.offset + span.length > self.capacity {
+            return self.compact();
         }
-        if self.files[self.current]
-            .write_all_at(&line, place.offset)
-            .is_err()
-        {
-            return self.renew();
+        if self.files[self.current].write_all_at(&line, span.offset).is_err() {
+            return self.compact();
         }
-        self.end += place.length;
-        if is_there {
-            self.places.insert(key, place);
+        self.end += span.length;
+        if exists {
+            self.index.insert(key, span);
         } else {
-            self.places.remove(&key);
+            self.index.remove(&key);
         }
         Ok(())
     }
@@ -190,7 +187,7 @@ impl Journal {
     pub(super) fn sync(&mut self) -> Result<(), RecordError> {
         // After a failed flush the kernel may have dropped what it should have written: it is not asked a second time.
         if self.failed || self.files[self.current].sync_data().is_err() {
-            return self.renew();
+            return self.compact();
         }
         self.synced = self.end;
         self.unsynced.clear();
@@ -198,9 +195,9 @@ impl Journal {
     }
 
     /// Writes all records to the other file, and goes on there when they are on the disk.
-    fn renew(&mut self) -> Result<(), RecordError> {
+    fn compact(&mut self) -> Result<(), RecordError> {
         self.failed = true;
-        let mut keys: Vec<Key> = self.places.keys().chain(self.unsynced.keys()).cloned().collect();
+        let mut keys: Vec<Key> = self.index.keys().chain(self.unsynced.keys()).cloned().collect();
         keys.sort();
         keys.dedup();
         let generation = self.generation + 1;
@@ -214,15 +211,15 @@ impl Journal {
             .encode()
         };
         let mut bytes = Vec::new();
-        let mut places = BTreeMap::new();
+        let mut index = BTreeMap::new();
         for key in keys.into_iter().filter(|key| self.has(key)) {
             let document = self.document(&key)?;
             let line = encode(Entry::Record(key.clone(), Some(&document)));
-            let place = Place {
+            let span = LineSpan {
                 offset: bytes.len() as u64,
                 length: line.len() as u64,
             };
-            places.insert(key, place);
+            index.insert(key, span);
             bytes.extend(line);
         }
         let begin = Line {
@@ -248,7 +245,7 @@ impl Journal {
         self.current = other;
         self.end = end;
         self.synced = end;
-        self.places = places;
+        self.index = index;
         self.unsynced.clear();
         self.failed = false;
         Ok(())
@@ -256,8 +253,8 @@ impl Journal {
 
     /// Keeps room for what may be refused no more: half of each file for the starts of what is there, and half of that for
     /// what happens to it.
-    fn make_room(&mut self, key: &Key, length: u64) -> Result<(), RecordError> {
-        let used = self.places.values().map(|place| place.length).sum::<u64>() + length;
+    fn ensure_capacity(&mut self, key: &Key, length: u64) -> Result<(), RecordError> {
+        let used = self.index.values().map(|span| span.length).sum::<u64>() + length;
         let half = self.capacity / 2;
         let limit = if self.has(key) { half + half / 2 } else { half };
         if used > limit { self.grow(used) } else { Ok(()) }
@@ -265,16 +262,16 @@ impl Journal {
 
     /// Has both files so large that this is at most half of each.
     fn grow(&mut self, used: u64) -> Result<(), RecordError> {
-        let wanted = (used * 2).next_power_of_two().max(self.capacity);
+        let new_capacity = (used * 2).next_power_of_two().max(self.capacity);
         for (file, name) in self.files.iter().zip(NAMES) {
             let grown = file.metadata().and_then(|found| {
                 let length = found.len();
                 // What it has got in vain is given back.
-                fill(file, length, wanted).inspect_err(|_| drop(file.set_len(length)))
+                fill(file, length, new_capacity).inspect_err(|_| drop(file.set_len(length)))
             });
             grown.map_err(failed("making room in", &self.directory.join(name)))?;
         }
-        self.capacity = wanted;
+        self.capacity = new_capacity;
         Ok(())
     }
 
@@ -285,11 +282,11 @@ impl Journal {
 
 /// The files, and the room that both have.
 fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
-    let made = DirBuilder::new()
+    let created = DirBuilder::new()
         .recursive(true)
         .mode(PRIVATE_DIRECTORY)
         .create(directory);
-    made.map_err(failed("making", directory))?;
+    created.map_err(failed("making", directory))?;
     let open = |name: &str| {
         let path = directory.join(name);
         let opened = File::options()
@@ -304,8 +301,8 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
             if length == 0 {
                 overwrite_in_place(&file);
             }
-            if length < first_capacity() {
-                fill(&file, length, first_capacity())?;
+            if length < initial_capacity() {
+                fill(&file, length, initial_capacity())?;
             }
             Ok((file, length))
         });
@@ -320,7 +317,7 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
             synced.map_err(failed("flushing", path))?;
         }
     }
-    Ok(([first, second], shorter.max(first_capacity())))
+    Ok(([first, second], shorter.max(initial_capacity())))
 }
 
 /// File systems that copy on write need new room for each write otherwise, which a full disk does not have; the others know no
@@ -335,10 +332,10 @@ fn overwrite_in_place(file: &File) {
 
 /// Takes room for a file by writing zeros. It is on the disk when this returns.
 fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; usize::try_from(PIECE).unwrap_or_default()];
+    let zeros = vec![0; usize::try_from(ZERO_CHUNK_BYTES).unwrap_or_default()];
     let mut offset = from;
     while offset < to {
-        let length = usize::try_from((to - offset).min(PIECE)).unwrap_or_default();
+        let length = usize::try_from((to - offset).min(ZERO_CHUNK_BYTES)).unwrap_or_default();
         file.write_all_at(&zeros[..length], offset)?;
         offset += length as u64;
     }
@@ -346,7 +343,7 @@ fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
 }
 
 /// Reads the newest generation of a file. What is not whole is left out: it was never promised, or the disk is damaged.
-fn read(file: &File) -> io::Result<Found> {
+fn read(file: &File) -> io::Result<FileContents> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0)?;
@@ -357,15 +354,15 @@ fn read(file: &File) -> io::Result<Found> {
         offset += length;
     }
     let newest = lines.iter().map(|(.., line)| line.generation).max();
-    let mut found = Found {
+    let mut found = FileContents {
         generation: newest.unwrap_or_default(),
-        ..Found::default()
+        ..FileContents::default()
     };
     lines.retain(|(.., line)| line.generation == found.generation);
     found.synced = lines.iter().map(|(.., line)| line.synced).max().unwrap_or(0);
     for (offset, length, line) in lines {
         if (offset as u64) < found.synced {
-            found.whole += length as u64;
+            found.valid_bytes += length as u64;
         }
         if let Entry::Record(key, document) = line.entry {
             found.documents.insert(key, document.map(<[u8]>::to_vec));
@@ -375,10 +372,10 @@ fn read(file: &File) -> io::Result<Found> {
 }
 
 /// [`CAPACITY`], or less by a hidden setting for tests, which start a thousand engines.
-fn first_capacity() -> u64 {
-    let hidden = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
-    let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
-    hidden.map_or(CAPACITY, |bytes| bytes.clamp(PIECE, CAPACITY))
+fn initial_capacity() -> u64 {
+    let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
+    let setting = setting.and_then(|bytes| bytes.parse::<u64>().ok());
+    setting.map_or(CAPACITY, |bytes| bytes.clamp(ZERO_CHUNK_BYTES, CAPACITY))
 }
 
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {

@@ -46,11 +46,11 @@ impl<'a> Line<'a> {
     /// With the line feed at its end. Documents have none in them.
     pub(super) fn encode(&self) -> Vec<u8> {
         let numbers = format!("{} {}", self.generation, self.synced);
-        let (words, document) = match &self.entry {
+        let (fields, document) = match &self.entry {
             Entry::Begin => (format!("{numbers} begin"), None),
             Entry::Record((kind, id), document) => (format!("{numbers} {kind} {id}"), *document),
         };
-        let mut text = words.into_bytes();
+        let mut text = fields.into_bytes();
         if let Some(document) = document {
             text.push(b' ');
             text.extend_from_slice(document);
@@ -69,10 +69,10 @@ impl<'a> Line<'a> {
         if crc32c::crc32c(text) != checksum {
             return None;
         }
-        let mut words = text.splitn(5, |byte| *byte == b' ');
-        let mut word = || std::str::from_utf8(words.next()?).ok();
-        let (generation, synced) = (word()?.parse().ok()?, word()?.parse().ok()?);
-        let kind = match word()? {
+        let mut fields = text.splitn(5, |byte| *byte == b' ');
+        let mut next_field = || std::str::from_utf8(fields.next()?).ok();
+        let (generation, synced) = (next_field()?.parse().ok()?, next_field()?.parse().ok()?);
+        let kind = match next_field()? {
             "begin" => None,
             "container" => Some(Kind::Container),
             "network" => Some(Kind::Network),
@@ -81,8 +81,8 @@ impl<'a> Line<'a> {
         let entry = match kind {
             None => Entry::Begin,
             Some(kind) => {
-                let id = word()?.to_owned();
-                Entry::Record((kind, id), words.next())
+                let id = next_field()?.to_owned();
+                Entry::Record((kind, id), fields.next())
             }
         };
         Some(Self {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_as_they_were_written_or_not_at_all() {
+    fn lines_round_trip_and_corruption_is_detected() {
         let key = || (Kind::Container, "ab12".to_owned());
         for entry in [
             Entry::Begin,
@@ -112,11 +112,11 @@ mod tests {
             };
             let bytes = line.encode();
             assert_eq!(Line::decode(&bytes), Some(line));
-            for place in 0..bytes.len() {
-                assert_eq!(Line::decode(&bytes[..place]), None, "cut at {place}");
-                let mut wrong = bytes.clone();
-                wrong[place] ^= 1;
-                assert_eq!(Line::decode(&wrong), None, "wrong at {place}");
+            for offset in 0..bytes.len() {
+                assert_eq!(Line::decode(&bytes[..offset]), None, "cut at {offset}");
+                let mut corrupt = bytes.clone();
+                corrupt[offset] ^= 1;
+                assert_eq!(Line::decode(&corrupt), None, "wrong at {offset}");
             }
         }
         assert_eq!(Line::decode(&[0; 64]), None);

@@ -51,13 +51,13 @@ fn allows(program: &[Instruction], kind: u32, access: u32, major: u32, minor: u3
 }
 
 #[test]
-fn lines_are_the_kernels() {
-    let lines: Vec<_> = rules().iter().map(line).collect();
+fn rules_use_devices_allow_format() {
+    let lines: Vec<_> = rules().iter().map(format_rule).collect();
     assert_eq!(lines, ["c 1:3 rwm", "c 136:* rw", "b *:* m"]);
 }
 
 #[test]
-fn the_program_says_what_the_rules_say() {
+fn bpf_program_enforces_rules() {
     let program = program(&rules());
     let (block, character) = (1, 2);
     let (mknod, read, write) = (1, 2, 4);

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use super::super::{HostSubnets, taken_subnets};
-use super::firewall::call;
-use super::{BridgeConfig, TABLE, nft, on_a_host};
+use super::firewall::run_command;
+use super::{BridgeConfig, TABLE, in_host_netns, nft};
 use crate::nft::NetworkConfig;
 
 /// Of all kinds, and of two lengths in each family.
@@ -28,25 +28,25 @@ fn network(number: u16) -> NetworkConfig {
 
 /// The words of the table as `nft` prints it, in an order that does not depend on that of sets and elements.
 fn listed() -> Vec<String> {
-    let table = call("nft", &format!("list table inet {TABLE}"));
-    let words = table
+    let table = run_command("nft", &format!("list table inet {TABLE}"));
+    let tokens = table
         .split([',', ' ', '\t', '\n'])
-        .filter(|word| !word.is_empty());
-    let mut words: Vec<String> = words.map(str::to_owned).collect();
-    words.sort();
-    words
+        .filter(|token| !token.is_empty());
+    let mut tokens: Vec<String> = tokens.map(str::to_owned).collect();
+    tokens.sort();
+    tokens
 }
 
 #[test]
 fn a_thousand_networks_need_no_more_rules_than_ten() {
-    on_a_host(|| {
+    in_host_netns(|| {
         let networks: Vec<_> = (0..1000).map(network).collect();
-        let rules = || call("nft", &format!("--terse list table inet {TABLE}"));
+        let rules = || run_command("nft", &format!("--terse list table inet {TABLE}"));
         (1..=10).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
         let few = rules();
         (11..=1000).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
         assert_eq!(rules(), few);
-        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks).unwrap());
         let one_by_one = listed();
         nft::remove_table(TABLE).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
@@ -55,32 +55,32 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
         assert!(
             !listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())
         );
-        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+        assert!(!nft::is_intact(TABLE, &networks).unwrap());
     });
 }
 
 #[test]
-fn a_table_that_nft_saved_and_loaded_is_the_same() {
-    on_a_host(|| {
+fn table_survives_nft_save_and_load() {
+    in_host_netns(|| {
         let networks: Vec<_> = (0..10).map(network).collect();
         nft::ensure_networks(TABLE, &networks).unwrap();
         let (before, file) = (listed(), tempfile::NamedTempFile::new().unwrap());
-        std::fs::write(&file, call("nft", "list ruleset")).unwrap();
-        call("nft", "flush ruleset");
-        call("nft", &format!("-f {}", file.path().display()));
-        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        std::fs::write(&file, run_command("nft", "list ruleset")).unwrap();
+        run_command("nft", "flush ruleset");
+        run_command("nft", &format!("-f {}", file.path().display()));
+        assert!(nft::is_intact(TABLE, &networks).unwrap());
         assert_eq!(listed(), before);
-        call("nft", &format!("flush set inet {TABLE} hidden_27"));
-        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+        run_command("nft", &format!("flush set inet {TABLE} hidden_27"));
+        assert!(!nft::is_intact(TABLE, &networks).unwrap());
         nft::ensure_networks(TABLE, &networks).unwrap();
         assert_eq!(listed(), before);
     });
 }
 
 #[test]
-fn what_is_known_of_the_hosts_subnets_follows_every_change() {
-    on_a_host(|| {
-        let sorted = |taken: Vec<super::super::Taken>| {
+fn subnet_cache_tracks_every_change() {
+    in_host_netns(|| {
+        let sorted = |taken: Vec<super::super::UsedSubnet>| {
             let subnets = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
             subnets.collect::<std::collections::BTreeSet<_>>()
         };
@@ -88,8 +88,8 @@ fn what_is_known_of_the_hosts_subnets_follows_every_change() {
         let routes = (0..5_000)
             .map(|number| format!("route add {}/32 dev two\n", Ipv4Addr::from(0x0b00_0000 + number)));
         std::fs::write(&many, routes.collect::<String>()).unwrap();
-        let more_than_the_kernel_keeps = format!("-batch {}", many.path().display());
-        let mut known = HostSubnets::default();
+        let overflowing_batch = format!("-batch {}", many.path().display());
+        let mut cache = HostSubnets::default();
         for change in [
             "link add one up type bridge",
             "link add two up type bridge",
@@ -104,13 +104,13 @@ fn what_is_known_of_the_hosts_subnets_follows_every_change() {
             "route add 10.6.0.0/16 dev one",
             "link del one",
             "route add 10.7.0.0/16 dev two table 7",
-            &more_than_the_kernel_keeps,
+            &overflowing_batch,
             "route del 11.0.0.1/32",
             "link set two down",
         ] {
-            call("ip", change);
+            run_command("ip", change);
             assert_eq!(
-                sorted(known.taken().unwrap()),
+                sorted(cache.taken().unwrap()),
                 sorted(taken_subnets().unwrap()),
                 "after {change}"
             );

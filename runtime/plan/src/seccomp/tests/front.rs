@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_front_has_its_sockets_and_nothing_else() {
+fn frontend_filter_allows_socket_io_and_denies_the_rest() {
     let filter = Filter {
         program: front_filter(Architecture::X86_64),
         architecture: Architecture::X86_64,
@@ -12,23 +12,23 @@ fn a_front_has_its_sockets_and_nothing_else() {
     for name in ["read", "sendmsg", "accept4", "futex", "exit_group"] {
         assert_eq!(call(name, &[]), Verdict::Allow, "{name}");
     }
-    let refused = "openat open stat socket connect bind listen ioctl dup2 pwrite64 lseek ftruncate clone3 setrlimit \
+    let denied = "openat open stat socket connect bind listen ioctl dup2 pwrite64 lseek ftruncate clone3 setrlimit \
                    tgkill shmat memfd_create pkey_mprotect msgget";
-    for name in refused.split_whitespace() {
+    for name in denied.split_whitespace() {
         assert_ne!(call(name, &[]), Verdict::Allow, "{name}");
     }
     for name in "execve ptrace clone fork vfork bpf mount io_uring_setup".split_whitespace() {
         assert_eq!(call(name, &[]), Verdict::Kill, "{name}");
     }
-    let raw = |interface, number| run(&filter.program, interface, number, [0; 6]).0;
-    assert_eq!(raw(X86_64, NEWEST_KNOWN + 1), UNKNOWN);
-    for (interface, number) in [(I386, 3), (AARCH64, 63), (X86_64, 0x4000_0000)] {
-        assert_eq!(raw(interface, number), Verdict::Kill, "{interface:#x} {number}");
+    let raw = |abi, number| run(&filter.program, abi, number, [0; 6]).0;
+    assert_eq!(raw(X86_64, NEWEST_KNOWN_SYSCALL + 1), UNKNOWN);
+    for (abi, number) in [(I386, 3), (AARCH64, 63), (X86_64, 0x4000_0000)] {
+        assert_eq!(raw(abi, number), Verdict::Kill, "{abi:#x} {number}");
     }
 }
 
 #[test]
-fn arguments_of_a_front() {
+fn frontend_filter_restricts_syscall_arguments() {
     let filter = Filter {
         program: front_filter(Architecture::X86_64),
         architecture: Architecture::X86_64,
@@ -65,13 +65,13 @@ fn arguments_of_a_front() {
 }
 
 #[test]
-fn the_calls_of_a_front_are_spelt_as_the_kernel_does() {
-    let [native, _] = tables::of(Architecture::X86_64);
+fn frontend_filter_uses_valid_syscall_names() {
+    let [native, _] = tables::for_architecture(Architecture::X86_64);
     for name in super::super::front::names() {
         assert!(native.numbers.contains_key(name), "{name}");
     }
     let other = front_filter(Architecture::Aarch64);
-    let [native, _] = tables::of(Architecture::Aarch64);
+    let [native, _] = tables::for_architecture(Architecture::Aarch64);
     let call = |name| run(&other, AARCH64, native.numbers[name], [0; 6]).0;
     assert_eq!(
         [call("read"), call("epoll_pwait"), call("openat"), call("execve")],

@@ -48,10 +48,10 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     let small = SmallDisk::new(256);
     let scratch = &small.scratch;
     let mut disk = scratch.open().disk;
-    let room = disk.room();
+    let free_space = disk.free_space();
     persist(&mut disk, entries(1..=1, 1));
     wait_until("a spare segment", || scratch.segments() == [1, 2]);
-    assert!(room.is_left());
+    assert!(free_space.is_available());
     small.fill_up();
     // The spare segment holds what comes until it is told that there is no more.
     let mut last = 1;
@@ -59,7 +59,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
         last += 1;
         persist(&mut disk, entries(last..=last, 1));
     }
-    wait_until("no room is told", || !room.is_left());
+    wait_until("no room is told", || !free_space.is_available());
     // Renewals go on for a while.
     assert!(disk.has_reserve());
     while disk.has_reserve() {
@@ -71,15 +71,15 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
         .unwrap();
     drop(disk);
 
-    let Opened {
+    let OpenedDisk {
         mut disk, recovered, ..
     } = scratch.open();
     assert_eq!(recovered.entries, entries(1..=last, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 3, last));
-    let room = disk.room();
-    wait_until("no room is told after a start", || !room.is_left());
+    let free_space = disk.free_space();
+    wait_until("no room is told after a start", || !free_space.is_available());
     small.free();
-    wait_until("room is told again", || room.is_left());
+    wait_until("room is told again", || free_space.is_available());
     assert!(disk.has_reserve());
     for _ in 0..200 {
         last += 1;
@@ -90,15 +90,15 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
 }
 
 #[test]
-fn a_write_waits_for_space_and_goes_on() {
+fn write_waits_for_space_and_resumes() {
     let small = SmallDisk::new(256);
     let mut disk = small.scratch.open().disk;
     wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
-    let room = disk.room();
+    let free_space = disk.free_space();
     small.fill_up();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            wait_until("no room is told", || !room.is_left());
+            wait_until("no room is told", || !free_space.is_available());
             small.free();
         });
         for index in 1..=300 {
@@ -110,11 +110,11 @@ fn a_write_waits_for_space_and_goes_on() {
 }
 
 #[test]
-fn a_write_that_finds_no_space_in_time_fails_and_spoils_nothing() {
+fn write_times_out_on_full_disk_without_corruption() {
     let small = SmallDisk::new(256);
     let options = Options {
-        room_wait: Duration::from_millis(50),
-        ..super::small()
+        space_timeout: Duration::from_millis(50),
+        ..super::small_options()
     };
     let mut disk = Disk::open_with(&small.scratch.data(), &NewMember::default(), options)
         .unwrap()
@@ -128,7 +128,7 @@ fn a_write_that_finds_no_space_in_time_fails_and_spoils_nothing() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(error, DiskError::NoRoom { .. }), "{error:?}");
+    assert!(matches!(error, DiskError::NoSpace { .. }), "{error:?}");
     assert!(written > 60);
     assert!(matches!(disk.compact(1), Err(DiskError::Stopped)));
     drop(disk);
@@ -140,16 +140,16 @@ fn the_reserve_is_left_free() {
     let small = SmallDisk::new(1024);
     let options = Options {
         reserve_bytes: 512 << 10,
-        ..super::small()
+        ..super::small_options()
     };
     let opened = Disk::open_with(&small.scratch.data(), &NewMember::default(), options).unwrap();
-    let room = opened.disk.room();
+    let free_space = opened.disk.free_space();
     wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
-    assert!(room.is_left());
+    assert!(free_space.is_available());
     fs::write(small.filler(), vec![1; 600 << 10]).unwrap();
-    wait_until("no room is told", || !room.is_left());
+    wait_until("no room is told", || !free_space.is_available());
     small.free();
-    wait_until("room is told again", || room.is_left());
+    wait_until("room is told again", || free_space.is_available());
 }
 
 #[test]
@@ -157,8 +157,8 @@ fn a_snapshot_that_does_not_fit_leaves_nothing_behind() {
     let small = SmallDisk::new(1024);
     let mut disk = small.scratch.open().disk;
     persist(&mut disk, entries(1..=9, 1));
-    let refused = disk.snapshots().save(&mark(5, 1), &store(5));
-    assert!(matches!(refused, Err(DiskError::NoRoom { .. })), "{refused:?}");
+    let result = disk.snapshots().save(&mark(5, 1), &store(5));
+    assert!(matches!(result, Err(DiskError::NoSpace { .. })), "{result:?}");
     assert!(names(&small.scratch.data().join("snapshots")).is_empty());
     drop(disk);
     assert!(small.scratch.recovered().snapshot.is_none());

@@ -3,9 +3,9 @@
 use super::*;
 
 #[test]
-fn a_first_start_is_empty_and_makes_an_identity_that_stays() {
+fn first_start_is_empty_and_creates_persistent_identity() {
     let scratch = Scratch::new();
-    let Opened {
+    let OpenedDisk {
         disk,
         origin,
         recovered,
@@ -32,7 +32,7 @@ fn the_directory_is_private_and_locked() {
 }
 
 #[test]
-fn entries_and_hard_state_come_back() {
+fn entries_and_hard_state_are_recovered() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         disk.persist(&batch(entries(1..=3, 1), Some(hard_state(1, 5, 0))))
@@ -43,9 +43,9 @@ fn entries_and_hard_state_come_back() {
             ..batch(Vec::new(), Some(hard_state(2, 6, 3)))
         })
         .unwrap();
-        let figures = disk.figures();
-        assert_eq!(figures.fsyncs(), 2);
-        assert!(figures.bytes_written() > 4 * 40 && figures.last_fsync_us() > 0);
+        let metrics = disk.metrics();
+        assert_eq!(metrics.fsyncs(), 2);
+        assert!(metrics.bytes_written() > 4 * 40 && metrics.last_fsync_us() > 0);
     });
     for _ in 0..2 {
         let recovered = scratch.recovered();
@@ -55,7 +55,7 @@ fn entries_and_hard_state_come_back() {
 }
 
 #[test]
-fn later_entries_replace_what_stood_from_their_index_on() {
+fn overwriting_entries_truncates_log_suffix() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=5, 1));
@@ -70,13 +70,13 @@ fn later_entries_replace_what_stood_from_their_index_on() {
 }
 
 #[test]
-fn the_log_goes_on_over_segments_and_restarts() {
+fn log_spans_segments_and_restarts() {
     let scratch = Scratch::new();
-    for life in 0..5 {
+    for run in 0..5 {
         scratch.fill(|disk| {
-            for index in life * 40 + 1..=life * 40 + 40 {
-                let state = hard_state(life + 1, 3, index - 1);
-                disk.persist(&batch(entries(index..=index, life + 1), Some(state)))
+            for index in run * 40 + 1..=run * 40 + 40 {
+                let state = hard_state(run + 1, 3, index - 1);
+                disk.persist(&batch(entries(index..=index, run + 1), Some(state)))
                     .unwrap();
             }
         });
@@ -84,7 +84,7 @@ fn the_log_goes_on_over_segments_and_restarts() {
     assert!(scratch.segments().len() > 5, "{:?}", scratch.segments());
     let recovered = scratch.recovered();
     let expected: Vec<Entry> = (0..5)
-        .flat_map(|life| entries(life * 40 + 1..=life * 40 + 40, life + 1))
+        .flat_map(|run| entries(run * 40 + 1..=run * 40 + 40, run + 1))
         .collect();
     assert_eq!(recovered.entries, expected);
     assert_eq!(recovered.hard_state, hard_state(5, 3, 199));
@@ -116,7 +116,7 @@ fn batches_and_entries_may_be_larger_than_a_segment() {
 }
 
 #[test]
-fn what_could_not_be_read_back_is_not_written() {
+fn gaps_and_oversized_entries_are_rejected() {
     let scratch = Scratch::new();
     let mut disk = scratch.open().disk;
     persist(&mut disk, entries(1..=2, 1));
@@ -128,14 +128,14 @@ fn what_could_not_be_read_back_is_not_written() {
 
     let mut disk = scratch.open().disk;
     let huge = entry(3, 1, &vec![0; berth_replica::MAX_ENTRY_BYTES]);
-    let refused = disk.persist(&batch(vec![huge], None));
-    assert!(matches!(refused, Err(DiskError::TooLarge { index: 3, .. })));
+    let result = disk.persist(&batch(vec![huge], None));
+    assert!(matches!(result, Err(DiskError::TooLarge { index: 3, .. })));
     drop(disk);
     assert_eq!(scratch.recovered().entries, entries(1..=2, 1));
 }
 
 #[test]
-fn a_long_log_is_read_in_time() {
+fn long_log_recovers_within_time_limit() {
     const ENTRIES: u64 = 100_000;
     let limit = Duration::from_secs(30);
     let scratch = Scratch::new();

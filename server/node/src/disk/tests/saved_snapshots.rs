@@ -3,11 +3,11 @@
 use super::*;
 use berth_replica::wal::SavedSnapshots as _;
 
-fn save(disk: &Disk, mark: &SnapshotMark, store: &Store) {
+fn save(disk: &Disk, mark: &SnapshotMeta, store: &Store) {
     disk.snapshots().save(mark, store).unwrap();
 }
 
-fn received(mark: SnapshotMark, store: Store, entries: Vec<Entry>, state: HardState) -> Persist {
+fn received_snapshot(mark: SnapshotMeta, store: Store, entries: Vec<Entry>, state: HardState) -> Persist {
     Persist {
         snapshot: Some((mark, Box::new(store))),
         must_sync: false,
@@ -39,7 +39,7 @@ fn two_snapshots(scratch: &Scratch) {
     });
 }
 
-fn damage_database(scratch: &Scratch, index: u64) {
+fn corrupt_database(scratch: &Scratch, index: u64) {
     flip(&scratch.snapshot(index, 1).join("image/db"), 300, 4);
 }
 
@@ -50,7 +50,7 @@ fn check_snapshot(recovered: &Recovered, index: u64) {
 }
 
 #[test]
-fn a_snapshot_comes_back_with_the_entries_after_it() {
+fn snapshot_is_recovered_with_later_entries() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         disk.persist(&batch(entries(1..=10, 1), Some(hard_state(1, 4, 9))))
@@ -67,7 +67,7 @@ fn a_snapshot_comes_back_with_the_entries_after_it() {
 }
 
 #[test]
-fn a_large_snapshot_and_an_empty_one_come_back() {
+fn large_and_empty_snapshots_are_recovered() {
     let scratch = Scratch::new();
     let mut large = store(2000);
     // With their events, too much to be checked by a second copy.
@@ -88,7 +88,7 @@ fn a_large_snapshot_and_an_empty_one_come_back() {
 }
 
 #[test]
-fn a_very_large_state_is_a_plain_file_without_v3_too() {
+fn very_large_state_uses_file_format_without_v3() {
     let scratch = Scratch::new();
     let mut large = Store::new();
     // Each stands in its key and in its event.
@@ -106,7 +106,7 @@ fn a_very_large_state_is_a_plain_file_without_v3_too() {
 }
 
 #[test]
-fn the_newest_two_are_kept() {
+fn newest_two_snapshots_are_kept() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=9, 1));
@@ -121,7 +121,7 @@ fn the_newest_two_are_kept() {
 }
 
 #[test]
-fn compaction_keeps_what_the_older_snapshot_needs() {
+fn compaction_keeps_entries_needed_by_older_snapshot() {
     let scratch = Scratch::new();
     two_snapshots(&scratch);
     let first = scratch.segments()[0];
@@ -131,7 +131,7 @@ fn compaction_keeps_what_the_older_snapshot_needs() {
     assert_eq!(recovered.entries, entries(201..=300, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 1, 299));
 
-    damage_database(&scratch, 200);
+    corrupt_database(&scratch, 200);
     for _ in 0..2 {
         let recovered = scratch.recovered();
         check_snapshot(&recovered, 100);
@@ -142,7 +142,7 @@ fn compaction_keeps_what_the_older_snapshot_needs() {
         save(disk, &mark(300, 1), &store(300));
         disk.compact(300).unwrap();
     });
-    damage_database(&scratch, 300);
+    corrupt_database(&scratch, 300);
     check_snapshot(&scratch.recovered(), 100);
     assert_eq!(scratch.recovered().entries.len(), 200);
 }
@@ -167,23 +167,23 @@ fn compaction_goes_no_further_than_the_replica_allows() {
 }
 
 #[test]
-fn without_a_readable_snapshot_a_log_that_begins_later_is_refused() {
+fn compacted_log_without_valid_snapshot_is_rejected() {
     let scratch = Scratch::new();
     two_snapshots(&scratch);
-    damage_database(&scratch, 200);
-    damage_database(&scratch, 100);
+    corrupt_database(&scratch, 200);
+    corrupt_database(&scratch, 100);
     for _ in 0..2 {
-        let refused = scratch.try_open().map(|opened| opened.recovered.entries.len());
-        assert!(matches!(refused, Err(DiskError::Corrupt { path, .. })
+        let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+        assert!(matches!(result, Err(DiskError::Corrupt { path, .. })
             if path == scratch.snapshot(200, 1).join("image")));
     }
     fs::remove_dir_all(scratch.data().join("snapshots")).unwrap();
-    let refused = scratch.try_open().map(|opened| opened.recovered.entries.len());
-    assert!(matches!(refused, Err(DiskError::Corrupt { path, .. }) if path == scratch.data().join("log")));
+    let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+    assert!(matches!(result, Err(DiskError::Corrupt { path, .. }) if path == scratch.data().join("log")));
 }
 
 #[test]
-fn a_log_from_the_beginning_makes_up_for_a_lost_snapshot() {
+fn complete_log_recovers_without_snapshot() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=9, 1));
@@ -196,15 +196,15 @@ fn a_log_from_the_beginning_makes_up_for_a_lost_snapshot() {
 }
 
 #[test]
-fn damage_anywhere_in_a_snapshot_is_noticed() {
+fn corruption_anywhere_in_snapshot_is_detected() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=60, 1));
         save(disk, &mark(50, 1), &store(50));
     });
     drop(scratch.open());
-    let aside = crate::disk::Aside::new(std::sync::Arc::default());
-    let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots"), aside).unwrap();
+    let throttle = crate::disk::IoThrottle::new(std::sync::Arc::default());
+    let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots"), throttle).unwrap();
     let snapshot = scratch.snapshot(50, 1);
     let inside = names(&snapshot.join("image"));
     let paths = inside.iter().map(|name| snapshot.join("image").join(name));
@@ -217,17 +217,17 @@ fn damage_anywhere_in_a_snapshot_is_noticed() {
             assert!(snapshots.load((50, 1)).is_err(), "{} at {offset}", path.display());
             flip(&path, offset, 2);
         }
-        let whole = fs::read(&path).unwrap();
-        fs::write(&path, &whole[..length - 1]).unwrap();
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, &intact[..length - 1]).unwrap();
         assert!(snapshots.load((50, 1)).is_err(), "{} cut", path.display());
-        fs::write(&path, whole).unwrap();
+        fs::write(&path, intact).unwrap();
     }
     assert_eq!(snapshots.load((50, 1)).unwrap().1.digest(), store(50).digest());
     // As earlier versions leave it.
     fs::remove_file(snapshot.join("level")).unwrap();
     assert_eq!(
         snapshots.load((50, 1)).unwrap().0,
-        SnapshotMark {
+        SnapshotMeta {
             level: 0,
             ..mark(50, 1)
         }
@@ -235,26 +235,26 @@ fn damage_anywhere_in_a_snapshot_is_noticed() {
 }
 
 #[test]
-fn what_was_left_half_made_is_cleared_away() {
+fn leftover_temporary_files_are_removed() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=9, 1));
         save(disk, &mark(5, 1), &store(5));
     });
-    let draft = scratch.snapshot(9, 1).with_extension("tmp");
-    fs::create_dir_all(draft.join("image")).unwrap();
-    fs::write(draft.join("image/db"), b"half").unwrap();
+    let temp_dir = scratch.snapshot(9, 1).with_extension("tmp");
+    fs::create_dir_all(temp_dir.join("image")).unwrap();
+    fs::write(temp_dir.join("image/db"), b"half").unwrap();
     let generating = scratch
         .snapshot(5, 1)
         .join("image/snap.00FFFFFFFFFFFFFF.generating");
     fs::write(&generating, b"").unwrap();
     fs::write(scratch.data().join("log/prepare.tmp"), b"half").unwrap();
     check_snapshot(&scratch.recovered(), 5);
-    assert!(!draft.exists() && !generating.exists());
+    assert!(!temp_dir.exists() && !generating.exists());
 }
 
 #[test]
-fn a_snapshot_of_a_newer_version_is_refused() {
+fn snapshot_with_newer_format_is_rejected() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=9, 1));
@@ -263,16 +263,16 @@ fn a_snapshot_of_a_newer_version_is_refused() {
     let manifest = scratch.snapshot(5, 1).join("manifest");
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, text.replace("berth-snapshot 1", "berth-snapshot 3")).unwrap();
-    let refused = scratch.try_open().map(|opened| opened.recovered.entries.len());
-    assert!(matches!(refused, Err(DiskError::Version { path, found: 3, known: 2 }) if path == manifest));
+    let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+    assert!(matches!(result, Err(DiskError::Version { path, found: 3, known: 2 }) if path == manifest));
 }
 
 #[test]
-fn a_received_snapshot_voids_what_stood_before() {
+fn received_snapshot_supersedes_earlier_log() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=8, 1));
-        disk.persist(&received(
+        disk.persist(&received_snapshot(
             mark(100, 1),
             store(100),
             Vec::new(),
@@ -287,16 +287,16 @@ fn a_received_snapshot_voids_what_stood_before() {
     assert_eq!(recovered.hard_state, hard_state(3, 2, 100));
 
     // The log before it cannot stand in for it.
-    damage_database(&scratch, 100);
+    corrupt_database(&scratch, 100);
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
 
 #[test]
-fn a_received_snapshot_overrules_the_entries_behind_its_mark() {
+fn received_snapshot_discards_old_entries_after_its_index() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
         persist(disk, entries(1..=8, 0));
-        disk.persist(&received(
+        disk.persist(&received_snapshot(
             mark(5, 1),
             store(5),
             entries(6..=6, 1),
@@ -310,7 +310,7 @@ fn a_received_snapshot_overrules_the_entries_behind_its_mark() {
 }
 
 #[test]
-fn a_snapshot_that_was_saved_before_the_log_knew_counts() {
+fn snapshot_without_wal_marker_is_used() {
     // The process ended between the snapshot and its mark in the log: ahead of the log, and against it.
     for (last, term) in [(3, 1), (8, 0)] {
         let scratch = Scratch::new();
@@ -362,9 +362,9 @@ fn snapshots_are_saved_while_the_log_is_written() {
 }
 
 #[test]
-fn with_v3_a_snapshot_is_a_plain_file_and_a_damaged_one_leads_back_to_the_database() {
+fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
     let scratch = Scratch::new();
-    let with_v3 = SnapshotMark {
+    let with_v3 = SnapshotMeta {
         level: berth_store::V3_LEVEL,
         ..mark(2_000, 1)
     };
@@ -388,7 +388,7 @@ fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
             let put = Put::file(Key::parse(format!("/l{number}")).unwrap(), vec![3; 3000]);
             state.apply(&Kind::Set(put).into()).unwrap();
         }
-        let snapshot = received(mark(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
+        let snapshot = received_snapshot(mark(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
         scratch.fill(|disk| disk.persist(&snapshot).unwrap());
         check(&scratch, &scratch.snapshot(9, 1).join("image"), &state);
     }
@@ -396,8 +396,13 @@ fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
 
 #[test]
 fn loading_a_snapshot_changes_none_of_its_files() {
-    with_many_snapshots(|scratch, image, state| {
-        let contents = || (names(image), std::fs::read(image.join("db")).unwrap());
+    with_many_snapshots(|scratch, database_dir, state| {
+        let contents = || {
+            (
+                names(database_dir),
+                std::fs::read(database_dir.join("db")).unwrap(),
+            )
+        };
         let before = contents();
         assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), state.digest());
         assert!(contents() == before);
@@ -410,15 +415,18 @@ fn loading_a_snapshot_changes_none_of_its_files() {
 }
 
 #[test]
-fn a_snapshot_that_an_earlier_version_has_read_in_place_is_the_last_resort() {
+fn snapshot_rewritten_by_older_release_is_last_resort() {
     let rewritten = std::cell::Cell::new(0);
-    with_many_snapshots(|scratch, image, state| {
-        let before = names(image);
-        let config = sled::Config::new().path(image).flush_every_ms(None);
+    with_many_snapshots(|scratch, database_dir, state| {
+        let before = names(database_dir);
+        let config = sled::Config::new().path(database_dir).flush_every_ms(None);
         assert!(config.open().unwrap().iter().count() > 0);
         // sled's threads may write until they release its lock.
-        std::fs::File::open(image.join("db")).unwrap().lock().unwrap();
-        let is_rewritten = names(image) != before;
+        std::fs::File::open(database_dir.join("db"))
+            .unwrap()
+            .lock()
+            .unwrap();
+        let is_rewritten = names(database_dir) != before;
         rewritten.set(rewritten.get() + usize::from(is_rewritten));
         let opened = scratch.open();
         assert_eq!(opened.recovered.snapshot.unwrap().1.digest(), state.digest());
@@ -428,14 +436,16 @@ fn a_snapshot_that_an_earlier_version_has_read_in_place_is_the_last_resort() {
 }
 
 #[test]
-fn a_rewritten_snapshot_stands_in_for_a_newer_one_that_is_damaged() {
+fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     let scratch = Scratch::new();
     two_snapshots(&scratch);
-    damage_database(&scratch, 200);
+    corrupt_database(&scratch, 200);
     // So it is after the next start: sled's new page table is not in the manifest, and was removed.
-    let image = scratch.snapshot(100, 1).join("image");
-    let table = names(&image).into_iter().find(|name| name.starts_with("snap."));
-    std::fs::remove_file(image.join(table.unwrap())).unwrap();
+    let database_dir = scratch.snapshot(100, 1).join("image");
+    let table = names(&database_dir)
+        .into_iter()
+        .find(|name| name.starts_with("snap."));
+    std::fs::remove_file(database_dir.join(table.unwrap())).unwrap();
     let recovered = scratch.recovered();
     check_snapshot(&recovered, 100);
     assert_eq!(recovered.entries, entries(101..=300, 1));

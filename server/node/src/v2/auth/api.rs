@@ -1,14 +1,14 @@
 //! `/v2/auth`: users, roles, and the switch.
 
-use super::documents::{self, Document, Unreadable};
+use super::documents::{self, Document, InvalidJson};
 use super::passwords::MAX_PASSWORD_BYTES;
 use super::{RequestCredentials, require_root};
 use crate::budget::{Account, Reservation};
 use crate::http::path;
 use crate::v2::App;
-use crate::v2::error::{Failure, Refused, allow};
+use crate::v2::error::{KeysError, RouteError, allow};
 use crate::v2::keys::X_ETCD_CLUSTER_ID;
-use crate::v2::keys_parse::bad;
+use crate::v2::keys_parse::request_error;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The largest document; a larger one is 413. It has room for some thousand patterns.
-const MAX_DOCUMENT_BYTES: usize = 256 << 10;
+const MAX_BODY_BYTES: usize = 256 << 10;
 
 /// For the body of a request; a slower one is refused.
-const DOCUMENT_TIME: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The list repeats a role for each of its users, so the limit on stored users and roles does not bound it.
 const MAX_USER_LIST_BYTES: usize = 16 << 20;
@@ -71,8 +71,8 @@ pub(crate) async fn roles(State(app): State<Arc<App>>, request: Request) -> Resp
 
 /// The switch. Everybody may look at it.
 pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Response {
-    if let Err(refused) = allow(request.method(), "GET,PUT,DELETE") {
-        return refuse(&app, refused, false);
+    if let Err(error) = allow(request.method(), "GET,PUT,DELETE") {
+        return error_response(&app, error, false);
     }
     if *request.method() == Method::GET {
         let enabled = app.handle.published().view.auth().is_enabled();
@@ -84,52 +84,52 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
     }
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     if let Err(failure) = require_root(&app, credentials).await {
-        return refuse(&app, Refused::Failed(failure), false);
+        return error_response(&app, RouteError::Failed(failure), false);
     }
     let change = match *request.method() {
         Method::PUT => AuthChange::Enable,
         _ => AuthChange::Disable,
     };
-    finish(&app, carry_out(&app, change).await, Reservation::Free)
+    finish(&app, apply_change(&app, change).await, Reservation::Free)
 }
 
 /// What is the same for users and roles: the method and the path are looked at, then the credentials, then the document.
-async fn serve<F>(app: &App, request: Request, prefix: &[u8], answer: F) -> Response
+async fn serve<F>(app: &App, request: Request, prefix: &[u8], handler: F) -> Response
 where
-    F: AsyncFnOnce(&App, String, Request) -> Result<Reply, Refused>,
+    F: AsyncFnOnce(&App, String, Request) -> Result<Reply, RouteError>,
 {
     let target = match target(&request, prefix) {
         Ok(target) => target,
-        Err(refused) => return refuse(app, refused, false),
+        Err(error) => return error_response(app, error, false),
     };
     let allowed = match target {
         Target::All => allow(request.method(), "GET"),
         Target::One(_) => allow(request.method(), "GET,PUT,DELETE"),
     };
-    if let Err(refused) = allowed {
-        return refuse(app, refused, false);
+    if let Err(error) = allowed {
+        return error_response(app, error, false);
     }
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     if let Err(failure) = require_root(app, credentials).await {
-        return refuse(app, Refused::Failed(failure), false);
+        return error_response(app, RouteError::Failed(failure), false);
     }
     let Some(account) = request.extensions().get::<Arc<Account>>().cloned() else {
-        return refuse(app, Refused::NotFound, false);
+        return error_response(app, RouteError::NotFound, false);
     };
     // A read waits for memory before it renders anything. The unused part is released afterwards.
     let reserved = match *request.method() {
-        Method::GET => Some(account.reserve_unread(MAX_USER_LIST_BYTES).await),
+        Method::GET => Some(account.reserve_before_read(MAX_USER_LIST_BYTES).await),
         _ => None,
     };
     let reply = match target {
-        Target::One(name) => answer(app, name, request).await,
+        Target::One(name) => handler(app, name, request).await,
         Target::All if prefix == USERS => all_users(app.handle.published().view.auth()),
         Target::All => {
             let published = app.handle.published();
             let roles: Vec<Role> = published
                 .view
                 .auth()
-                .shown_roles()
+                .effective_roles()
                 .into_iter()
                 .map(Cow::into_owned)
                 .collect();
@@ -150,9 +150,9 @@ where
     finish(app, reply, reservation)
 }
 
-fn target(request: &Request, prefix: &[u8]) -> Result<Target, Refused> {
-    let path::Path::Clean(path) = path::read(request.uri().path()) else {
-        return Err(Refused::NotFound);
+fn target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
+    let path::ParsedPath::Clean(path) = path::parse(request.uri().path()) else {
+        return Err(RouteError::NotFound);
     };
     let rest = path.strip_prefix(prefix).unwrap_or_default();
     let rest = rest.strip_prefix(b"/").unwrap_or(rest);
@@ -161,14 +161,14 @@ fn target(request: &Request, prefix: &[u8]) -> Result<Target, Refused> {
         return Ok(Target::All);
     }
     if name.contains(&b'/') {
-        return Err(Refused::AuthDocument("Invalid path"));
+        return Err(RouteError::InvalidAuthRequest("Invalid path"));
     }
     Ok(Target::One(String::from_utf8_lossy(name).into_owned()))
 }
 
 /// Roles that are not there are left out.
-fn all_users(auth: &Auth) -> Result<Reply, Refused> {
-    let with_roles = auth.shown_users().map(|user| {
+fn all_users(auth: &Auth) -> Result<Reply, RouteError> {
+    let with_roles = auth.effective_users().map(|user| {
         let names = user.roles.iter().flatten();
         let roles = names.filter_map(|role| auth.role(role)).map(Cow::into_owned);
         let roles: Vec<Role> = roles.collect();
@@ -176,17 +176,17 @@ fn all_users(auth: &Auth) -> Result<Reply, Refused> {
     });
     Document::users(with_roles, MAX_USER_LIST_BYTES)
         .map(Reply::with_document)
-        .ok_or(Refused::AuthDocument(
+        .ok_or(RouteError::InvalidAuthRequest(
             "auth: the list of users with their roles exceeds 16 MiB: list the users through v3",
         ))
 }
 
-async fn user(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
+async fn user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     match *request.method() {
         Method::GET => {
             let published = app.handle.published();
             let auth = published.view.auth();
-            let Some(user) = auth.shown_user(&name) else {
+            let Some(user) = auth.effective_user(&name) else {
                 return Err(missing(&format!("auth: User {name} does not exist.")));
             };
             Ok(Reply::with_document(Document::user(
@@ -195,11 +195,11 @@ async fn user(app: &App, name: String, request: Request) -> Result<Reply, Refuse
             )))
         }
         Method::PUT => put_user(app, name, request).await,
-        _ => carry_out(app, AuthChange::DeleteUser { name }).await,
+        _ => apply_change(app, AuthChange::DeleteUser { name }).await,
     }
 }
 
-fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, Refused> {
+fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
     let names = user.roles.iter().flatten();
     names
         .map(|name| {
@@ -209,21 +209,21 @@ fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, Refused> {
         .collect()
 }
 
-async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
+async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     let requested = documents::user_request(&body(request).await?)?;
     if requested.user != name {
-        return Err(Refused::AuthDocument(
+        return Err(RouteError::InvalidAuthRequest(
             "User JSON name does not match the name in the URL",
         ));
     }
     let updates = !(requested.grant.is_empty() && requested.revoke.is_empty());
     if updates && !requested.roles.is_empty() {
-        return Err(Refused::AuthDocument(
+        return Err(RouteError::InvalidAuthRequest(
             "User JSON contains both roles and grant/revoke",
         ));
     }
     if requested.password.len() > MAX_PASSWORD_BYTES {
-        return Err(Refused::AuthDocument(
+        return Err(RouteError::InvalidAuthRequest(
             "auth: the password is longer than 72 bytes",
         ));
     }
@@ -233,7 +233,7 @@ async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Re
             app.passwords
                 .hash(requested.password)
                 .await
-                .map_err(Refused::Failed)?,
+                .map_err(RouteError::Failed)?,
         ),
     };
     let change = if updates {
@@ -252,10 +252,10 @@ async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Re
             roles: requested.roles,
         }
     };
-    carry_out(app, change).await
+    apply_change(app, change).await
 }
 
-async fn role(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
+async fn role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     match *request.method() {
         Method::GET => {
             let published = app.handle.published();
@@ -265,24 +265,24 @@ async fn role(app: &App, name: String, request: Request) -> Result<Reply, Refuse
             }
         }
         Method::PUT => put_role(app, name, request).await,
-        _ => carry_out(app, AuthChange::DeleteRole { name }).await,
+        _ => apply_change(app, AuthChange::DeleteRole { name }).await,
     }
 }
 
-async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
+async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     let requested = documents::role_request(&body(request).await?)?;
     if requested.role != name {
-        return Err(Refused::AuthDocument(
+        return Err(RouteError::InvalidAuthRequest(
             "Role JSON name does not match the name in the URL",
         ));
     }
     let none = |permissions: &Option<Permissions>| permissions.as_ref().is_none_or(Permissions::is_empty);
     if none(&requested.grant) && none(&requested.revoke) {
         let permissions = requested.permissions;
-        return carry_out(app, AuthChange::CreateRole(Role { name, permissions })).await;
+        return apply_change(app, AuthChange::CreateRole(Role { name, permissions })).await;
     }
     if !requested.permissions.is_empty() {
-        return Err(Refused::AuthDocument(
+        return Err(RouteError::InvalidAuthRequest(
             "Role JSON contains both permissions and grant/revoke",
         ));
     }
@@ -291,12 +291,12 @@ async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Re
         grant: requested.grant,
         revoke: requested.revoke,
     };
-    carry_out(app, change).await
+    apply_change(app, change).await
 }
 
 /// Makes a change, on all members.
-async fn carry_out(app: &App, change: AuthChange) -> Result<Reply, Refused> {
-    let failed = |failure: Failure| Refused::Failed(failure);
+async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError> {
+    let failed = |failure: KeysError| RouteError::Failed(failure);
     let proposed = app.handle.propose(Kind::Auth(change)).await;
     let reply = proposed.map_err(|refusal| failed(refusal.into()))?;
     let applied = reply.outcome.map_err(|error| failed(error.into()))?;
@@ -321,29 +321,29 @@ async fn carry_out(app: &App, change: AuthChange) -> Result<Reply, Refused> {
 }
 
 /// The body of a request, whatever it is said to be.
-async fn body(request: Request) -> Result<Bytes, Refused> {
-    let read = axum::body::to_bytes(request.into_body(), MAX_DOCUMENT_BYTES);
-    match tokio::time::timeout(DOCUMENT_TIME, read).await {
+async fn body(request: Request) -> Result<Bytes, RouteError> {
+    let read = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES);
+    match tokio::time::timeout(BODY_TIMEOUT, read).await {
         Ok(Ok(body)) => Ok(body),
-        Ok(Err(_)) => Err(Refused::DocumentSize),
-        Err(_) => Err(Unreadable.into()),
+        Ok(Err(_)) => Err(RouteError::BodyTooLarge),
+        Err(_) => Err(InvalidJson.into()),
     }
 }
 
-impl From<Unreadable> for Refused {
-    fn from(_: Unreadable) -> Refused {
-        Refused::AuthDocument("Invalid JSON in request body.")
+impl From<InvalidJson> for RouteError {
+    fn from(_: InvalidJson) -> RouteError {
+        RouteError::InvalidAuthRequest("Invalid JSON in request body.")
     }
 }
 
-fn missing(text: &str) -> Refused {
-    Refused::Failed(bad(code::AUTH_NOT_FOUND, text).into())
+fn missing(text: &str) -> RouteError {
+    RouteError::Failed(request_error(code::AUTH_NOT_FOUND, text).into())
 }
 
-fn finish(app: &App, reply: Result<Reply, Refused>, reservation: Reservation) -> Response {
+fn finish(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation) -> Response {
     let reply = match reply {
         Ok(reply) => reply,
-        Err(refused) => return refuse(app, refused, true),
+        Err(error) => return error_response(app, error, true),
     };
     let document = reply.document.map(Document::into_bytes).unwrap_or_default();
     let mut response = Response::new(Body::from(reservation.attach(document)));
@@ -355,9 +355,9 @@ fn finish(app: &App, reply: Result<Reply, Refused>, reservation: Reservation) ->
 }
 
 /// A refusal; it names the cluster if the request got past the credentials.
-fn refuse(app: &App, refused: Refused, named: bool) -> Response {
-    let mut response = axum::response::IntoResponse::into_response(refused);
-    if named {
+fn error_response(app: &App, error: RouteError, with_cluster_id: bool) -> Response {
+    let mut response = axum::response::IntoResponse::into_response(error);
+    if with_cluster_id {
         response
             .headers_mut()
             .insert(X_ETCD_CLUSTER_ID, app.cluster_id.clone());

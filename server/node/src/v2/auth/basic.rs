@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, header};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BasicAuth {
     /// No header, or an empty one.
-    Nothing,
+    Absent,
     /// One that names nobody.
     Malformed,
     /// A name and a password.
@@ -19,7 +19,7 @@ const SCHEME: &[u8] = b"Basic ";
 pub(super) fn read(headers: &HeaderMap) -> BasicAuth {
     let value = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(value) = value.filter(|value| !value.is_empty()) else {
-        return BasicAuth::Nothing;
+        return BasicAuth::Absent;
     };
     let code = value
         .split_at_checked(SCHEME.len())

@@ -25,9 +25,9 @@ pub(super) struct RoleRequest {
 
 /// The document is none, or has a value of another type.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unreadable;
+pub(super) struct InvalidJson;
 
-pub(super) fn user_request(body: &[u8]) -> Result<UserRequest, Unreadable> {
+pub(super) fn user_request(body: &[u8]) -> Result<UserRequest, InvalidJson> {
     let fields = first_document(body)?;
     Ok(UserRequest {
         user: text(&fields, "user")?,
@@ -38,7 +38,7 @@ pub(super) fn user_request(body: &[u8]) -> Result<UserRequest, Unreadable> {
     })
 }
 
-pub(super) fn role_request(body: &[u8]) -> Result<RoleRequest, Unreadable> {
+pub(super) fn role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson> {
     let fields = first_document(body)?;
     Ok(RoleRequest {
         role: text(&fields, "role")?,
@@ -50,12 +50,12 @@ pub(super) fn role_request(body: &[u8]) -> Result<RoleRequest, Unreadable> {
 
 /// The first document of a body; what comes behind it does not matter, and `null` has no fields. The depth is bounded by
 /// serde's decoder, the size by the body's.
-fn first_document(body: &[u8]) -> Result<Map<String, Value>, Unreadable> {
+fn first_document(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
     let mut documents = Deserializer::from_slice(body).into_iter::<Value>();
     match documents.next() {
         Some(Ok(Value::Object(fields))) => Ok(fields),
         Some(Ok(Value::Null)) => Ok(Map::new()),
-        Some(_) | None => Err(Unreadable),
+        Some(_) | None => Err(InvalidJson),
     }
 }
 
@@ -67,33 +67,33 @@ fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     value.filter(|value| !value.is_null())
 }
 
-fn text(fields: &Map<String, Value>, name: &str) -> Result<String, Unreadable> {
+fn text(fields: &Map<String, Value>, name: &str) -> Result<String, InvalidJson> {
     match field(fields, name) {
         None => Ok(String::new()),
-        Some(value) => value.as_str().map(str::to_owned).ok_or(Unreadable),
+        Some(value) => value.as_str().map(str::to_owned).ok_or(InvalidJson),
     }
 }
 
-fn list(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, Unreadable> {
+fn list(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, InvalidJson> {
     let Some(value) = field(fields, name) else {
         return Ok(None);
     };
-    let texts = value.as_array().ok_or(Unreadable)?.iter().map(|each| {
+    let texts = value.as_array().ok_or(InvalidJson)?.iter().map(|each| {
         let text = if each.is_null() { Some("") } else { each.as_str() };
-        text.map(str::to_owned).ok_or(Unreadable)
+        text.map(str::to_owned).ok_or(InvalidJson)
     });
     texts.collect::<Result<_, _>>().map(Some)
 }
 
-fn permissions(fields: &Map<String, Value>, name: &str) -> Result<Option<Permissions>, Unreadable> {
+fn permissions(fields: &Map<String, Value>, name: &str) -> Result<Option<Permissions>, InvalidJson> {
     let Some(value) = field(fields, name) else {
         return Ok(None);
     };
-    let kinds = value.as_object().ok_or(Unreadable)?;
+    let kinds = value.as_object().ok_or(InvalidJson)?;
     let Some(value) = field(kinds, "kv") else {
         return Ok(Some(Permissions::default()));
     };
-    let lists = value.as_object().ok_or(Unreadable)?;
+    let lists = value.as_object().ok_or(InvalidJson)?;
     Ok(Some(Permissions {
         read: list(lists, "read")?,
         write: list(lists, "write")?,
@@ -110,14 +110,14 @@ impl Document {
         json::text(&mut out, user.name.as_bytes());
         out.extend_from_slice(b",\"roles\":");
         write_list(&mut out, user.roles.as_deref());
-        Document::end(out)
+        Document::close_object(out)
     }
 
     /// A user with its roles in full.
     pub(super) fn user(name: &str, roles: &[Role]) -> Document {
         let mut out = Vec::new();
         write_user(&mut out, name, roles);
-        Document::end_list(out)
+        Document::finish(out)
     }
 
     /// All users with their roles in full.
@@ -134,7 +134,7 @@ impl Document {
             }
         }
         out.extend_from_slice(if separator == b'[' { b"null" } else { b"]" });
-        Some(Document::end(out))
+        Some(Document::close_object(out))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -144,13 +144,13 @@ impl Document {
     pub(super) fn role(role: &Role) -> Document {
         let mut out = Vec::new();
         write_role(&mut out, role);
-        Document::end_list(out)
+        Document::finish(out)
     }
 
     pub(super) fn roles(roles: &[Role]) -> Document {
         let mut out = b"{\"roles\":".to_vec();
         write_all(&mut out, roles, write_role);
-        Document::end(out)
+        Document::close_object(out)
     }
 
     pub(super) fn enabled(enabled: bool) -> Document {
@@ -161,12 +161,12 @@ impl Document {
         self.0
     }
 
-    fn end(mut out: Vec<u8>) -> Document {
+    fn close_object(mut out: Vec<u8>) -> Document {
         out.push(b'}');
-        Document::end_list(out)
+        Document::finish(out)
     }
 
-    fn end_list(mut out: Vec<u8>) -> Document {
+    fn finish(mut out: Vec<u8>) -> Document {
         out.push(b'\n');
         Document(out)
     }
@@ -207,9 +207,9 @@ fn write_all<T>(out: &mut Vec<u8>, list: &[T], write: impl Fn(&mut Vec<u8>, &T))
         out.extend_from_slice(b"null");
         return;
     }
-    let mut mark = b'[';
+    let mut separator = b'[';
     for each in list {
-        out.push(std::mem::replace(&mut mark, b','));
+        out.push(std::mem::replace(&mut separator, b','));
         write(out, each);
     }
     out.push(b']');

@@ -4,8 +4,8 @@
 //! is let in by a cheap lookup; a change of the password makes the lookup fail, since the hash is a part of what is looked
 //! up. A name that is nobody's costs as much as a wrong password.
 
-use crate::handle::Refusal;
-use crate::v2::error::Failure;
+use crate::handle::AdmissionError;
+use crate::v2::error::KeysError;
 use rustix::rand::{GetRandomFlags, getrandom};
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashSet, VecDeque};
@@ -13,21 +13,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// bcrypt's cost: that of etcd, 2^10 rounds.
-const COST: u32 = 10;
+const BCRYPT_COST: u32 = 10;
 
 /// The longest password: of what is longer, bcrypt would see only the beginning. Nobody gets a longer one, and none is right.
 pub(crate) const MAX_PASSWORD_BYTES: usize = 72;
 
 /// Right pairs that are remembered; the oldest is forgotten, and costs a hash when it comes again.
-const MAX_REMEMBERED: usize = 1_024;
+const CACHE_CAPACITY: usize = 1_024;
 
 /// Requests that wait for a hash; another one is refused with 503. With one thread the last waits for about half a minute.
 const MAX_WAITING: usize = 512;
 
 /// The salt and hash that the password of an unknown user is compared with.
-const NOBODY: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
+const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
-/// [`COST`], or less by a hidden setting for tests.
+/// [`BCRYPT_COST`], or less by a hidden setting for tests.
 fn cost() -> u32 {
     static CHOSEN: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
@@ -39,7 +39,7 @@ fn cost() -> u32 {
                     "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"
                 )
             })
-            .unwrap_or(COST)
+            .unwrap_or(BCRYPT_COST)
     });
     *CHOSEN
 }
@@ -50,7 +50,7 @@ pub(crate) struct Passwords {
     secret: Option<[u8; 32]>,
     verified: Mutex<VerifiedPasswords>,
     hashers: Arc<Semaphore>,
-    places: Arc<Semaphore>,
+    queue_slots: Arc<Semaphore>,
 }
 
 /// What a hash takes. It goes to the thread that hashes: a client that leaves does not end the hash, and must not make room
@@ -59,7 +59,7 @@ type HashPermits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 #[derive(Default)]
 struct VerifiedPasswords {
-    prints: HashSet<[u8; 32]>,
+    fingerprints: HashSet<[u8; 32]>,
     order: VecDeque<[u8; 32]>,
 }
 
@@ -84,16 +84,19 @@ impl Passwords {
             secret,
             verified: Mutex::default(),
             hashers: Arc::new(Semaphore::new((processors / 2).max(1))),
-            places: Arc::new(Semaphore::new(MAX_WAITING)),
+            queue_slots: Arc::new(Semaphore::new(MAX_WAITING)),
         }
     }
 
     /// The hash of a new password, which must not be longer than [`MAX_PASSWORD_BYTES`].
-    pub(crate) async fn hash(&self, password: String) -> Result<String, Failure> {
-        let turn = self.turn().await?;
-        let hash = blocking(turn, move || bcrypt::hash(cut(password.as_bytes()), cost())).await?;
+    pub(crate) async fn hash(&self, password: String) -> Result<String, KeysError> {
+        let permits = self.acquire_permits().await?;
+        let hash = blocking(permits, move || {
+            bcrypt::hash(truncate(password.as_bytes()), cost())
+        })
+        .await?;
         // Without random bytes there is no salt.
-        hash.map_err(|_| Failure::Refused(Refusal::Stopped))
+        hash.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))
     }
 
     /// Whether a password is the one with this hash. Without a hash it never is, and takes as long.
@@ -102,46 +105,49 @@ impl Passwords {
         name: &[u8],
         password: &[u8],
         hash: Option<&str>,
-    ) -> Result<bool, Failure> {
-        let print = hash.and_then(|hash| self.print(name, password, hash));
-        if print.is_some_and(|print| self.remembers(&print)) {
+    ) -> Result<bool, KeysError> {
+        let fingerprint = hash.and_then(|hash| self.fingerprint(name, password, hash));
+        if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
-        let compared = hash.map_or_else(|| format!("$2b${:02}${NOBODY}", cost()), str::to_owned);
+        let compared = hash.map_or_else(|| format!("$2b${:02}${DUMMY_HASH}", cost()), str::to_owned);
         let short = password.len() <= MAX_PASSWORD_BYTES;
-        let shown = cut(password).to_vec();
-        let turn = self.turn().await?;
+        let candidate = truncate(password).to_vec();
+        let permits = self.acquire_permits().await?;
         // Another request with the same pair may have been first.
-        if print.is_some_and(|print| self.remembers(&print)) {
+        if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
-        let right = blocking(turn, move || bcrypt::verify(shown, &compared).unwrap_or(false)).await?;
-        let right = right && short && hash.is_some();
-        if let Some(print) = print.filter(|_| right) {
-            self.verified().add(print);
+        let is_valid = blocking(permits, move || {
+            bcrypt::verify(candidate, &compared).unwrap_or(false)
+        })
+        .await?;
+        let is_valid = is_valid && short && hash.is_some();
+        if let Some(fingerprint) = fingerprint.filter(|_| is_valid) {
+            self.verified().add(fingerprint);
         }
-        Ok(right)
+        Ok(is_valid)
     }
 
     /// A place among those that wait, and then a hasher.
-    async fn turn(&self) -> Result<HashPermits, Failure> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| Failure::Refused(Refusal::Overloaded))?;
+    async fn acquire_permits(&self) -> Result<HashPermits, KeysError> {
+        let slot = Arc::clone(&self.queue_slots).try_acquire_owned();
+        let slot = slot.map_err(|_| KeysError::Rejected(AdmissionError::Overloaded))?;
         let hasher = Arc::clone(&self.hashers).acquire_owned().await;
-        let hasher = hasher.map_err(|_| Failure::Refused(Refusal::Stopped))?;
-        Ok((place, hasher))
+        let hasher = hasher.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))?;
+        Ok((slot, hasher))
     }
 
     fn verified(&self) -> MutexGuard<'_, VerifiedPasswords> {
         self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remembers(&self, print: &[u8; 32]) -> bool {
-        self.verified().prints.contains(print)
+    fn is_cached(&self, fingerprint: &[u8; 32]) -> bool {
+        self.verified().fingerprints.contains(fingerprint)
     }
 
     /// Tells pairs apart, and the hashes that they were right for.
-    fn print(&self, name: &[u8], password: &[u8], hash: &str) -> Option<[u8; 32]> {
+    fn fingerprint(&self, name: &[u8], password: &[u8], hash: &str) -> Option<[u8; 32]> {
         let mut digest = Sha256::new();
         digest.update(self.secret?);
         for part in [name, password, hash.as_bytes()] {
@@ -153,32 +159,32 @@ impl Passwords {
 }
 
 impl VerifiedPasswords {
-    fn add(&mut self, print: [u8; 32]) {
-        if !self.prints.insert(print) {
+    fn add(&mut self, fingerprint: [u8; 32]) {
+        if !self.fingerprints.insert(fingerprint) {
             return;
         }
-        self.order.push_back(print);
-        if self.order.len() > MAX_REMEMBERED
+        self.order.push_back(fingerprint);
+        if self.order.len() > CACHE_CAPACITY
             && let Some(oldest) = self.order.pop_front()
         {
-            self.prints.remove(&oldest);
+            self.fingerprints.remove(&oldest);
         }
     }
 }
 
-fn cut(password: &[u8]) -> &[u8] {
+fn truncate(password: &[u8]) -> &[u8] {
     &password[..password.len().min(MAX_PASSWORD_BYTES)]
 }
 
 async fn blocking<T: Send + 'static>(
-    turn: HashPermits,
+    permits: HashPermits,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(move || {
-        let done = work();
-        drop(turn);
-        done
+) -> Result<T, KeysError> {
+    let result = tokio::task::spawn_blocking(move || {
+        let result = work();
+        drop(permits);
+        result
     })
     .await;
-    done.map_err(|_| Failure::Refused(Refusal::Stopped))
+    result.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))
 }

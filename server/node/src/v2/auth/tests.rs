@@ -8,7 +8,7 @@ use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
 use berth_store::{Permissions, Role, User};
 use http::{HeaderMap, HeaderValue, header};
 
-fn shown(value: &[u8]) -> BasicAuth {
+fn parse_header(value: &[u8]) -> BasicAuth {
     let mut headers = HeaderMap::new();
     headers.insert(
         header::AUTHORIZATION,
@@ -18,14 +18,14 @@ fn shown(value: &[u8]) -> BasicAuth {
 }
 
 #[test]
-fn credentials_are_read_as_by_go() {
-    assert_eq!(read(&HeaderMap::new()), BasicAuth::Nothing);
+fn basic_auth_parsing_matches_go() {
+    assert_eq!(read(&HeaderMap::new()), BasicAuth::Absent);
     let pair = |name: &[u8], password: &[u8]| BasicAuth::Pair {
         name: name.to_vec(),
         password: password.to_vec(),
     };
     for (value, expected) in [
-        (&b""[..], BasicAuth::Nothing),
+        (&b""[..], BasicAuth::Absent),
         (b"Basic cm9vdDpwdw==", pair(b"root", b"pw")),
         (b"bAsIc cm9vdDpwdzE=", pair(b"root", b"pw1")),
         (b"Basic cm9vdDpwdzEy", pair(b"root", b"pw12")),
@@ -44,12 +44,17 @@ fn credentials_are_read_as_by_go() {
         (b"Bearer cm9vdDpwdw==", BasicAuth::Malformed),
         (b"x", BasicAuth::Malformed),
     ] {
-        assert_eq!(shown(value), expected, "{}", String::from_utf8_lossy(value));
+        assert_eq!(
+            parse_header(value),
+            expected,
+            "{}",
+            String::from_utf8_lossy(value)
+        );
     }
 }
 
 #[test]
-fn documents_are_read_as_by_go() {
+fn json_decoding_matches_go() {
     let user = |text: &str| user_request(text.as_bytes());
     let named = |name: &str| UserRequest {
         user: name.to_owned(),
@@ -100,19 +105,19 @@ fn documents_are_read_as_by_go() {
 }
 
 #[test]
-fn documents_are_written_as_by_go() {
+fn json_encoding_matches_go() {
     let text = |document: Document| String::from_utf8(document.into_bytes()).expect("text");
     let user = |roles: Option<&[&str]>| User {
         name: "<a>".to_owned(),
         hash: "secret".to_owned(),
         roles: roles.map(|roles| roles.iter().map(|role| (*role).to_owned()).collect()),
     };
-    for (roles, shown) in [
+    for (roles, json) in [
         (None, "null"),
         (Some(&[][..]), "[]"),
         (Some(&["x", "y"][..]), r#"["x","y"]"#),
     ] {
-        let expected = format!("{{\"user\":\"\\u003ca\\u003e\",\"roles\":{shown}}}\n");
+        let expected = format!("{{\"user\":\"\\u003ca\\u003e\",\"roles\":{json}}}\n");
         assert_eq!(text(Document::changed_user(&user(roles))), expected);
     }
     let role = Role {
@@ -122,8 +127,8 @@ fn documents_are_written_as_by_go() {
             write: None,
         },
     };
-    let shown = r#"{"role":"r","permissions":{"kv":{"read":["/x/*"],"write":null}}}"#;
-    assert_eq!(text(Document::role(&role)), format!("{shown}\n"));
+    let json = r#"{"role":"r","permissions":{"kv":{"read":["/x/*"],"write":null}}}"#;
+    assert_eq!(text(Document::role(&role)), format!("{json}\n"));
     assert_eq!(text(Document::user("u", &[])), "{\"user\":\"u\"}\n");
     assert_eq!(
         text(Document::users(std::iter::empty(), 0).unwrap()),
@@ -132,19 +137,19 @@ fn documents_are_written_as_by_go() {
     let users = [("u".to_owned(), vec![role])];
     assert_eq!(
         text(Document::users(users.into_iter(), usize::MAX).unwrap()),
-        format!("{{\"users\":[{{\"user\":\"u\",\"roles\":[{shown}]}}]}}\n")
+        format!("{{\"users\":[{{\"user\":\"u\",\"roles\":[{json}]}}]}}\n")
     );
 }
 
 #[test]
-fn changed_documents_and_credentials_do_no_harm() {
+fn mutated_json_and_credentials_do_not_panic() {
     let seeds = [
         r#"{"user":"alice","password":"pw","roles":["a","b"],"grant":["c"],"revoke":null}"#,
         r#"{"role":"r","permissions":{"kv":{"read":["/x/*"],"write":["/y"]}},"grant":{"kv":{}}}"#,
         "Basic cm9vdDpwdw==",
     ];
     let seeds = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
-    let words: &[&[u8]] = &[
+    let dictionary: &[&[u8]] = &[
         b"null",
         b"[[[[",
         b"{\"kv\":",
@@ -154,11 +159,11 @@ fn changed_documents_and_credentials_do_no_harm() {
         b"\xff",
         b"Basic ",
     ];
-    let mut inputs = Mutator::new("auth", seeds, words, 4 << 10);
+    let mut inputs = Mutator::new("auth", seeds, dictionary, 4 << 10);
     let (mut users, mut roles, mut pairs) = (0_u64, 0_u64, 0_u64);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         users += u64::from(user_request(&input).is_ok());
         roles += u64::from(role_request(&input).is_ok());
         if let Ok(value) = HeaderValue::from_bytes(&input) {
@@ -174,12 +179,12 @@ fn changed_documents_and_credentials_do_no_harm() {
 }
 
 #[tokio::test]
-async fn a_password_is_right_for_its_hash_alone() {
+async fn password_verifies_only_against_its_own_hash() {
     let passwords = Passwords::new();
     let hash = passwords.hash("pw".to_owned()).await.expect("a hash");
     let other = passwords.hash("other".to_owned()).await.expect("a hash");
     assert!(hash.starts_with("$2") && hash.len() == 60);
-    for (password, hash, right) in [
+    for (password, hash, expected) in [
         ("pw", Some(&hash), true),
         // Remembered, and asked for again.
         ("pw", Some(&hash), true),
@@ -191,12 +196,12 @@ async fn a_password_is_right_for_its_hash_alone() {
         let checked = passwords
             .check(b"u", password.as_bytes(), hash.map(String::as_str))
             .await;
-        assert_eq!(checked.ok(), Some(right), "{password} {hash:?}");
+        assert_eq!(checked.ok(), Some(expected), "{password} {hash:?}");
     }
     let long = "x".repeat(MAX_PASSWORD_BYTES);
     let hash = passwords.hash(long.clone()).await.expect("a hash");
-    for (password, right) in [(long.clone(), true), (long + "y", false)] {
+    for (password, expected) in [(long.clone(), true), (long + "y", false)] {
         let checked = passwords.check(b"u", password.as_bytes(), Some(&hash)).await;
-        assert_eq!(checked.ok(), Some(right));
+        assert_eq!(checked.ok(), Some(expected));
     }
 }

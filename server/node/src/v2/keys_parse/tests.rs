@@ -4,18 +4,18 @@ use super::parse;
 use http::Method;
 
 /// `METHOD PATH?QUERY [BODY]` as what was understood, or code and cause.
-fn seen(line: &str) -> String {
-    let mut words = line.splitn(3, ' ');
-    let method: Method = words.next().unwrap().parse().unwrap();
-    let target = words.next().unwrap();
+fn parse_line(line: &str) -> String {
+    let mut parts = line.splitn(3, ' ');
+    let method: Method = parts.next().unwrap().parse().unwrap();
+    let target = parts.next().unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match parse(
         &method,
         path.as_bytes(),
         query.as_bytes(),
-        words.next().map(str::as_bytes),
+        parts.next().map(str::as_bytes),
     ) {
-        Ok(wanted) => format!("{wanted:?}"),
+        Ok(request) => format!("{request:?}"),
         Err(error) => {
             assert_eq!(error.index, 0);
             format!("{} {}", error.code, error.cause)
@@ -116,14 +116,17 @@ const ACTIONS: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn requests_become_actions() {
+fn valid_requests_parse_to_operations() {
     for (line, start, parts) in ACTIONS {
-        let seen = seen(line);
-        assert!(seen.starts_with(start) && seen.contains(parts), "{line}: {seen}");
+        let parsed = parse_line(line);
+        assert!(
+            parsed.starts_with(start) && parsed.contains(parts),
+            "{line}: {parsed}"
+        );
     }
 }
 
-const WRONG: &[(&str, &str)] = &[
+const INVALID_REQUESTS: &[(&str, &str)] = &[
     (
         "PUT /a?prevIndex=bad&ttl=bad value=%zz",
         "210 invalid URL escape \"%zz\"",
@@ -182,20 +185,20 @@ const WRONG: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_is_wrong_is_told_in_order() {
-    for (line, expected) in WRONG {
-        assert_eq!(seen(line), *expected, "{line}");
+fn errors_are_reported_in_etcd_order() {
+    for (line, expected) in INVALID_REQUESTS {
+        assert_eq!(parse_line(line), *expected, "{line}");
     }
 }
 
 #[test]
-fn a_key_beyond_the_limits_is_refused() {
+fn key_exceeding_limits_is_rejected() {
     let deep = "/a".repeat(berth_store::MAX_DEPTH + 1);
     assert!(
-        seen(&format!("GET {deep}")).starts_with("209 "),
+        parse_line(&format!("GET {deep}")).starts_with("209 "),
         "{}",
-        seen(&format!("GET {deep}"))
+        parse_line(&format!("GET {deep}"))
     );
     let fits = "/a".repeat(berth_store::MAX_DEPTH);
-    assert!(seen(&format!("GET {fits}")).starts_with("Get"));
+    assert!(parse_line(&format!("GET {fits}")).starts_with("Get"));
 }

@@ -1,16 +1,16 @@
 //! The queue of a lock: in-order keys below `/_etcd/mod/lock/NAME`, of which the first holds it. Who waits watches the place
 //! before its own, so that one waiter wakes when a place goes, and not all.
 
-use crate::handle::{Handle, Refusal};
+use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchReceiver, WatchRequest, WatchResponse};
-use crate::v2::error::{Denied, Failure};
+use crate::v2::error::{KeysError, LockError};
 use berth_replica::ReplyError;
 use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Where the locks are kept.
-const LOCKS: &[u8] = b"/_etcd/mod/lock/";
+const LOCKS_PREFIX: &[u8] = b"/_etcd/mod/lock/";
 
 /// The value of a place that was taken without one.
 const NO_VALUE: &[u8] = b"-";
@@ -33,7 +33,7 @@ pub(crate) struct QueueEntry {
 }
 
 /// Which place is meant.
-pub(crate) enum QueuePlace {
+pub(crate) enum EntrySelector {
     /// The one with this index, as text.
     Index(Vec<u8>),
     /// The first with this value.
@@ -51,11 +51,11 @@ pub(crate) struct LockRequest {
 }
 
 /// The life of a place whose waiter wants to hold the lock for ever, in seconds: while it waits, it is renewed.
-const WAITING: u64 = 60;
+const DEFAULT_WAITER_TTL_SECS: u64 = 60;
 
 /// What waiting comes to.
 enum WaitOutcome {
-    Mine,
+    Acquired,
     TimedOut,
     /// The place is not there any more.
     Gone,
@@ -73,12 +73,12 @@ impl QueueEntry {
 }
 
 /// A place that goes when its waiter does.
-struct PlaceGuard {
+struct EntryGuard {
     handle: Handle,
     key: Option<Key>,
 }
 
-impl PlaceGuard {
+impl EntryGuard {
     /// The place stays from now on, to the end of its life.
     fn keep(mut self) {
         self.key = None;
@@ -91,7 +91,7 @@ impl PlaceGuard {
     }
 }
 
-impl Drop for PlaceGuard {
+impl Drop for EntryGuard {
     fn drop(&mut self) {
         // Without a runtime the node is ending, and the place goes at the end of its life.
         if let Some(key) = self.key.take()
@@ -122,7 +122,7 @@ fn delete(key: Key) -> Kind {
 impl<'a> Queue<'a> {
     /// The queue of the lock of a name.
     pub(crate) fn new(handle: &'a Handle, name: &[u8]) -> Result<Queue<'a>, StoreError> {
-        let directory = Key::parse([LOCKS, name].concat())
+        let directory = Key::parse([LOCKS_PREFIX, name].concat())
             .map_err(|error| StoreError::new(code::INVALID_FIELD, error, 0))?;
         Ok(Queue { handle, directory })
     }
@@ -133,27 +133,27 @@ impl<'a> Queue<'a> {
     }
 
     /// Who has the lock; an error if it never was taken.
-    pub(crate) async fn holder(&self) -> Result<Option<QueueEntry>, Failure> {
+    pub(crate) async fn holder(&self) -> Result<Option<QueueEntry>, KeysError> {
         self.handle.quorum_read().await??;
-        let places = self.places(&self.handle.published().view)?;
-        Ok(places.into_iter().next())
+        let entries = self.entries(&self.handle.published().view)?;
+        Ok(entries.into_iter().next())
     }
 
     /// A place, of the holder or of a waiter.
-    pub(crate) async fn find(&self, which: QueuePlace) -> Result<QueueEntry, Failure> {
+    pub(crate) async fn find(&self, selector: EntrySelector) -> Result<QueueEntry, KeysError> {
         self.handle.quorum_read().await??;
         let view = &self.handle.published().view;
-        let places = self.places(view)?;
-        let (found, cause) = match which {
-            QueuePlace::Index(text) => {
+        let entries = self.entries(view)?;
+        let (found, cause) = match selector {
+            EntrySelector::Index(text) => {
                 let text = String::from_utf8_lossy(&text).into_owned();
-                let found = places
+                let found = entries
                     .into_iter()
-                    .find(|place| Ok(place.index) == text.parse::<u64>());
+                    .find(|entry| Ok(entry.index) == text.parse::<u64>());
                 (found, format!("{}/{text}", self.directory))
             }
-            QueuePlace::Value(value) => {
-                let found = places.into_iter().find(|place| place.value == value);
+            EntrySelector::Value(value) => {
+                let found = entries.into_iter().find(|entry| entry.value == value);
                 (found, self.directory.to_string())
             }
         };
@@ -161,71 +161,71 @@ impl<'a> Queue<'a> {
     }
 
     /// Lets a place live for so many seconds from now, or for ever with 0.
-    pub(crate) async fn renew(&self, place: &QueueEntry, ttl: u64) -> Result<(), Failure> {
+    pub(crate) async fn renew(&self, entry: &QueueEntry, ttl: u64) -> Result<(), KeysError> {
         let renewed = Put {
             refresh: true,
             ttl: Some(ttl).filter(|ttl| *ttl > 0),
-            ..Put::file(place.key.clone(), Value::default())
+            ..Put::file(entry.key.clone(), Value::default())
         };
         self.handle.propose(Kind::Update(renewed)).await?.outcome?;
         Ok(())
     }
 
     /// Removes a place.
-    pub(crate) async fn release(&self, place: QueueEntry) -> Result<(), Failure> {
-        self.handle.propose(delete(place.key)).await?.outcome?;
+    pub(crate) async fn release(&self, entry: QueueEntry) -> Result<(), KeysError> {
+        self.handle.propose(delete(entry.key)).await?.outcome?;
         Ok(())
     }
 
     /// Waits for the lock; gives the index of the place that holds it. A future that is dropped before gives up the place.
-    pub(crate) async fn acquire(&self, request: LockRequest) -> Result<u64, Denied> {
+    pub(crate) async fn acquire(&self, request: LockRequest) -> Result<u64, LockError> {
         // A time-out beyond the end of the clock is none.
         let deadline = request.timeout.and_then(|time| Instant::now().checked_add(time));
         loop {
-            let (place, held) = match self.known(&request.value).await? {
-                Some(place) => (place, None),
+            let (entry, guard) = match self.existing_entry(&request.value).await? {
+                Some(entry) => (entry, None),
                 None => {
-                    let (place, held) = self.take_place(&request).await?;
-                    (place, Some(held))
+                    let (entry, guard) = self.enqueue(&request).await?;
+                    (entry, Some(guard))
                 }
             };
-            let turn = match self.wait(&place, waiting(request.ttl), deadline).await {
-                Ok(WaitOutcome::Mine) => match self.renew(&place, request.ttl).await {
+            let outcome = match self.wait(&entry, waiter_ttl(request.ttl), deadline).await {
+                Ok(WaitOutcome::Acquired) => match self.renew(&entry, request.ttl).await {
                     Ok(()) => {
-                        if let Some(held) = held {
-                            held.keep();
+                        if let Some(guard) = guard {
+                            guard.keep();
                         }
-                        return Ok(place.index);
+                        return Ok(entry.index);
                     }
                     Err(failure) if is_missing(&failure) => WaitOutcome::Gone,
                     Err(failure) => return Err(failure.into()),
                 },
-                Ok(turn) => turn,
+                Ok(outcome) => outcome,
                 Err(failure) => return Err(failure.into()),
             };
-            match (turn, held) {
+            match (outcome, guard) {
                 (WaitOutcome::Gone, None) => {}
                 (WaitOutcome::Gone, Some(_)) => {
                     let index = self.handle.published().view.index();
-                    return Err(StoreError::new(code::KEY_NOT_FOUND, &place.key, index).into());
+                    return Err(StoreError::new(code::KEY_NOT_FOUND, &entry.key, index).into());
                 }
-                (WaitOutcome::Mine | WaitOutcome::TimedOut, held) => {
-                    if let Some(held) = held {
-                        held.leave().await;
+                (WaitOutcome::Acquired | WaitOutcome::TimedOut, guard) => {
+                    if let Some(guard) = guard {
+                        guard.leave().await;
                     }
-                    return Err(Denied::TimedOut);
+                    return Err(LockError::TimedOut);
                 }
             }
         }
     }
 
     /// The place that was taken under a value before.
-    async fn known(&self, value: &Value) -> Result<Option<QueueEntry>, Failure> {
+    async fn existing_entry(&self, value: &Value) -> Result<Option<QueueEntry>, KeysError> {
         if value.is_empty() {
             return Ok(None);
         }
-        match self.find(QueuePlace::Value(value.clone())).await {
-            Ok(place) => Ok(Some(place)),
+        match self.find(EntrySelector::Value(value.clone())).await {
+            Ok(entry) => Ok(Some(entry)),
             Err(failure) if is_missing(&failure) => Ok(None),
             Err(failure) => Err(failure),
         }
@@ -233,59 +233,62 @@ impl<'a> Queue<'a> {
 
     /// Takes a place at the end. It is in a task of its own, so that a place is also given up when its waiter leaves before
     /// it is known.
-    async fn take_place(&self, request: &LockRequest) -> Result<(QueueEntry, PlaceGuard), Failure> {
+    async fn enqueue(&self, request: &LockRequest) -> Result<(QueueEntry, EntryGuard), KeysError> {
         let value: Value = if request.value.is_empty() {
             NO_VALUE.into()
         } else {
             request.value.clone()
         };
-        let put = Put::file(self.directory.clone(), value.clone()).with_ttl(waiting(request.ttl));
+        let put = Put::file(self.directory.clone(), value.clone()).with_ttl(waiter_ttl(request.ttl));
         let handle = self.handle.clone();
-        let taken = self.handle.shared.budget.detach(value.len(), async move {
+        let created = self.handle.shared.budget.detach(value.len(), async move {
             let reply = handle.propose(Kind::CreateInOrder(put)).await?;
             let applied = reply.outcome?;
             let key = applied.event().map(|event| event.node.key.clone());
-            Ok::<_, Failure>(key.map(|key| PlaceGuard {
+            Ok::<_, KeysError>(key.map(|key| EntryGuard {
                 handle,
                 key: Some(key),
             }))
         });
         // A create in order that worked has an event.
-        let held = taken.await.ok_or(Refusal::Stopped)??.ok_or(Refusal::Stopped)?;
-        let place = held.key.clone().and_then(|key| {
+        let guard = created
+            .await
+            .ok_or(AdmissionError::Stopped)??
+            .ok_or(AdmissionError::Stopped)?;
+        let entry = guard.key.clone().and_then(|key| {
             let index = index_of(&key)?;
             Some(QueueEntry { key, index, value })
         });
-        Ok((place.ok_or(Refusal::Stopped)?, held))
+        Ok((entry.ok_or(AdmissionError::Stopped)?, guard))
     }
 
     /// Waits until no place is before this one, and keeps it alive meanwhile.
     async fn wait(
         &self,
-        place: &QueueEntry,
+        entry: &QueueEntry,
         ttl: u64,
         deadline: Option<Instant>,
-    ) -> Result<WaitOutcome, Failure> {
-        let mut renewal = Instant::now() + pause(ttl);
+    ) -> Result<WaitOutcome, KeysError> {
+        let mut renewal = Instant::now() + renewal_interval(ttl);
         loop {
             let published = self.handle.published();
-            let places = match self.places(&published.view) {
-                Ok(places) => places,
+            let entries = match self.entries(&published.view) {
+                Ok(entries) => entries,
                 Err(error) if error.code == code::KEY_NOT_FOUND => return Ok(WaitOutcome::Gone),
                 Err(error) => return Err(error.into()),
             };
-            let Some(at) = places.iter().position(|other| other.index == place.index) else {
+            let Some(at) = entries.iter().position(|other| other.index == entry.index) else {
                 return Ok(WaitOutcome::Gone);
             };
-            let Some(before) = at.checked_sub(1).and_then(|at| places.get(at)) else {
-                return Ok(WaitOutcome::Mine);
+            let Some(before) = at.checked_sub(1).and_then(|at| entries.get(at)) else {
+                return Ok(WaitOutcome::Acquired);
             };
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Ok(WaitOutcome::TimedOut);
             }
             let (since, before) = (published.view.index() + 1, before.key.clone());
-            drop((published, places));
-            let Some(mut receiver) = self.listen(&before, since).await? else {
+            drop((published, entries));
+            let Some(mut receiver) = self.watch_key(&before, since).await? else {
                 continue;
             };
             loop {
@@ -298,8 +301,8 @@ impl<'a> Queue<'a> {
                 if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                     return Ok(WaitOutcome::TimedOut);
                 }
-                renewal = Instant::now() + pause(ttl);
-                match self.renew(place, ttl).await {
+                renewal = Instant::now() + renewal_interval(ttl);
+                match self.renew(entry, ttl).await {
                     Err(failure) if is_missing(&failure) => return Ok(WaitOutcome::Gone),
                     // Tried again in time for two more.
                     Ok(()) | Err(_) => {}
@@ -309,7 +312,7 @@ impl<'a> Queue<'a> {
     }
 
     /// A watch of a key; none if the history does not reach back, which it does at the next try.
-    async fn listen(&self, key: &Key, since: u64) -> Result<Option<WatchReceiver>, Failure> {
+    async fn watch_key(&self, key: &Key, since: u64) -> Result<Option<WatchReceiver>, KeysError> {
         let request = WatchRequest {
             key: key.clone(),
             recursive: false,
@@ -320,13 +323,13 @@ impl<'a> Queue<'a> {
         match self.handle.watch(request).await? {
             WatchResponse::Open { receiver, .. } => Ok(Some(receiver)),
             WatchResponse::Cleared { .. } => Ok(None),
-            WatchResponse::TooMany => Err(Failure::TooManyWatches),
-            WatchResponse::Ending => Err(Refusal::Stopped.into()),
+            WatchResponse::TooMany => Err(KeysError::TooManyWatches),
+            WatchResponse::ShuttingDown => Err(AdmissionError::Stopped.into()),
         }
     }
 
     /// All places, in order. Keys of another form are not ours.
-    fn places(&self, view: &View) -> Result<Vec<QueueEntry>, StoreError> {
+    fn entries(&self, view: &View) -> Result<Vec<QueueEntry>, StoreError> {
         let nodes = match view.get(&self.directory, false) {
             Ok(directory) => directory.nodes,
             // Which part of the path is missing says nothing about the lock.
@@ -335,7 +338,7 @@ impl<'a> Queue<'a> {
             }
             Err(error) => return Err(error),
         };
-        let place = |node: berth_store::NodeView| {
+        let entry = |node: berth_store::NodeView| {
             let index = index_of(&node.key)?;
             Some(QueueEntry {
                 index,
@@ -343,7 +346,7 @@ impl<'a> Queue<'a> {
                 key: node.key,
             })
         };
-        Ok(nodes.into_iter().filter_map(place).collect())
+        Ok(nodes.into_iter().filter_map(entry).collect())
     }
 }
 
@@ -354,23 +357,25 @@ fn index_of(key: &Key) -> Option<u64> {
 }
 
 /// The life of a place until it holds the lock.
-fn waiting(ttl: u64) -> u64 {
-    if ttl == 0 { WAITING } else { ttl }
+fn waiter_ttl(ttl: u64) -> u64 {
+    if ttl == 0 { DEFAULT_WAITER_TTL_SECS } else { ttl }
 }
 
 /// Between two renewals: three fit into a life.
-fn pause(ttl: u64) -> Duration {
+fn renewal_interval(ttl: u64) -> Duration {
     // An hour is enough for everybody, and no life overflows the clock.
     Duration::from_secs(ttl.min(3 * 3_600)) / 3
 }
 
-fn is_missing(failure: &Failure) -> bool {
+fn is_missing(failure: &KeysError) -> bool {
     match failure {
-        Failure::Store(error) | Failure::Reply(ReplyError::Store(error)) => error.code == code::KEY_NOT_FOUND,
-        Failure::Reply(_)
-        | Failure::Refused(_)
-        | Failure::Form(_)
-        | Failure::ResponseTooLarge
-        | Failure::TooManyWatches => false,
+        KeysError::Store(error) | KeysError::Reply(ReplyError::Store(error)) => {
+            error.code == code::KEY_NOT_FOUND
+        }
+        KeysError::Reply(_)
+        | KeysError::Rejected(_)
+        | KeysError::Form(_)
+        | KeysError::ResponseTooLarge
+        | KeysError::TooManyWatches => false,
     }
 }

@@ -1,6 +1,6 @@
 //! The documents that the members API takes, refused in the words of etcd.
 
-use crate::v2::error::Refused;
+use crate::v2::error::RouteError;
 use crate::v2::members::syntax;
 use axum::extract::Request;
 use http::{HeaderMap, header};
@@ -8,9 +8,9 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Far more than the longest URLs of a member take; a longer document is refused.
-const MAX_DOCUMENT_BYTES: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 /// For the document to come.
-const DOCUMENT_TIME: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member has no more URLs, and none is longer: the replicated state takes no more.
 const MAX_URLS: usize = 8;
 const MAX_URL_BYTES: usize = 512;
@@ -19,41 +19,41 @@ const JSON: &str = "application/json";
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 
 /// The URLs of a member to be added, or to be reached elsewhere; sorted.
-pub(super) async fn peer_urls(request: Request) -> Result<Vec<String>, Refused> {
-    urls_of(&document(request).await?).map_err(Refused::Document)
+pub(super) async fn peer_urls(request: Request) -> Result<Vec<String>, RouteError> {
+    parse_urls(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
 
 /// The id of the member that is to lead; none if any other may.
-pub(super) async fn next_leader(request: Request) -> Result<Option<String>, Refused> {
-    leader_of(&document(request).await?).map_err(Refused::Document)
+pub(super) async fn next_leader(request: Request) -> Result<Option<String>, RouteError> {
+    parse_leader(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
 
-async fn document(request: Request) -> Result<Vec<u8>, Refused> {
-    check_type(request.headers())?;
-    let body = axum::body::to_bytes(request.into_body(), MAX_DOCUMENT_BYTES);
-    match tokio::time::timeout(DOCUMENT_TIME, body).await {
+async fn read_json_body(request: Request) -> Result<Vec<u8>, RouteError> {
+    require_json(request.headers())?;
+    let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES);
+    match tokio::time::timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(bytes)) => Ok(bytes.to_vec()),
-        Ok(Err(_)) | Err(_) => Err(Refused::Document(
+        Ok(Err(_)) | Err(_) => Err(RouteError::InvalidBody(
             "the document is too long, or was cut".to_owned(),
         )),
     }
 }
 
 /// Lets only JSON pass: a page of another site cannot send that without being asked for leave.
-pub(crate) fn check_type(headers: &HeaderMap) -> Result<(), Refused> {
+pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), RouteError> {
     let header = headers.get(header::CONTENT_TYPE);
     let kind = header
         .map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned())
         .unwrap_or_default();
     // As in Go, the type is what stands before the parameters, and its case does not count where it is compared.
     if kind.split(';').next().map(str::trim) != Some(JSON) {
-        return Err(Refused::ContentType(kind));
+        return Err(RouteError::ContentType(kind));
     }
     Ok(())
 }
 
 /// The document as values. Bytes that are no UTF-8 are replaced, as in Go.
-fn values(document: &[u8]) -> Result<Value, String> {
+fn parse_json(document: &[u8]) -> Result<Value, String> {
     syntax::check(document)?;
     serde_json::from_str(&String::from_utf8_lossy(document)).map_err(|error| error.to_string())
 }
@@ -76,8 +76,8 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-fn leader_of(document: &[u8]) -> Result<Option<String>, String> {
-    let document = values(document)?;
+fn parse_leader(document: &[u8]) -> Result<Option<String>, String> {
+    let document = parse_json(document)?;
     match field(&document, "id") {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(id)) if id.is_empty() => Ok(None),
@@ -88,15 +88,15 @@ fn leader_of(document: &[u8]) -> Result<Option<String>, String> {
     }
 }
 
-fn urls_of(document: &[u8]) -> Result<Vec<String>, String> {
-    let document = values(document)?;
+fn parse_urls(document: &[u8]) -> Result<Vec<String>, String> {
+    let document = parse_json(document)?;
     if !document.is_object() && !document.is_null() {
         return Err(format!(
             "json: cannot unmarshal {} into Go value of type struct {{ PeerURLs []string \"json:\\\"peerURLs\\\"\" }}",
             kind(&document)
         ));
     }
-    let misfit = |value: &Value, wanted| {
+    let type_error = |value: &Value, wanted| {
         let found = kind(value);
         format!("json: cannot unmarshal {found} into Go struct field .peerURLs of type {wanted}")
     };
@@ -104,7 +104,7 @@ fn urls_of(document: &[u8]) -> Result<Vec<String>, String> {
         None | Some(Value::Null) => &[],
         Some(Value::Array(list)) => list.as_slice(),
         Some(other @ (Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_))) => {
-            return Err(misfit(other, "[]string"));
+            return Err(type_error(other, "[]string"));
         }
     };
     let mut texts = Vec::new();
@@ -113,7 +113,7 @@ fn urls_of(document: &[u8]) -> Result<Vec<String>, String> {
             Value::String(text) => texts.push(text.trim()),
             Value::Null => texts.push(""),
             Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-                return Err(misfit(value, "string"));
+                return Err(type_error(value, "string"));
             }
         }
     }
@@ -141,13 +141,13 @@ pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
 
 /// Whether it is `http://HOST:PORT`, or with `https`.
 fn check_url(url: &str) -> Result<(), String> {
-    let shape = || format!("URL address does not have the form \"host:port\": {url}");
-    let parse = |why: String| format!("parse {url:?}: {why}");
-    let known = url
+    let format_error = || format!("URL address does not have the form \"host:port\": {url}");
+    let parse = |reason: String| format!("parse {url:?}: {reason}");
+    let parsed = url
         .split_once("://")
         .map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest))
         .filter(|(scheme, _)| SCHEMES.contains(&scheme.as_str()));
-    let Some((scheme, rest)) = known else {
+    let Some((scheme, rest)) = parsed else {
         let scheme = "URL scheme must be http, https, unix, or unixs";
         return Err(format!("{scheme}: {url}"));
     };
@@ -158,18 +158,18 @@ fn check_url(url: &str) -> Result<(), String> {
         return Err(format!("URL is longer than {MAX_URL_BYTES} bytes"));
     }
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let (place, path) = rest.split_at(end);
-    if let Some(odd) = place
+    let (address, path) = rest.split_at(end);
+    if let Some(invalid) = address
         .chars()
-        .find(|odd| odd.is_whitespace() || "\"<>\\^`{|}".contains(*odd))
+        .find(|invalid| invalid.is_whitespace() || "\"<>\\^`{|}".contains(*invalid))
     {
         return Err(parse(format!(
             "invalid character {:?} in host name",
-            odd.to_string()
+            invalid.to_string()
         )));
     }
-    let Some((host, port)) = place.rsplit_once(':').filter(|(host, _)| is_host(host)) else {
-        return Err(shape());
+    let Some((host, port)) = address.rsplit_once(':').filter(|(host, _)| is_host(host)) else {
+        return Err(format_error());
     };
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(parse(format!("invalid port {:?} after host", format!(":{port}"))));
@@ -179,10 +179,10 @@ fn check_url(url: &str) -> Result<(), String> {
     }
     let usable = !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
     // Nothing else can be said to a member.
-    if usable && path.is_empty() && !place.contains('@') {
+    if usable && path.is_empty() && !address.contains('@') {
         Ok(())
     } else {
-        Err(shape())
+        Err(format_error())
     }
 }
 
@@ -194,16 +194,16 @@ fn is_host(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{leader_of, urls_of};
+    use super::{parse_leader, parse_urls};
     use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
 
     #[test]
-    fn urls_are_cut_and_sorted() {
-        let urls = |text: &str| urls_of(text.as_bytes());
+    fn urls_are_trimmed_validated_and_sorted() {
+        let urls = |text: &str| parse_urls(text.as_bytes());
         let two = r#"{"PEERURLS":[" HTTP://b:2 ","https://[::1]:1","http://b:2"],"name":"x"}"#;
         let sorted = ["http://b:2", "http://b:2", "https://[::1]:1"];
         assert_eq!(urls(two), Ok(sorted.map(str::to_owned).to_vec()));
-        for (text, said) in [
+        for (text, message) in [
             ("null", "no valid URLs given"),
             (r#"{"peerURLs":null}"#, "no valid URLs given"),
             (
@@ -243,20 +243,20 @@ mod tests {
                 "URL address does not have the form \"host:port\": http://a:0",
             ),
         ] {
-            assert_eq!(urls(text), Err(said.to_owned()), "{text}");
+            assert_eq!(urls(text), Err(message.to_owned()), "{text}");
         }
     }
 
     #[test]
-    fn a_leader_is_named_by_a_string_or_not_at_all() {
-        let leader = |text: &str| leader_of(text.as_bytes());
+    fn leader_id_is_an_optional_string() {
+        let leader = |text: &str| parse_leader(text.as_bytes());
         assert_eq!(leader("{}"), Ok(None));
         assert_eq!(leader(r#"{"ID":"1f"}"#), Ok(Some("1f".to_owned())));
         assert!(leader(r#"{"id":31}"#).is_err());
         assert!(leader("").is_err());
     }
 
-    const WORDS: &[&[u8]] = &[
+    const DICTIONARY: &[&[u8]] = &[
         b"\"peerURLs\":",
         b"\"id\":",
         b"[",
@@ -275,24 +275,24 @@ mod tests {
     ];
 
     #[test]
-    fn what_the_scanner_refuses_is_no_json_and_nothing_ends_the_parser() {
-        let mut inputs = Mutator::new("members", Vec::new(), WORDS, 4 << 10);
+    fn scanner_agrees_with_serde_and_parser_never_panics() {
+        let mut inputs = Mutator::new("members", Vec::new(), DICTIONARY, 4 << 10);
         let mut read = 0;
         for round in 0..rounds(ROUNDS) {
             let input = inputs.next();
-            let _naming = Naming { round, input: &input };
+            let _report_on_panic = Naming { round, input: &input };
             let text = String::from_utf8_lossy(&input);
-            let known = serde_json::from_str::<serde_json::Value>(&text);
+            let parsed = serde_json::from_str::<serde_json::Value>(&text);
             match super::syntax::check(&input) {
                 Ok(()) => {
                     // Too deep, too large a number, half a character: Go goes on there.
                     let excused = text.contains(['e', 'E', '[', '{']) || text.contains("\\u");
-                    assert!(known.is_ok() || excused, "{known:?}");
+                    assert!(parsed.is_ok() || excused, "{parsed:?}");
                 }
-                Err(said) => assert!(known.is_err(), "{said}"),
+                Err(message) => assert!(parsed.is_err(), "{message}"),
             }
-            let _ = leader_of(&input);
-            if let Ok(urls) = urls_of(&input) {
+            let _ = parse_leader(&input);
+            if let Ok(urls) = parse_urls(&input) {
                 read += 1;
                 assert!(urls.is_sorted() && !urls.is_empty());
                 assert!(urls.iter().all(|url| url.starts_with("http")));

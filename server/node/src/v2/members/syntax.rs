@@ -6,7 +6,7 @@ use std::mem;
 const MAX_DEPTH: usize = 10_000;
 
 #[derive(Clone, Copy)]
-enum Step {
+enum ScanState {
     Value,
     ValueOrEnd,
     Name,
@@ -17,42 +17,42 @@ enum Step {
     Escape,
     Hex(u8),
     Minus,
-    Whole,
+    Integer,
     Zero,
     Point,
     Fraction,
     Exponent,
     ExponentSign,
     ExponentDigits,
-    Word(&'static str, usize),
+    Literal(&'static str, usize),
 }
 
 #[derive(Clone, Copy)]
-enum Within {
+enum ParseContext {
     Name,
     Member,
     Array,
 }
 
 struct Scanner {
-    step: Step,
-    within: Vec<Within>,
+    step: ScanState,
+    stack: Vec<ParseContext>,
     ended: bool,
 }
 
 /// Whether the text is one JSON value; if not, what Go's decoder says.
 pub(super) fn check(text: &[u8]) -> Result<(), String> {
     let mut scanner = Scanner {
-        step: Step::Value,
-        within: Vec::new(),
+        step: ScanState::Value,
+        stack: Vec::new(),
         ended: false,
     };
     for byte in text {
-        scanner.take(*byte)?;
+        scanner.feed(*byte)?;
     }
     if !scanner.ended {
         // A number ends with what follows it.
-        scanner.take(b' ')?;
+        scanner.feed(b' ')?;
     }
     if scanner.ended {
         Ok(())
@@ -61,8 +61,8 @@ pub(super) fn check(text: &[u8]) -> Result<(), String> {
     }
 }
 
-fn wrong(byte: u8, context: &str) -> Result<(), String> {
-    let shown = match byte {
+fn invalid_character(byte: u8, context: &str) -> Result<(), String> {
+    let escaped = match byte {
         b'\'' => r"\'".to_owned(),
         b'"' => "\"".to_owned(),
         b'\\' => r"\\".to_owned(),
@@ -77,7 +77,7 @@ fn wrong(byte: u8, context: &str) -> Result<(), String> {
         0x80..0xa1 | 0xad => format!("\\u{byte:04x}"),
         _ => char::from(byte).to_string(),
     };
-    Err(format!("invalid character '{shown}' {context}"))
+    Err(format!("invalid character '{escaped}' {context}"))
 }
 
 fn is_space(byte: u8) -> bool {
@@ -85,119 +85,133 @@ fn is_space(byte: u8) -> bool {
 }
 
 impl Scanner {
-    fn take(&mut self, byte: u8) -> Result<(), String> {
+    fn feed(&mut self, byte: u8) -> Result<(), String> {
         match self.step {
-            Step::Value | Step::ValueOrEnd | Step::Name | Step::NameOrEnd | Step::EndTop
+            ScanState::Value
+            | ScanState::ValueOrEnd
+            | ScanState::Name
+            | ScanState::NameOrEnd
+            | ScanState::EndTop
                 if is_space(byte) =>
             {
                 Ok(())
             }
-            Step::ValueOrEnd if byte == b']' => self.end_value(byte),
-            Step::Value | Step::ValueOrEnd => self.value(byte),
-            Step::NameOrEnd if byte == b'}' => {
-                self.replace(Within::Member);
+            ScanState::ValueOrEnd if byte == b']' => self.end_value(byte),
+            ScanState::Value | ScanState::ValueOrEnd => self.value(byte),
+            ScanState::NameOrEnd if byte == b'}' => {
+                self.replace(ParseContext::Member);
                 self.end_value(byte)
             }
-            Step::Name | Step::NameOrEnd if byte == b'"' => self.go(Step::Text),
-            Step::Name | Step::NameOrEnd => wrong(byte, "looking for beginning of object key string"),
-            Step::EndValue => self.end_value(byte),
-            Step::EndTop => wrong(byte, "after top-level value"),
-            Step::Text | Step::Escape | Step::Hex(_) => self.text(byte),
-            Step::Minus
-            | Step::Whole
-            | Step::Zero
-            | Step::Point
-            | Step::Fraction
-            | Step::Exponent
-            | Step::ExponentSign
-            | Step::ExponentDigits => self.number(byte),
-            Step::Word(word, at) => match word.as_bytes().get(at) {
-                Some(expected) if *expected == byte && at + 1 == word.len() => self.go(Step::EndValue),
-                Some(expected) if *expected == byte => self.go(Step::Word(word, at + 1)),
+            ScanState::Name | ScanState::NameOrEnd if byte == b'"' => self.transition(ScanState::Text),
+            ScanState::Name | ScanState::NameOrEnd => {
+                invalid_character(byte, "looking for beginning of object key string")
+            }
+            ScanState::EndValue => self.end_value(byte),
+            ScanState::EndTop => invalid_character(byte, "after top-level value"),
+            ScanState::Text | ScanState::Escape | ScanState::Hex(_) => self.text(byte),
+            ScanState::Minus
+            | ScanState::Integer
+            | ScanState::Zero
+            | ScanState::Point
+            | ScanState::Fraction
+            | ScanState::Exponent
+            | ScanState::ExponentSign
+            | ScanState::ExponentDigits => self.number(byte),
+            ScanState::Literal(literal, at) => match literal.as_bytes().get(at) {
+                Some(expected) if *expected == byte && at + 1 == literal.len() => {
+                    self.transition(ScanState::EndValue)
+                }
+                Some(expected) if *expected == byte => self.transition(ScanState::Literal(literal, at + 1)),
                 expected => {
                     let expected = char::from(expected.copied().unwrap_or(b' '));
-                    wrong(byte, &format!("in literal {word} (expecting '{expected}')"))
+                    invalid_character(byte, &format!("in literal {literal} (expecting '{expected}')"))
                 }
             },
         }
     }
 
-    fn go(&mut self, step: Step) -> Result<(), String> {
+    fn transition(&mut self, step: ScanState) -> Result<(), String> {
         self.step = step;
         Ok(())
     }
 
-    fn enter(&mut self, within: Within, step: Step) -> Result<(), String> {
-        self.within.push(within);
-        if self.within.len() > MAX_DEPTH {
+    fn enter(&mut self, within: ParseContext, step: ScanState) -> Result<(), String> {
+        self.stack.push(within);
+        if self.stack.len() > MAX_DEPTH {
             return Err("exceeded max depth".to_owned());
         }
-        self.go(step)
+        self.transition(step)
     }
 
-    fn replace(&mut self, within: Within) {
-        if let Some(last) = self.within.last_mut() {
+    fn replace(&mut self, within: ParseContext) {
+        if let Some(last) = self.stack.last_mut() {
             let _ = mem::replace(last, within);
         }
     }
 
     fn value(&mut self, byte: u8) -> Result<(), String> {
         match byte {
-            b'{' => self.enter(Within::Name, Step::NameOrEnd),
-            b'[' => self.enter(Within::Array, Step::ValueOrEnd),
-            b'"' => self.go(Step::Text),
-            b'-' => self.go(Step::Minus),
-            b'0' => self.go(Step::Zero),
-            b'1'..=b'9' => self.go(Step::Whole),
-            b't' => self.go(Step::Word("true", 1)),
-            b'f' => self.go(Step::Word("false", 1)),
-            b'n' => self.go(Step::Word("null", 1)),
-            _ => wrong(byte, "looking for beginning of value"),
+            b'{' => self.enter(ParseContext::Name, ScanState::NameOrEnd),
+            b'[' => self.enter(ParseContext::Array, ScanState::ValueOrEnd),
+            b'"' => self.transition(ScanState::Text),
+            b'-' => self.transition(ScanState::Minus),
+            b'0' => self.transition(ScanState::Zero),
+            b'1'..=b'9' => self.transition(ScanState::Integer),
+            b't' => self.transition(ScanState::Literal("true", 1)),
+            b'f' => self.transition(ScanState::Literal("false", 1)),
+            b'n' => self.transition(ScanState::Literal("null", 1)),
+            _ => invalid_character(byte, "looking for beginning of value"),
         }
     }
 
     fn end_value(&mut self, byte: u8) -> Result<(), String> {
-        let Some(within) = self.within.last().copied() else {
+        let Some(within) = self.stack.last().copied() else {
             self.ended = true;
-            self.step = Step::EndTop;
-            return if is_space(byte) { Ok(()) } else { self.take(byte) };
+            self.step = ScanState::EndTop;
+            return if is_space(byte) { Ok(()) } else { self.feed(byte) };
         };
         match (within, byte) {
-            _ if is_space(byte) => self.go(Step::EndValue),
-            (Within::Name, b':') => {
-                self.replace(Within::Member);
-                self.go(Step::Value)
+            _ if is_space(byte) => self.transition(ScanState::EndValue),
+            (ParseContext::Name, b':') => {
+                self.replace(ParseContext::Member);
+                self.transition(ScanState::Value)
             }
-            (Within::Name, _) => wrong(byte, "after object key"),
-            (Within::Member, b',') => {
-                self.replace(Within::Name);
-                self.go(Step::Name)
+            (ParseContext::Name, _) => invalid_character(byte, "after object key"),
+            (ParseContext::Member, b',') => {
+                self.replace(ParseContext::Name);
+                self.transition(ScanState::Name)
             }
-            (Within::Array, b',') => self.go(Step::Value),
-            (Within::Member, b'}') | (Within::Array, b']') => {
-                self.within.pop();
-                self.ended = self.within.is_empty();
-                self.go(if self.ended { Step::EndTop } else { Step::EndValue })
+            (ParseContext::Array, b',') => self.transition(ScanState::Value),
+            (ParseContext::Member, b'}') | (ParseContext::Array, b']') => {
+                self.stack.pop();
+                self.ended = self.stack.is_empty();
+                self.transition(if self.ended {
+                    ScanState::EndTop
+                } else {
+                    ScanState::EndValue
+                })
             }
-            (Within::Member, _) => wrong(byte, "after object key:value pair"),
-            (Within::Array, _) => wrong(byte, "after array element"),
+            (ParseContext::Member, _) => invalid_character(byte, "after object key:value pair"),
+            (ParseContext::Array, _) => invalid_character(byte, "after array element"),
         }
     }
 
     fn text(&mut self, byte: u8) -> Result<(), String> {
         match (self.step, byte) {
-            (Step::Hex(left), _) if byte.is_ascii_hexdigit() => self.go(if left == 1 {
-                Step::Text
+            (ScanState::Hex(left), _) if byte.is_ascii_hexdigit() => self.transition(if left == 1 {
+                ScanState::Text
             } else {
-                Step::Hex(left - 1)
+                ScanState::Hex(left - 1)
             }),
-            (Step::Hex(_), _) => wrong(byte, "in \\u hexadecimal character escape"),
-            (Step::Escape, b'u') => self.go(Step::Hex(4)),
-            (Step::Escape, b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => self.go(Step::Text),
-            (Step::Escape, _) => wrong(byte, "in string escape code"),
-            (_, b'"') => self.go(Step::EndValue),
-            (_, b'\\') => self.go(Step::Escape),
-            (_, 0..0x20) => wrong(byte, "in string literal"),
+            (ScanState::Hex(_), _) => invalid_character(byte, "in \\u hexadecimal character escape"),
+            (ScanState::Escape, b'u') => self.transition(ScanState::Hex(4)),
+            (ScanState::Escape, b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => {
+                self.transition(ScanState::Text)
+            }
+            (ScanState::Escape, _) => invalid_character(byte, "in string escape code"),
+            (_, b'"') => self.transition(ScanState::EndValue),
+            (_, b'\\') => self.transition(ScanState::Escape),
+            (_, 0..0x20) => invalid_character(byte, "in string literal"),
             _ => Ok(()),
         }
     }
@@ -206,19 +220,25 @@ impl Scanner {
         let digit = byte.is_ascii_digit();
         let exponent = matches!(byte, b'e' | b'E');
         match (self.step, byte) {
-            (Step::Minus, b'0') => self.go(Step::Zero),
-            (Step::Minus, _) if digit => self.go(Step::Whole),
-            (Step::Minus, _) => wrong(byte, "in numeric literal"),
-            (Step::Whole | Step::Fraction | Step::ExponentDigits, _) if digit => Ok(()),
-            (Step::Whole | Step::Zero, b'.') => self.go(Step::Point),
-            (Step::Whole | Step::Zero | Step::Fraction, _) if exponent => self.go(Step::Exponent),
-            (Step::Point, _) if digit => self.go(Step::Fraction),
-            (Step::Point, _) => wrong(byte, "after decimal point in numeric literal"),
-            (Step::Exponent, b'+' | b'-') => self.go(Step::ExponentSign),
-            (Step::Exponent | Step::ExponentSign, _) if digit => self.go(Step::ExponentDigits),
-            (Step::Exponent | Step::ExponentSign, _) => wrong(byte, "in exponent of numeric literal"),
+            (ScanState::Minus, b'0') => self.transition(ScanState::Zero),
+            (ScanState::Minus, _) if digit => self.transition(ScanState::Integer),
+            (ScanState::Minus, _) => invalid_character(byte, "in numeric literal"),
+            (ScanState::Integer | ScanState::Fraction | ScanState::ExponentDigits, _) if digit => Ok(()),
+            (ScanState::Integer | ScanState::Zero, b'.') => self.transition(ScanState::Point),
+            (ScanState::Integer | ScanState::Zero | ScanState::Fraction, _) if exponent => {
+                self.transition(ScanState::Exponent)
+            }
+            (ScanState::Point, _) if digit => self.transition(ScanState::Fraction),
+            (ScanState::Point, _) => invalid_character(byte, "after decimal point in numeric literal"),
+            (ScanState::Exponent, b'+' | b'-') => self.transition(ScanState::ExponentSign),
+            (ScanState::Exponent | ScanState::ExponentSign, _) if digit => {
+                self.transition(ScanState::ExponentDigits)
+            }
+            (ScanState::Exponent | ScanState::ExponentSign, _) => {
+                invalid_character(byte, "in exponent of numeric literal")
+            }
             _ => {
-                self.step = Step::EndValue;
+                self.step = ScanState::EndValue;
                 self.end_value(byte)
             }
         }
@@ -230,8 +250,8 @@ mod tests {
     use super::check;
 
     #[test]
-    fn words_of_go() {
-        for (text, said) in [
+    fn error_messages_match_go() {
+        for (text, message) in [
             ("", "unexpected end of JSON input"),
             ("{", "unexpected end of JSON input"),
             ("\"a", "unexpected end of JSON input"),
@@ -271,7 +291,7 @@ mod tests {
             ),
             ("1e", "invalid character ' ' in exponent of numeric literal"),
         ] {
-            assert_eq!(check(text.as_bytes()), Err(said.to_owned()), "{text}");
+            assert_eq!(check(text.as_bytes()), Err(message.to_owned()), "{text}");
         }
         for text in [
             "{}",

@@ -4,7 +4,7 @@ use super::{MAX_PARTS, parse};
 use crate::mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 use berth_store::{Command, Kind, Store, code};
 
-const WORDS: &[&[u8]] = &[
+const DICTIONARY: &[&[u8]] = &[
     b"\"lease\":\"/lease\"",
     b"\"ttl\":9",
     b"\"ttl\":18446744073709551615",
@@ -24,16 +24,16 @@ const WORDS: &[&[u8]] = &[
 ];
 
 #[test]
-fn kept_documents_are_transactions() {
-    let kept = corpus("transaction");
-    assert!(!kept.is_empty());
-    for (name, document) in kept {
+fn corpus_transactions_parse() {
+    let samples = corpus("transaction");
+    assert!(!samples.is_empty());
+    for (name, document) in samples {
         assert!(parse(&document).is_ok(), "{name}: {:?}", parse(&document));
     }
 }
 
 #[test]
-fn documents_are_understood_or_refused_with_a_code() {
+fn inputs_parse_or_fail_with_an_error_code() {
     let codes = [
         code::INVALID_FORM,
         code::INVALID_FIELD,
@@ -43,12 +43,12 @@ fn documents_are_understood_or_refused_with_a_code() {
         code::REFRESH_WITH_VALUE,
         code::REFRESH_WITHOUT_TTL,
     ];
-    let mut inputs = Mutator::new("transaction", Vec::new(), WORDS, 4 << 10);
+    let mut inputs = Mutator::new("transaction", Vec::new(), DICTIONARY, 4 << 10);
     let mut store = Store::new();
-    let mut understood = 0;
+    let mut parsed = 0;
     for round in 0..rounds(ROUNDS / 5) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _report_on_panic = Naming { round, input: &input };
         let transaction = match parse(&input) {
             Ok(transaction) => transaction,
             Err(error) => {
@@ -59,7 +59,7 @@ fn documents_are_understood_or_refused_with_a_code() {
                 continue;
             }
         };
-        understood += 1;
+        parsed += 1;
         let writes = transaction.writes.len();
         assert!(writes > 0 && writes + transaction.conditions.len() <= MAX_PARTS);
         let command = Command::from(Kind::Transaction(transaction));
@@ -70,5 +70,5 @@ fn documents_are_understood_or_refused_with_a_code() {
             Err(_) => assert_eq!((store.index(), store.digest()), before),
         }
     }
-    assert!(understood > 100, "only {understood} were understood");
+    assert!(parsed > 100, "only {parsed} were understood");
 }

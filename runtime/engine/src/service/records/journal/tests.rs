@@ -18,11 +18,11 @@ fn texts(journal: &Journal) -> Vec<(String, String)> {
 }
 
 #[test]
-fn records_outlive_the_engine_in_every_generation() {
+fn records_survive_restarts_across_generations() {
     /// Enough of this length for several generations.
     const CHANGES: u32 = 700;
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("journal");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("journal");
     let mut journal = Journal::open(&directory).unwrap();
     let long = "x".repeat(10_000);
     for change in 0..CHANGES {
@@ -34,21 +34,21 @@ fn records_outlive_the_engine_in_every_generation() {
     }
     assert!(journal.generation > 3, "{}", journal.generation);
     journal.write(key(2), None).unwrap();
-    let there = texts(&journal);
-    let numbers: Vec<&str> = there.iter().map(|(_, text)| text.trim_matches('x')).collect();
+    let expected = texts(&journal);
+    let numbers: Vec<&str> = expected.iter().map(|(_, text)| text.trim_matches('x')).collect();
     assert_eq!(numbers, ["695", "696", "698", "699"]);
     for _ in 0..3 {
         // Killed, without a flush.
         drop(journal);
         journal = Journal::open(&directory).unwrap();
-        assert_eq!(texts(&journal), there);
+        assert_eq!(texts(&journal), expected);
         assert!(journal.has(&key(0)) && !journal.has(&key(2)));
     }
     assert_eq!(journal.capacity, CAPACITY);
 }
 
 /// What a power cut leaves of a file: of each page either what was there at the last flush, or what has been written since.
-fn cut(synced: &[u8], written: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
+fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
     let mut left = written.to_vec();
     for (new, old) in left.chunks_mut(PAGE).zip(synced.chunks(PAGE)) {
         if random.bool() {
@@ -59,12 +59,12 @@ fn cut(synced: &[u8], written: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_flushed_is_there_after_any_power_cut() {
+fn synced_records_survive_power_loss() {
     /// Cuts, and changes between two at most.
     const CUTS: u64 = 60;
     const CHANGES: u32 = 40;
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("journal");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("journal");
     let disk = || NAMES.map(|name| fs::read(directory.join(name)).unwrap());
     let mut journal = Journal::open(&directory).unwrap();
     let mut last: BTreeMap<u32, Option<u64>> = BTreeMap::new();
@@ -96,7 +96,11 @@ fn what_was_flushed_is_there_after_any_power_cut() {
         let written = disk();
         drop(journal);
         for ((name, synced), written) in NAMES.iter().zip(&synced).zip(&written) {
-            fs::write(directory.join(name), cut(synced, written, &mut random)).unwrap();
+            fs::write(
+                directory.join(name),
+                simulate_power_loss(synced, written, &mut random),
+            )
+            .unwrap();
         }
         journal = Journal::open(&directory).unwrap();
         for id in 0..8 {
@@ -117,19 +121,19 @@ fn what_was_flushed_is_there_after_any_power_cut() {
 }
 
 #[test]
-fn what_has_happened_is_written_when_the_disk_works_again() {
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("journal");
+fn failed_writes_are_retried_when_disk_recovers() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("journal");
     let mut journal = Journal::open(&directory).unwrap();
     journal.write(key(1), Some(b"1".to_vec())).unwrap();
     journal.write(key(2), Some(b"2".to_vec())).unwrap();
     journal.sync().unwrap();
     let readable = || NAMES.map(|name| File::open(directory.join(name)).unwrap());
     let working = std::mem::replace(&mut journal.files, readable());
-    let refused = journal.offer(key(3), b"a wish".to_vec());
+    let result = journal.try_write(key(3), b"a wish".to_vec());
     assert!(
-        matches!(&refused, Err(RecordError::Journal { path, .. }) if path.starts_with(&directory)),
-        "{refused:?}"
+        matches!(&result, Err(RecordError::Journal { path, .. }) if path.starts_with(&directory)),
+        "{result:?}"
     );
     journal.write(key(1), Some(b"4".to_vec())).unwrap_err();
     journal.write(key(2), None).unwrap_err();
@@ -137,26 +141,26 @@ fn what_has_happened_is_written_when_the_disk_works_again() {
     assert!(!journal.has(&key(3)));
     journal.files = working;
     journal.sync().unwrap();
-    let there = [("1".to_owned(), "4".to_owned())];
-    assert_eq!(texts(&journal), there);
+    let expected = [("1".to_owned(), "4".to_owned())];
+    assert_eq!(texts(&journal), expected);
     drop(journal);
-    assert_eq!(texts(&Journal::open(&directory).unwrap()), there);
+    assert_eq!(texts(&Journal::open(&directory).unwrap()), expected);
 }
 
 #[test]
 fn both_files_grow_before_half_of_one_is_in_use() {
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("journal");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("journal");
     let mut journal = Journal::open(&directory).unwrap();
     let length = usize::try_from(CAPACITY / 5).unwrap();
     for id in 0..2 {
-        journal.offer(key(id), vec![b'x'; length]).unwrap();
+        journal.try_write(key(id), vec![b'x'; length]).unwrap();
     }
     assert_eq!(journal.capacity, CAPACITY);
     // A record that is there may take more than a new one.
-    journal.offer(key(0), vec![b'y'; length]).unwrap();
+    journal.try_write(key(0), vec![b'y'; length]).unwrap();
     assert_eq!(journal.capacity, CAPACITY);
-    journal.offer(key(2), vec![b'x'; length]).unwrap();
+    journal.try_write(key(2), vec![b'x'; length]).unwrap();
     assert_eq!(journal.capacity, CAPACITY * 2);
     for name in NAMES {
         assert_eq!(fs::metadata(directory.join(name)).unwrap().len(), CAPACITY * 2);
@@ -168,9 +172,9 @@ fn both_files_grow_before_half_of_one_is_in_use() {
 }
 
 #[test]
-fn damage_costs_one_change_of_one_record() {
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("journal");
+fn corrupt_line_loses_only_that_change() {
+    let location = tempfile::tempdir().unwrap();
+    let directory = location.path().join("journal");
     let mut journal = Journal::open(&directory).unwrap();
     for (id, text) in [(1, "old"), (2, "two"), (1, "new"), (3, "three")] {
         journal.write(key(id), Some(text.into())).unwrap();
@@ -179,8 +183,8 @@ fn damage_costs_one_change_of_one_record() {
     let path = journal.path();
     drop(journal);
     let mut bytes = fs::read(&path).unwrap();
-    let place = bytes.windows(3).position(|word| word == b"new").unwrap();
-    bytes[place] = b'N';
+    let location = bytes.windows(3).position(|window| window == b"new").unwrap();
+    bytes[location] = b'N';
     fs::write(&path, bytes).unwrap();
     let texts = texts(&Journal::open(&directory).unwrap());
     let texts: Vec<&str> = texts.iter().map(|(_, text)| text.as_str()).collect();

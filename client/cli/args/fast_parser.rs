@@ -1,0 +1,96 @@
+//! A parser for a single subcommand. Building the flags of all commands is most of a short command's time, and 5 MB of memory in
+//! an unoptimized build.
+
+use std::ffi::OsString;
+
+use clap::{Args as _, Command, Subcommand as _};
+
+use super::{
+    ClusterCommand, ComposeArgs, DevArgs, DockerCommand, EngineArgs, GetArgs, GlobalFlags, ImportCommandArgs,
+    InspectArgs, LogsArgs, LookupArgs, LsArgs, MemberArgs, PsArgs, RmArgs, RunArgs, SetArgs, StopArgs,
+    StoreArgs, StoreClientFlags, WhyArgs, env_vars,
+};
+
+type AddFlags = fn(Command) -> Command;
+
+/// The servers, and the commands that scripts repeat.
+const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
+    ("compose", ComposeArgs::augment_args),
+    ("dev", DevArgs::augment_args),
+    ("engine", EngineArgs::augment_args),
+    ("get", GetArgs::augment_args),
+    ("import", ImportCommandArgs::augment_args),
+    ("inspect", InspectArgs::augment_args),
+    ("logs", LogsArgs::augment_args),
+    ("lookup", LookupArgs::augment_args),
+    ("ls", LsArgs::augment_args),
+    ("member", MemberArgs::augment_args),
+    ("ps", PsArgs::augment_args),
+    ("rm", RmArgs::augment_args),
+    ("run", RunArgs::augment_args),
+    ("set", SetArgs::augment_args),
+    ("stop", StopArgs::augment_args),
+    ("store", StoreArgs::augment_args),
+    ("why", WhyArgs::augment_args),
+];
+
+/// A parser for the first known subcommand among the arguments. What it accepts, the complete parser reads the same way. Its
+/// errors and its help are not for users: the name may have been the value of a flag.
+pub(crate) fn parser_for(arguments: &[OsString]) -> Command {
+    let root = StoreClientFlags::augment_args(GlobalFlags::augment_args(Command::new("berth")));
+    env_vars::prefix_command(with_subcommand(root, arguments))
+}
+
+fn with_subcommand(root: Command, arguments: &[OsString]) -> Command {
+    for name in arguments.iter().skip(1).filter_map(|argument| argument.to_str()) {
+        if ClusterCommand::has_subcommand(name) {
+            return ClusterCommand::augment_subcommands(root);
+        }
+        if DockerCommand::has_subcommand(name) {
+            return DockerCommand::augment_subcommands(root);
+        }
+        if let Some((name, add_flags)) = FAST_PATH_COMMANDS.iter().find(|(known, _)| *known == name) {
+            return root.subcommand(add_flags(Command::new(name)));
+        }
+    }
+    root
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::super::Cli;
+    use super::*;
+
+    #[test]
+    fn fast_parser_matches_full_parser() {
+        let complete = Cli::command();
+        let flags = |command: &Command| format!("{:?}", command.get_arguments().collect::<Vec<_>>());
+        for name in FAST_PATH_COMMANDS
+            .map(|(name, _)| name)
+            .into_iter()
+            .chain(["hosts", "exec"])
+        {
+            let single = parser_for(&["berth".into(), name.into()]);
+            assert_eq!(flags(&single), flags(&complete));
+            // The position in the list of commands is all that may differ.
+            let described = |parser: &Command| {
+                format!(
+                    "{:?}",
+                    parser.find_subcommand(name).unwrap().clone().display_order(0)
+                )
+            };
+            assert_eq!(described(&single), described(&complete), "{name}");
+        }
+    }
+
+    #[test]
+    fn value_named_like_a_command_falls_back_to_full_parser() {
+        for line in ["berth --host dev ps", "berth mk set 1"] {
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            assert!(parser_for(&arguments).try_get_matches_from(&arguments).is_err());
+            assert!(crate::config_file::parse(&arguments).is_ok(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Flags of `berth notify`.
+
+use berth_sdk::Endpoint;
+use clap::{ArgGroup, Args};
+
+/// Send notices when services lose instances, and when the store has no majority.
+///
+/// All losses within a second are one JSON document: `text` describes them in words, and `notices` has the time, the reason and the
+/// number of remaining instances for each. A notice that cannot be delivered is tried five times. Restarts are not reported.
+///
+/// Example: berth notify --url "$CHAT_HOOK"
+#[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("receiver").required(true).multiple(true))]
+pub(crate) struct NotifyArgs {
+    /// Command that gets the document on its standard input
+    #[arg(long, value_name = "COMMAND", group = "receiver")]
+    pub(crate) command: Option<String>,
+    /// URL to send the document to, by POST
+    #[arg(long, value_name = "URL", value_parser = parse_url, group = "receiver")]
+    pub(crate) url: Option<HookUrl>,
+    /// Only these services; all without it
+    #[arg(long, value_name = "NAME[,..]", value_delimiter = ',')]
+    pub(crate) service: Vec<String>,
+    /// Directory of the store that engines register containers in
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
+    pub(crate) prefix: String,
+}
+
+/// Where notices are sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HookUrl {
+    pub(crate) server: Endpoint,
+    /// The path with its query.
+    pub(crate) path: String,
+}
+
+fn parse_url(text: &str) -> Result<HookUrl, String> {
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let port = match scheme {
+        "http" => 80,
+        "https" => 443,
+        _ => return Err("it must begin with http:// or https://".to_owned()),
+    };
+    let end = rest.find(['/', '?']).unwrap_or(rest.len());
+    let (server, path) = rest.split_at(end);
+    let server = Endpoint::parse(&format!("{scheme}://{server}"), Some(port));
+    let path = path.split('#').next().unwrap_or_default();
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    Ok(HookUrl {
+        server: server.map_err(|error| error.reason.to_owned())?,
+        path: format!("{slash}{path}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_webhook_urls() {
+        for (text, server, path) in [
+            (
+                "https://a.example/hooks/x?y=z#top",
+                "https://a.example:443",
+                "/hooks/x?y=z",
+            ),
+            ("http://[::1]:8080", "http://[::1]:8080", "/"),
+            ("http://h?x", "http://h:80", "/?x"),
+        ] {
+            let parsed = parse_url(text).expect("a URL");
+            assert_eq!(
+                (parsed.server.to_string().as_str(), parsed.path.as_str()),
+                (server, path)
+            );
+        }
+        for text in [
+            "",
+            "a.example",
+            "ftp://h",
+            "http://",
+            "http://u:p@h/",
+            "http://h:x/",
+        ] {
+            assert!(parse_url(text).is_err(), "{text}");
+        }
+    }
+}

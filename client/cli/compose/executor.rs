@@ -1,0 +1,254 @@
+//! Carries plans out: what does not wait for anything goes side by side.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use berth_compose::{Call, Plan, Step, Upload};
+use berth_images::{end_archive, pack_text_as};
+use berth_sdk::{EngineClient, SdkError, WaitCondition};
+use tokio::task::JoinSet;
+
+use crate::exit::{FAILED, Failure};
+use crate::progress::Progress;
+use crate::terminal::report;
+
+/// Calls at once; more wait. Those that only wait for a container are not counted, as others may have to start for it.
+const MAX_CONCURRENT_CALLS: usize = 16;
+
+/// How often a container is looked at that is not healthy yet.
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Carries out plans on one engine.
+#[derive(Clone)]
+pub(super) struct PlanExecutor {
+    client: EngineClient,
+    grace: Option<i64>,
+    signal: Option<String>,
+}
+
+/// The end of a step: its place, and what became of it.
+type StepResult = (usize, Result<(), Failure>);
+
+/// How far a plan is.
+struct StepGraph {
+    steps: Vec<Step>,
+    /// How many steps must end before each.
+    pending_deps: Vec<usize>,
+    /// The steps behind each.
+    dependents: Vec<Vec<usize>>,
+    ready: VecDeque<usize>,
+}
+
+impl StepGraph {
+    fn new(plan: Plan) -> Self {
+        let mut dependents = vec![Vec::new(); plan.steps.len()];
+        let mut pending_deps = Vec::new();
+        for (index, step) in plan.steps.iter().enumerate() {
+            let mut after = step.after.clone();
+            after.sort_unstable();
+            after.dedup();
+            pending_deps.push(after.len());
+            for earlier in after {
+                dependents[earlier].push(index);
+            }
+        }
+        let ready = (0..pending_deps.len())
+            .filter(|index| pending_deps[*index] == 0)
+            .collect();
+        Self {
+            steps: plan.steps,
+            pending_deps,
+            dependents,
+            ready,
+        }
+    }
+
+    fn complete(&mut self, index: usize) {
+        for next in std::mem::take(&mut self.dependents[index]) {
+            self.pending_deps[next] -= 1;
+            if self.pending_deps[next] == 0 {
+                self.ready.push_back(next);
+            }
+        }
+    }
+}
+
+fn only_waits(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::AwaitHealthy(_) | Call::AwaitRunning(_) | Call::AwaitCompleted(_)
+    )
+}
+
+impl PlanExecutor {
+    pub(super) fn new(client: &EngineClient) -> Self {
+        Self {
+            client: client.clone(),
+            grace: None,
+            signal: None,
+        }
+    }
+
+    /// Seconds from a stop signal to the kill.
+    pub(super) fn grace(self, grace: Option<i64>) -> Self {
+        Self { grace, ..self }
+    }
+
+    /// The signal of a kill.
+    pub(super) fn signal(self, signal: Option<&str>) -> Self {
+        Self {
+            signal: signal.map(ToOwned::to_owned),
+            ..self
+        }
+    }
+
+    /// Does all that the plan says. After a failure nothing more begins, and what has begun ends.
+    pub(super) async fn execute(&self, plan: Plan) -> Result<(), Failure> {
+        for note in &plan.warnings {
+            report(&format!("warning: {note}"));
+        }
+        let mut progress = Progress::new(false);
+        let mut graph = StepGraph::new(plan);
+        let mut running: JoinSet<StepResult> = JoinSet::new();
+        let mut in_flight = 0;
+        let mut failure = None;
+        let started_at = Instant::now();
+        loop {
+            while failure.is_none() && in_flight < MAX_CONCURRENT_CALLS {
+                let Some(index) = graph.ready.pop_front() else {
+                    break;
+                };
+                let step = &graph.steps[index];
+                progress.show_pending(&step.subject, step.call.status_labels().0);
+                in_flight += usize::from(!only_waits(&step.call));
+                let (executor, call) = (self.clone(), step.call.clone());
+                running.spawn(async move { (index, executor.call(call).await) });
+            }
+            let Some(joined) = running.join_next().await else {
+                break;
+            };
+            let (index, outcome) = joined?;
+            let step = &graph.steps[index];
+            in_flight -= usize::from(!only_waits(&step.call));
+            match outcome {
+                Ok(()) => {
+                    let mut status = step.call.status_labels().1.to_owned();
+                    if progress.is_drawn() {
+                        status += &format!("  {:.1}s", started_at.elapsed().as_secs_f32());
+                    }
+                    progress.set_status(&step.subject, &status);
+                }
+                Err(error) if step.optional => {
+                    let reason = error.error.map(|error| format!("{error:#}")).unwrap_or_default();
+                    progress.set_status(&step.subject, &format!("left: {reason}"));
+                }
+                Err(error) => {
+                    progress.set_status(&step.subject, "Error");
+                    let about = step.subject.clone();
+                    failure.get_or_insert(Failure {
+                        code: error.code,
+                        error: error.error.map(|error| error.context(about)),
+                    });
+                }
+            }
+            graph.complete(index);
+        }
+        progress.finish();
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn call(&self, call: Call) -> Result<(), Failure> {
+        let client = &self.client;
+        match call {
+            Call::CreateNetwork(network) => drop(client.create_network_of(&network).await?),
+            Call::CreateVolume(volume) => drop(client.create_volume(&volume).await?),
+            Call::CreateContainer { name, request } => {
+                let created = client.create(Some(&name), &request).await?;
+                for warning in &created.warnings {
+                    report(&format!("warning: {name}: {warning}"));
+                }
+            }
+            Call::Upload { container, file } => self.upload(&container, &file).await?,
+            Call::Start(container) => client.start(&container).await?,
+            Call::Stop(container) => ignore_not_found(client.stop(&container, self.grace).await)?,
+            Call::Restart(container) => client.restart(&container, self.grace).await?,
+            Call::Kill(container) => client.kill(&container, self.signal.as_deref()).await?,
+            Call::Rename { from, to } => client.rename(&from, &to).await?,
+            Call::Remove { container, volumes } => {
+                ignore_not_found(client.remove(&container, true, volumes).await)?
+            }
+            Call::AwaitHealthy(container) => self.await_healthy(&container, true).await?,
+            Call::AwaitRunning(container) => self.await_healthy(&container, false).await?,
+            Call::AwaitCompleted(container) => {
+                let code = client
+                    .wait(&container, WaitCondition::NotRunning)
+                    .await?
+                    .code()
+                    .await?;
+                if code != 0 {
+                    return Err(failed(format!("it ended with exit code {code}")));
+                }
+            }
+            Call::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
+            Call::RemoveVolume(volume) => ignore_not_found(client.remove_volume(&volume, false).await)?,
+            Call::RemoveImage(image) => ignore_not_found(client.remove_image(&image, false).await.map(drop))?,
+        }
+        Ok(())
+    }
+
+    /// Puts a file into a container, below its root.
+    pub(super) async fn upload(&self, container: &str, file: &Upload) -> Result<(), Failure> {
+        let number = |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is no user or group")));
+        let mut archive = Vec::new();
+        let name = file.path.trim_start_matches('/');
+        let owner = (number(file.uid)?, number(file.gid)?);
+        pack_text_as(name, &file.text, owner, file.mode, &mut archive)?;
+        end_archive(&mut archive)?;
+        let archive = std::io::Cursor::new(archive);
+        Ok(self.client.put_archive(container, "/", false, archive).await?)
+    }
+
+    /// Waits for the health check; with `needed` there must be one.
+    async fn await_healthy(&self, container: &str, require_check: bool) -> Result<(), Failure> {
+        loop {
+            let state = self.client.inspect(container).await?.state;
+            let health = state.health.as_ref().filter(|health| health.status != "none");
+            match health {
+                _ if !state.running => {
+                    if state.exit_code == 0 && !require_check {
+                        return Ok(());
+                    }
+                    return Err(failed(format!("it ended with exit code {}", state.exit_code)));
+                }
+                None if require_check => {
+                    return Err(failed(
+                        "it has no health check, and another service waits for it".to_owned(),
+                    ));
+                }
+                None => return Ok(()),
+                Some(health) if health.status == "healthy" => return Ok(()),
+                Some(health) if health.status == "unhealthy" => {
+                    let last = health
+                        .log
+                        .last()
+                        .map(|entry| entry.output.trim())
+                        .unwrap_or_default();
+                    return Err(failed(format!("it is unhealthy: {last}")));
+                }
+                Some(_) => tokio::time::sleep(HEALTH_POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+fn failed(text: String) -> Failure {
+    Failure::new(FAILED, anyhow::Error::msg(text))
+}
+
+/// What is gone already is as good as removed.
+fn ignore_not_found(result: Result<(), SdkError>) -> Result<(), SdkError> {
+    match result {
+        Err(error) if error.engine_status() == Some(404) => Ok(()),
+        result => result,
+    }
+}

@@ -1,0 +1,98 @@
+//! The announcer of an engine: started with it, and anew when the host is reached elsewhere.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use berth_cluster::ClusterRegistration;
+use berth_docker_api::Daemon;
+use berth_engine::Engine;
+use berth_sdk::EtcdClient;
+use tokio::sync::{Mutex, oneshot};
+use tokio::task::JoinHandle;
+
+use crate::args::EngineFlags;
+use crate::daemon::discovery_adapters::EngineConfirmation;
+use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
+use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
+use berth_discovery::reachability::own_network;
+use berth_wire::registration::Registrations;
+
+/// The list of registered keys, in the engine's data directory.
+const REGISTERED_KEYS_FILE: &str = "registered.json";
+
+/// An announcer that runs.
+type RunningAnnouncer = (oneshot::Sender<KeysAtShutdown>, JoinHandle<()>);
+
+/// Starts announcers, one at a time.
+#[derive(Debug)]
+pub(crate) struct AnnouncerManager {
+    store: EtcdClient,
+    flags: EngineFlags,
+    file: PathBuf,
+    tcp: Vec<std::net::SocketAddr>,
+    registrations: tokio::sync::watch::Receiver<Registrations>,
+    confirmations: berth_engine::Confirmations,
+    running: Mutex<Option<RunningAnnouncer>>,
+}
+
+impl AnnouncerManager {
+    /// Announces the containers of this engine in a store. `cluster` is none for a host that belongs to none.
+    pub(crate) async fn start(
+        daemon: &Daemon,
+        data_dir: &std::path::Path,
+        flags: &EngineFlags,
+        store: EtcdClient,
+        cluster: Option<ClusterRegistration>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let engine: &Engine = daemon.engine();
+        let manager = Arc::new(Self {
+            store,
+            flags: flags.clone(),
+            file: data_dir.join(REGISTERED_KEYS_FILE),
+            tcp: daemon.tcp_addrs().to_vec(),
+            registrations: engine.registrations(),
+            confirmations: engine.confirmations(),
+            running: Mutex::default(),
+        });
+        manager.advertise(cluster).await?;
+        Ok(manager)
+    }
+
+    /// Registers containers as this cluster wants it from now on. A flag that names an address counts before the cluster's.
+    pub(crate) async fn advertise(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
+        let mut running = self.running.lock().await;
+        if let Some((stop, announcer)) = running.take() {
+            // One that has ended already needs no stop.
+            let _ = stop.send(KeysAtShutdown::Keep);
+            drop(announcer.await);
+        }
+        let registered = RegisteredKeys::open(&self.file)?;
+        let flags = &self.flags;
+        let advertised = flags.advertise_host.clone().filter(|host| !host.is_empty());
+        let (store, address, fencing) = match cluster {
+            Some(cluster) => (cluster.store, Some(cluster.address), Some(cluster.fencing)),
+            None => (self.store.clone(), None, None),
+        };
+        let advertised = advertised.or(address);
+        let engine = engine_url(&self.tcp, advertised.as_deref());
+        let store = store.keeping_connections_for(IDLE_CONNECTION_TIMEOUT);
+        let announcer = Announcer::new(store, &flags.prefix, flags.ttl, advertised, registered)
+            .with_fencing(fencing)
+            .with_layouts(flags.registry_layout.clone())
+            .with_engine(own_network(), engine.unwrap_or_default())
+            .with_observer(EngineConfirmation(self.confirmations.begin()));
+        let (stop, stopped) = oneshot::channel();
+        let registrations = self.registrations.clone();
+        *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));
+        Ok(())
+    }
+
+    /// Ends the announcer that runs.
+    pub(crate) async fn stop(&self, keys_at_shutdown: KeysAtShutdown) {
+        if let Some((stop, announcer)) = self.running.lock().await.take() {
+            // One that has ended already needs no stop.
+            let _ = stop.send(keys_at_shutdown);
+            drop(announcer.await);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! What the engine of this process tells those who announce and follow its containers.
+
+use std::sync::Arc;
+
+use berth_discovery::announce::SyncObserver;
+use berth_discovery::services::LocalContainers;
+use berth_engine::{Confirmation, Engine};
+use berth_wire::registration::Registrations;
+use tokio::sync::watch;
+
+/// Tells the engine what the announcer has done.
+#[derive(Debug)]
+pub(crate) struct EngineConfirmation(pub(crate) Confirmation);
+
+impl SyncObserver for EngineConfirmation {
+    fn on_synced(&self, containers: Registrations) {
+        self.0.applied(containers);
+    }
+
+    fn on_sync_failed(&self, containers: Registrations) {
+        self.0.failed(containers);
+    }
+}
+
+/// The containers of an engine, for those who look for services.
+pub(crate) fn local_containers(engine: &Engine) -> LocalContainers {
+    let residents = engine.container_addresses();
+    let (changed, changes) = watch::channel(());
+    let mut updates = residents.clone();
+    tokio::spawn(async move {
+        while updates.changed().await {
+            changed.send_replace(());
+        }
+    });
+    LocalContainers {
+        container_at: Arc::new(move |address| residents.container_at(address)),
+        changes,
+        registrations: engine.registrations(),
+    }
+}

@@ -1,0 +1,374 @@
+//! The store of `berth dev`: a member by itself, a member of a cluster's store, or nothing where the host is a gateway to that. It is
+//! exchanged while engine, DNS and clients go on: its addresses stay.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use berth_cluster::{
+    ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, StoreControl, StoreRole,
+};
+use berth_discovery::announce::KeysAtShutdown;
+use berth_node::{
+    HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, MISDIRECTED, Node, NodeConfig,
+    TlsProtocol, TlsSettings,
+};
+use tokio::net::UnixListener;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+use crate::args::StoreFlags;
+use crate::daemon::announcer_manager::AnnouncerManager;
+use crate::daemon::config::{self, FlagStyle};
+use crate::daemon::inodes;
+use crate::daemon::store_directories::StoreDirectories;
+use crate::daemon::tls;
+
+/// Longest start of a member: it may have to be let in by others first.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What serves HTTPS on any host of a cluster.
+const HTTPS_PROXY_HINT: &str =
+    "give those addresses and their certificates to a berth proxy in front of the plain address";
+
+/// The store of this process, and what else a cluster changes.
+#[derive(Debug)]
+pub(crate) struct ProcessStore {
+    flags: StoreFlags,
+    data_dir: PathBuf,
+    directories: StoreDirectories,
+    node: Mutex<Option<Node>>,
+    /// See [`StoreControl::is_data_missing`].
+    is_data_missing: AtomicBool,
+    /// As they were bound first: those who use them stay.
+    addresses: StdMutex<Vec<SocketAddr>>,
+    announcer: OnceLock<Arc<AnnouncerManager>>,
+    /// The cluster's own socket, and the group that may use it.
+    socket: (PathBuf, Option<String>),
+    pages: Arc<dyn HostPages>,
+    hosts_keys: watch::Sender<HostsKeys>,
+}
+
+impl ProcessStore {
+    pub(crate) fn new(
+        flags: StoreFlags,
+        data_dir: PathBuf,
+        socket: (PathBuf, Option<String>),
+        pages: Arc<dyn HostPages>,
+    ) -> Self {
+        Self {
+            flags,
+            directories: StoreDirectories::new(data_dir.clone()),
+            data_dir,
+            node: Mutex::default(),
+            is_data_missing: AtomicBool::new(false),
+            addresses: StdMutex::default(),
+            announcer: OnceLock::new(),
+            socket,
+            pages,
+            hosts_keys: watch::Sender::default(),
+        }
+    }
+
+    /// The engine that registers at the address of this host is there.
+    pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
+        drop(self.announcer.set(Arc::clone(announcer)));
+    }
+
+    /// Starts the first store of this process.
+    pub(crate) async fn start(&self, role: StoreRole) -> anyhow::Result<()> {
+        // The host becomes a gateway as soon as it has looked at its store.
+        let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
+        // An empty store in its place would acknowledge writes that the cluster never gets.
+        let is_missing = matches!(role, StoreRole::Member(_)) && !Node::exists(&self.data_dir);
+        self.is_data_missing.store(is_missing, Ordering::Relaxed);
+        if is_missing {
+            tracing::error!(
+                directory = %self.data_dir.display(),
+                "the data of this host's member is missing, so it passes requests on to the other members. \
+                 If they have no majority: stop berth and put the directory back or restore a backup, or run berth leave --force"
+            );
+        }
+        let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
+        // A gateway serves there.
+        let plain = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
+        let count = plain.len();
+        *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
+        if let Some(config) = config {
+            let node = start(config).await?;
+            *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
+                node.client_addrs().iter().copied().take(count).collect();
+            *self.node.lock().await = Some(node);
+        }
+        Ok(())
+    }
+
+    /// URLs that lead to the store, whoever serves it.
+    pub(crate) async fn urls(&self) -> String {
+        match &*self.node.lock().await {
+            Some(node) => node.client_urls().join(","),
+            None => {
+                let addresses = self.addresses();
+                let urls = addresses.iter().map(|address| format!("http://{address}"));
+                urls.collect::<Vec<_>>().join(",")
+            }
+        }
+    }
+
+    pub(crate) async fn stop(&self) {
+        if let Some(node) = self.node.lock().await.take() {
+            node.shutdown().await;
+        }
+    }
+
+    /// The settings of a store in this role; none for a gateway.
+    fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
+        let mut config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?;
+        match role {
+            StoreRole::Stopped | StoreRole::Removed => {
+                if !config.tls.client_listen.is_empty() {
+                    tracing::error!(
+                        "this host has no member of the store, so it does not serve the https addresses of --listen-client: {HTTPS_PROXY_HINT}"
+                    );
+                }
+                return Ok(None);
+            }
+            StoreRole::Standalone | StoreRole::Restored => {}
+            StoreRole::Member(settings) => configure_member(&mut config, settings, self)?,
+        }
+        Ok(Some(config))
+    }
+
+    fn check_role_can_change(&self) -> anyhow::Result<()> {
+        if self.flags.initial_cluster.is_some()
+            || self.flags.discovery.is_some()
+            || self.flags.discovery_srv.is_some()
+        {
+            bail!(
+                "the store of this host belongs to a cluster that its flags name (--initial-cluster, --discovery): hosts join with \
+                 a store of their own"
+            );
+        }
+        Ok(())
+    }
+
+    async fn switch_role(&self, role: StoreRole) -> anyhow::Result<()> {
+        let mut node = self.node.lock().await;
+        self.check_role_can_change()?;
+        if let Some(node) = node.take() {
+            node.shutdown().await;
+        }
+        self.is_data_missing.store(false, Ordering::Relaxed);
+        let is_new_member =
+            matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
+        if is_new_member {
+            self.directories.save()?;
+        } else if matches!(role, StoreRole::Restored | StoreRole::Removed) {
+            self.directories.restore()?;
+        }
+        if let Some(mut config) = self.config(role)? {
+            config.client_listen = self.addresses();
+            let started = timeout(START_TIMEOUT, start(config)).await;
+            let started = started.context("the store did not start in time").flatten();
+            if is_new_member && started.is_err() {
+                self.directories.undo_save()?;
+            }
+            *node = Some(started?);
+        }
+        Ok(())
+    }
+
+    async fn restart_isolated(&self) -> anyhow::Result<String> {
+        let mut node = self.node.lock().await;
+        self.check_role_can_change()?;
+        if let Some(node) = node.take() {
+            node.shutdown().await;
+        }
+        let mut config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?;
+        for address in config
+            .client_listen
+            .iter_mut()
+            .chain(&mut config.tls.client_listen)
+        {
+            address.set_port(0);
+        }
+        let started = timeout(START_TIMEOUT, Node::start(config)).await;
+        let started = node.insert(started.context("the store did not start in time")??);
+        Ok(started.client_urls().join(","))
+    }
+}
+
+/// A member that other hosts know by its certificate.
+fn configure_member(
+    config: &mut NodeConfig,
+    settings: MemberSettings,
+    store: &ProcessStore,
+) -> anyhow::Result<()> {
+    let MemberSettings {
+        name,
+        port,
+        url,
+        initial_cluster,
+        identity,
+        ca_file: authority,
+        certificate_name,
+        ca_keys_file: authority_keys,
+        odd_voters,
+    } = settings;
+    let wildcard: IpAddr = if config::has_ipv6() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    };
+    config.name = name;
+    config.peer_listen = vec![SocketAddr::new(wildcard, port)];
+    config.advertise_peer_urls = vec![url];
+    config.tls.peer_listen = true;
+    config.tls.peer = TlsSettings {
+        cert: Some(identity.clone()),
+        key: Some(identity),
+        trusted_ca: Some(authority),
+        require_client_cert: true,
+        protocol: TlsProtocol::new("", "TLS1.3", "")?,
+        skip_san_verification: true,
+        peer_server_name: Some(certificate_name),
+        ..TlsSettings::default()
+    };
+    config.initial_cluster = initial_cluster
+        .map(|list| {
+            anyhow::Ok(InitialCluster {
+                members: InitialCluster::parse(&list)?,
+                token: "berth-cluster".to_owned(),
+                existing: true,
+            })
+        })
+        .transpose()?;
+    config.hosts = Some(HostsSettings {
+        keys: store.hosts_keys.subscribe(),
+        ca_keys: authority_keys,
+        odd_voters,
+        pages: Arc::clone(&store.pages),
+    });
+    Ok(())
+}
+
+async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+    inodes::watch(&config.data_dir);
+    tls::generate_self_signed(&config)?;
+    let data_dir = config.data_dir.clone();
+    let node = Node::start(config).await?;
+    let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
+    tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
+    Ok(node)
+}
+
+fn to_cluster_error(error: anyhow::Error) -> ClusterError {
+    ClusterError::unavailable(format!("{error:#}"))
+}
+
+impl StoreControl for ProcessStore {
+    fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()> {
+        // A store starts on the thread that asks for it; the others go on.
+        let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.switch_role(to)));
+        Box::pin(std::future::ready(exchanged.map_err(to_cluster_error)))
+    }
+
+    fn check_role_change(&self) -> Result<(), ClusterError> {
+        self.check_role_can_change().map_err(to_cluster_error)
+    }
+
+    fn check_gateway(&self) -> Result<(), ClusterError> {
+        let config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
+        if config.tls.client_listen.is_empty() {
+            return Ok(());
+        }
+        Err(ClusterError::unavailable(format!(
+            "nothing was changed: a host that joins may have no member of the store, and then cannot serve the https addresses of \
+             --listen-client, with --cert-file and --client-cert-auth. Restart it without them, and {HTTPS_PROXY_HINT}"
+        )))
+    }
+
+    fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
+        let config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
+        let list = HostWhitelist::new(&config.host_whitelist);
+        Ok(list.is_enabled().then(|| {
+            HostFilter(Arc::new(move |host| {
+                list.allows(host).then_some(()).ok_or(MISDIRECTED)
+            }))
+        }))
+    }
+
+    fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool) {
+        self.hosts_keys.send_modify(|keys| {
+            keys.accepted = accepted;
+            keys.revocations += u64::from(revokes);
+        });
+    }
+
+    fn isolate(&self) -> ClusterFuture<'_, String> {
+        let urls = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
+        Box::pin(std::future::ready(urls.map_err(to_cluster_error)))
+    }
+
+    fn archive_saved_store(&self) -> Result<(), ClusterError> {
+        self.directories.retire_saved().map_err(to_cluster_error)
+    }
+
+    fn has_saved_store(&self) -> bool {
+        self.directories.has_saved()
+    }
+
+    fn take_archived_dirs(&self) -> Vec<PathBuf> {
+        self.directories.take_set_aside()
+    }
+
+    fn was_removed(&self) -> bool {
+        Node::was_removed(&self.data_dir)
+    }
+
+    fn is_data_missing(&self) -> bool {
+        self.is_data_missing.load(Ordering::Relaxed)
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()> {
+        Box::pin(async move {
+            match self.announcer.get() {
+                Some(announcer) => announcer.advertise(advertised).await.map_err(to_cluster_error),
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn pause_registration(&self, unregisters: bool) -> ClusterFuture<'_, ()> {
+        let keys = if unregisters {
+            KeysAtShutdown::Delete
+        } else {
+            KeysAtShutdown::Keep
+        };
+        Box::pin(async move {
+            if let Some(announcer) = self.announcer.get() {
+                announcer.stop(keys).await;
+            }
+            Ok(())
+        })
+    }
+
+    fn open_socket(&self) -> ClusterFuture<'_, UnixListener> {
+        let (path, group) = &self.socket;
+        Box::pin(async move {
+            let opened = berth_docker_api::bind_socket(path, group.as_deref()).await;
+            opened.map_err(|error| to_cluster_error(error.into()))
+        })
+    }
+}

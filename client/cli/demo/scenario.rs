@@ -1,0 +1,303 @@
+//! What the demo shows, step by step. Every answer is checked; the first wrong one ends it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use berth_sdk::{
+    Call, Endpoint, EngineClient, EtcdClient, GetOptions, KeyAnswer, Method, StatusCode, Transport,
+};
+use berth_wire::docker::CreateRequest;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::environment::{DemoEnvironment, POLL_INTERVAL};
+use super::show;
+
+/// The container, the image, and the port that its process listens on.
+const NAME: &str = "hello";
+const IMAGE: &str = "berth/hello";
+const PORT: &str = "80/tcp";
+
+/// Where its key is.
+const SERVICE: &str = "/services/hello";
+const KEY: &str = "/services/hello/80-tcp";
+
+/// Longest wait for something that should happen at once.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What expiry may add to a TTL on a busy machine.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
+
+/// Longest wait for an HTTP answer of the container.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Result<()> {
+    show::heading("a store: one Raft member, every write is on the disk before it is answered")?;
+    demo.start_store().await?;
+    show::success(&format!(
+        "{} (data in {})",
+        demo.store_url(),
+        demo.directory().display()
+    ))?;
+    let store = demo.store_client()?;
+    write_and_read_key(demo, &store).await?;
+
+    show::heading("an engine: runs containers and registers them in the store")?;
+    demo.start_engine().await?;
+    show::success(&format!("unix://{}", demo.socket().display()))?;
+    let engine = demo.engine_client();
+    create(demo, &engine).await?;
+    container_action(demo, &engine, "start").await?;
+    let first = wait_until_registered(demo, &store, &engine, None).await?;
+    check_responds(&first).await?;
+    check_published_port(&engine).await?;
+
+    show::heading("a restart: another address, the same key")?;
+    container_action(demo, &engine, "restart").await?;
+    let second = wait_until_registered(demo, &store, &engine, Some(&first)).await?;
+    check_responds(&second).await?;
+
+    show::heading("a stop: no key")?;
+    container_action(demo, &engine, "stop").await?;
+    wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
+
+    show::heading("kill -9 of the whole engine: the key goes by its TTL, the container runs on")?;
+    container_action(demo, &engine, "start").await?;
+    let third = wait_until_registered(demo, &store, &engine, None).await?;
+    let id = demo.engine_pid().context("the engine is gone")?;
+    show::command(&["kill", "-9", &id.to_string()])?;
+    demo.kill_engine()?;
+    check_responds(&third).await?;
+    wait_until_deregistered(demo, &store, Duration::from_secs(demo.ttl()) + EXPIRY_MARGIN).await?;
+
+    show::heading("the engine again: it adopts the running container and registers it")?;
+    demo.start_engine().await?;
+    let again = wait_until_registered(demo, &store, &engine, None).await?;
+    ensure!(
+        again == third,
+        "the adopted container should still be at {third}, the key says {again}"
+    );
+    check_responds(&again).await?;
+
+    if keep {
+        show::heading("everything stays up until Ctrl-C; paste any line from above")?;
+    }
+    Ok(())
+}
+
+/// A key by hand.
+async fn write_and_read_key(demo: &DemoEnvironment, store: &EtcdClient) -> anyhow::Result<()> {
+    let url = format!("{}/v2/keys/message", demo.store_url());
+    show::command(&["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
+    let response = store
+        .set("/message", "Hello", &berth_sdk::SetOptions::default())
+        .await?;
+    show::response(&response.document)?;
+    show::command(&["curl", "-s", &url])?;
+    let response = store.get("/message", GetOptions::default()).await?;
+    show::response(&response.document)?;
+    ensure!(
+        response.event.node.value.as_deref() == Some("Hello"),
+        "the value that was written should be read"
+    );
+    show::success("written and read")?;
+    Ok(())
+}
+
+async fn create(demo: &DemoEnvironment, engine: &EngineClient) -> anyhow::Result<()> {
+    let document = json!({
+        "Image": IMAGE,
+        "ExposedPorts": { PORT: {} },
+        "HostConfig": { "PortBindings": { PORT: [{ "HostIp": "127.0.0.1", "HostPort": "" }] } },
+    });
+    let socket = demo.socket();
+    show::command(&[
+        "curl",
+        "-s",
+        "--unix-socket",
+        &socket.to_string_lossy(),
+        "-X",
+        "POST",
+        &format!("http://localhost/containers/create?name={NAME}"),
+        "-H",
+        "Content-Type: application/json",
+        "-d",
+        &document.to_string(),
+    ])?;
+    let request: CreateRequest = serde_json::from_value(document)?;
+    let created = engine.create(Some(NAME), &request).await?;
+    show::response(&serde_json::to_string(&created)?)?;
+    ensure!(
+        created.id.len() == 64,
+        "an id has 64 digits, not {:?}",
+        created.id
+    );
+    show::success(&format!("a container from the built-in image {IMAGE}"))?;
+    Ok(())
+}
+
+/// start, restart or stop.
+async fn container_action(demo: &DemoEnvironment, engine: &EngineClient, verb: &str) -> anyhow::Result<()> {
+    let socket = demo.socket();
+    show::command(&[
+        "curl",
+        "-s",
+        "--unix-socket",
+        &socket.to_string_lossy(),
+        "-X",
+        "POST",
+        &format!("http://localhost/containers/{NAME}/{verb}"),
+    ])?;
+    match verb {
+        "start" => engine.start(NAME).await?,
+        "restart" => engine.restart(NAME, None).await?,
+        _ => engine.stop(NAME, None).await?,
+    }
+    Ok(())
+}
+
+/// Looks the service up until the key is that of the running container; it must not be `old`. Returns `ip:port`.
+async fn wait_until_registered(
+    demo: &DemoEnvironment,
+    store: &EtcdClient,
+    engine: &EngineClient,
+    old: Option<&str>,
+) -> anyhow::Result<String> {
+    let inspected = engine.inspect(NAME).await?;
+    let networks = inspected.network_settings.networks.values();
+    let address = networks
+        .map(|network| network.ip_address.clone())
+        .find(|address| !address.is_empty());
+    let address = address.context("the running container should have an address")?;
+    let expected = format!("{address}:80");
+    ensure!(
+        old != Some(expected.as_str()),
+        "a restart should give another address than {expected}"
+    );
+    let response = wait_for_address(store, &expected).await?;
+    show::command(&[
+        "curl",
+        "-s",
+        &format!("{}/v2/keys{SERVICE}?recursive=true", demo.store_url()),
+    ])?;
+    show::response(&response.document)?;
+    let node = response.event.node.nodes.iter().find(|node| node.key == KEY);
+    let ttl = node
+        .and_then(|node| node.ttl)
+        .context("the key should have a TTL")?;
+    let max_ttl = i64::try_from(demo.ttl())?;
+    ensure!(
+        (1..=max_ttl).contains(&ttl),
+        "the TTL should be from 1 to {max_ttl}, not {ttl}"
+    );
+    show::success(&format!(
+        "{KEY} is {expected}, for {ttl} s unless it is refreshed"
+    ))?;
+    Ok(expected)
+}
+
+async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<KeyAnswer> {
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    let options = GetOptions {
+        recursive: true,
+        quorum: false,
+    };
+    loop {
+        let result = store.get(SERVICE, options).await;
+        if let Ok(response) = &result {
+            let values: Vec<&str> = response
+                .event
+                .node
+                .nodes
+                .iter()
+                .filter_map(|node| node.value.as_deref())
+                .collect();
+            if values == [expected] {
+                return result.map_err(Into::into);
+            }
+        }
+        if Instant::now() > deadline {
+            let actual = result.map_or_else(|error| error.chain(), |response| response.document);
+            bail!("{KEY} should be {expected} by now; the store says {actual}");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the key is gone.
+async fn wait_until_deregistered(
+    demo: &DemoEnvironment,
+    store: &EtcdClient,
+    limit: Duration,
+) -> anyhow::Result<()> {
+    let started_at = Instant::now();
+    loop {
+        let result = store.get(KEY, GetOptions::default()).await;
+        match result {
+            Err(error) if error.store_code() == Some(100) => {
+                show::command(&["curl", "-s", &format!("{}/v2/keys{KEY}", demo.store_url())])?;
+                show::response(&raw_response(&demo.store_url(), &format!("/v2/keys{KEY}")).await?)?;
+                show::success(&format!(
+                    "the key was gone after {:.1} s",
+                    started_at.elapsed().as_secs_f64()
+                ))?;
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+            Ok(response) if started_at.elapsed() > limit => {
+                bail!(
+                    "{KEY} should be gone after {} s; the store says {}",
+                    limit.as_secs(),
+                    response.document
+                )
+            }
+            Ok(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// What curl prints, also when the status is an error's.
+async fn raw_response(server: &str, target: &str) -> anyhow::Result<String> {
+    let transport = Transport::new(Endpoint::parse(server, None)?);
+    let response = transport
+        .send(Call::new(Method::GET, target).within(HTTP_TIMEOUT))
+        .await?;
+    Ok(response.text())
+}
+
+/// Asks the container itself.
+async fn check_responds(address: &str) -> anyhow::Result<()> {
+    let url = format!("http://{address}/");
+    show::command(&["curl", "-s", &url])?;
+    let text = fetch(address).await?;
+    show::response(&text)?;
+    ensure!(text.starts_with("hello from "), "{url} should say hello");
+    show::success(&format!("the container answers at {address}"))?;
+    Ok(())
+}
+
+/// Asks the container through the port of the host.
+async fn check_published_port(engine: &EngineClient) -> anyhow::Result<()> {
+    let inspected = engine.inspect(NAME).await?;
+    let bindings = inspected.network_settings.ports.get(PORT).cloned().flatten();
+    let binding = bindings.and_then(|bindings| bindings.into_iter().next());
+    let binding = binding.with_context(|| format!("{PORT} should be published"))?;
+    check_responds(&format!("127.0.0.1:{}", binding.host_port)).await
+}
+
+/// A process that was just started may not listen yet.
+async fn fetch(address: &str) -> anyhow::Result<String> {
+    let transport = Transport::new(Endpoint::parse(address, None)?);
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let response = transport
+            .send(Call::new(Method::GET, "/").within(HTTP_TIMEOUT))
+            .await;
+        match response {
+            Ok(response) if response.status == StatusCode::OK => return Ok(response.text()),
+            Ok(response) => bail!("http://{address}/ answered with status {}", response.status),
+            Err(error) if Instant::now() > deadline => return Err(error.into()),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! What to do where nobody answers: the usual reasons have a remedy.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::Error;
+use berth_sdk::{Endpoint, SdkError};
+use berth_wire::failure::chain;
+use nix::unistd::{Gid, Group};
+
+/// How the text of a member ends where nobody listens.
+const NOT_LISTENING_SUFFIXES: [&str; 2] = ["connection refused", "no such file or directory"];
+
+/// The text of a failure, with what to do about it if that is known.
+pub(crate) fn with_hint(error: &Error) -> String {
+    let Some(sdk_error) = error.chain().find_map(|cause| cause.downcast_ref::<SdkError>()) else {
+        return format!("{error:#}");
+    };
+    let text = chain(error.as_ref());
+    match hint(sdk_error) {
+        Some(hint) => format!("{text}: {hint}"),
+        None => text,
+    }
+}
+
+fn hint(error: &SdkError) -> Option<String> {
+    if let SdkError::NoEndpoint(texts) = error {
+        let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
+        return texts.iter().all(is_not_listening).then(|| {
+            "is the store running? `berth dev` starts it with an engine, `berth store` alone".to_owned()
+        });
+    }
+    let SdkError::Connect { endpoint, source } = error else {
+        return None;
+    };
+    if let (Endpoint::Unix(path), ErrorKind::PermissionDenied) = (endpoint, source.kind()) {
+        return Some(format!("{} may use it", allowed_users(path)));
+    }
+    matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused).then(|| {
+        if matches!(endpoint, Endpoint::Unix(path) if path.ends_with("cluster.sock")) {
+            return "is this host in a cluster, and is its daemon running?".to_owned();
+        }
+        "is the engine running? As root `berth dev` starts it with a store, `berth engine` alone".to_owned()
+    })
+}
+
+/// Who may use a socket. One in a closed folder cannot be looked at: it has the usual group then.
+fn allowed_users(socket: &Path) -> String {
+    let group = match std::fs::metadata(socket) {
+        Ok(metadata) if metadata.gid() == 0 => return "only root".to_owned(),
+        Ok(metadata) => Group::from_gid(Gid::from_raw(metadata.gid())).ok().flatten(),
+        Err(_) => None,
+    };
+    let name = group.map_or_else(|| "docker".to_owned(), |group| group.name);
+    format!("only root and members of the group {name}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    fn error_message(kind: ErrorKind, endpoint: &str) -> String {
+        let endpoint = Endpoint::parse(endpoint, None).expect("an endpoint");
+        let source = io::Error::from(kind);
+        with_hint(&Error::new(SdkError::Connect { endpoint, source }).context("looking"))
+    }
+
+    #[test]
+    fn common_connection_errors_get_a_hint() {
+        let missing = error_message(ErrorKind::NotFound, "unix:///nowhere/s");
+        assert!(
+            missing.contains("/nowhere/s") && missing.contains("is the engine running?"),
+            "{missing}"
+        );
+        let closed = error_message(ErrorKind::PermissionDenied, "unix:///nowhere/s");
+        assert!(
+            closed.ends_with("only root and members of the group docker may use it"),
+            "{closed}"
+        );
+        let roots = error_message(ErrorKind::PermissionDenied, "unix:///proc/version");
+        assert!(roots.ends_with("only root may use it"), "{roots}");
+        let late = error_message(ErrorKind::TimedOut, "tcp://127.0.0.1:1");
+        assert!(!late.contains("running"), "{late}");
+        let store = |text: &str| with_hint(&SdkError::NoEndpoint(vec![text.to_owned()]).into());
+        assert!(store("a: connection refused").contains("`berth store`"));
+        assert!(!store("a did not answer within 5 s").contains("`berth store`"));
+    }
+}

@@ -1,0 +1,169 @@
+//! Health checks, logs and streams.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::docker::{ContainerConfig, HealthConfig, HostConfig, LogConfig, Words};
+use berth_wire::duration::nanoseconds;
+
+use super::{Environment, FlagError, flag_error, mount, non_empty, pairs};
+use crate::args::{ExtraRunArgs, RunArgs};
+
+/// Which streams a command line attaches to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Streams {
+    pub(crate) stdin: bool,
+    pub(crate) stdout: bool,
+    pub(crate) stderr: bool,
+}
+
+impl Streams {
+    /// Those that were named; else the output, and the input with `-i`; none of them in the background.
+    pub(crate) fn from_args(args: &RunArgs) -> Self {
+        let foreground = !args.detach;
+        let named = |name: &str| args.more.attach.iter().any(|one| one.eq_ignore_ascii_case(name));
+        if args.more.attach.is_empty() {
+            Self {
+                stdin: foreground && args.interactive,
+                stdout: foreground,
+                stderr: foreground,
+            }
+        } else {
+            Self {
+                stdin: named("stdin"),
+                stdout: named("stdout"),
+                stderr: named("stderr"),
+            }
+        }
+    }
+}
+
+/// What the flags say about the container itself.
+pub(super) fn apply_to_container_config(
+    config: &mut ContainerConfig,
+    args: &ExtraRunArgs,
+    local_env: &Environment<'_>,
+) -> Result<(), FlagError> {
+    config.healthcheck = health(args)?;
+    let mut labels = BTreeMap::new();
+    for path in &args.label_file {
+        let name = path.to_string_lossy();
+        let text = (local_env.file)(path).map_err(|error| flag_error("--label-file", &name, error))?;
+        let lines = text.lines().map(str::trim_start);
+        let lines: Vec<String> = lines
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .map(str::to_owned)
+            .collect();
+        labels.extend(pairs("--label-file", &lines, true)?);
+    }
+    // Flags win.
+    labels.append(&mut config.labels);
+    config.labels = labels;
+    Ok(())
+}
+
+/// What they say about its place on the host.
+pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -> Result<(), FlagError> {
+    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+    host.log_config = log(args)?;
+    host.annotations = pairs("--annotation", &args.annotation, true)?;
+    host.runtime = text(&args.runtime);
+    host.mounts = non_empty(&args.mount)
+        .map(|all| mount::parse_all(&all))
+        .transpose()?;
+    host.volume_driver = text(&args.volume_driver);
+    host.blkio_weight = args.blkio_weight.unwrap_or(0);
+    host.memory_swappiness = args.memory_swappiness;
+    host.oom_kill_disable = Some(args.oom_kill_disable);
+    host.cgroup_parent = text(&args.cgroup_parent);
+    host.userns_mode = text(&args.userns);
+    if let Some(swappiness) = args.memory_swappiness
+        && !(-1..=100).contains(&swappiness)
+    {
+        let reason = "it must be from 0 to 100";
+        return Err(flag_error("--memory-swappiness", &swappiness.to_string(), reason));
+    }
+    Ok(())
+}
+
+/// Capabilities as docker's client writes them: by their full names, in order, each once.
+pub(super) fn capabilities(texts: &[String]) -> Option<Words> {
+    let full = texts.iter().map(|text| match text.trim().to_ascii_uppercase() {
+        text if text == "ALL" || text.starts_with("CAP_") => text,
+        text => format!("CAP_{text}"),
+    });
+    let all: BTreeSet<String> = full.collect();
+    (!all.is_empty()).then(|| Words(all.into_iter().collect()))
+}
+
+/// Hosts as `NAME:ADDRESS`; `NAME=ADDRESS` is the same, and an IPv6 address may have brackets.
+pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
+    let one = |text: &String| match text.split_once('=').or_else(|| text.split_once(':')) {
+        Some((name, address)) if !name.is_empty() => {
+            let plain = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            Ok(format!("{name}:{}", plain.unwrap_or(address)))
+        }
+        _ => Err(flag_error("--add-host", text, "it must be NAME:ADDRESS")),
+    };
+    texts.iter().map(one).collect()
+}
+
+fn log(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
+    let driver = args.log_driver.clone().unwrap_or_default();
+    if driver == "none" && !args.log_opt.is_empty() {
+        let reason = "there are no options of the driver none";
+        return Err(flag_error("--log-opt", &args.log_opt.join(" "), reason));
+    }
+    Ok(LogConfig {
+        driver,
+        config: pairs("--log-opt", &args.log_opt, true)?,
+    })
+}
+
+fn health(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
+    let times = [
+        ("--health-interval", &args.health_interval),
+        ("--health-timeout", &args.health_timeout),
+        ("--health-start-period", &args.health_start_period),
+        ("--health-start-interval", &args.health_start_interval),
+    ];
+    let any = args.health_cmd.is_some() || args.health_retries.is_some();
+    let has_health_flags = any || times.iter().any(|(_, text)| text.is_some());
+    if args.no_healthcheck {
+        if has_health_flags {
+            return Err(flag_error(
+                "--no-healthcheck",
+                "",
+                "conflicts with --health-* options",
+            ));
+        }
+        return Ok(Some(HealthConfig {
+            test: vec!["NONE".to_owned()],
+            ..HealthConfig::default()
+        }));
+    }
+    if !has_health_flags {
+        return Ok(None);
+    }
+    let time = |(flag, text): (&'static str, &Option<String>)| match text.as_deref() {
+        None => Ok(0),
+        Some(text) => nanoseconds(text).ok_or_else(|| flag_error(flag, text, "it is no time, such as 1m30s")),
+    };
+    let [interval, timeout, start_period, start_interval] = times.map(time);
+    let retries = args.health_retries.unwrap_or(0);
+    if retries < 0 {
+        return Err(flag_error(
+            "--health-retries",
+            &retries.to_string(),
+            "it cannot be negative",
+        ));
+    }
+    let shell = |command: &String| vec!["CMD-SHELL".to_owned(), command.clone()];
+    Ok(Some(HealthConfig {
+        test: args.health_cmd.as_ref().map(shell).unwrap_or_default(),
+        interval: interval?,
+        timeout: timeout?,
+        start_period: start_period?,
+        start_interval: start_interval?,
+        retries,
+    }))
+}

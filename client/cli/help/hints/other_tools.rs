@@ -1,0 +1,187 @@
+//! Words that people bring from etcdctl's v3 API, consul, docker and redis-cli, and what does the same here.
+
+use Suggestion::{Instead, Unsupported};
+
+/// What a word comes to here.
+#[derive(Debug, Clone, Copy)]
+enum Suggestion {
+    /// A command line that does the same.
+    Instead(&'static str),
+    /// Why there is none.
+    Unsupported(&'static str),
+}
+
+const COMMANDS: [(&str, Suggestion); 69] = [
+    // etcdctl
+    ("put", Instead("set KEY VALUE")),
+    ("del", Instead("rm KEY")),
+    ("txn", Instead("set KEY NEW --swap-with-value OLD")),
+    ("lease", Instead("set KEY VALUE --ttl SECONDS")),
+    ("endpoint", Instead("cluster-health")),
+    ("alarm", Instead("cluster-health")),
+    ("snapshot", Instead("backup FILE")),
+    ("make-mirror", Instead("export KEY")),
+    ("move-leader", Instead("member move-leader")),
+    ("compaction", Unsupported("the store drops old changes by itself")),
+    ("compact", Unsupported("the store drops old changes by itself")),
+    ("defrag", Unsupported("the store gives room back by itself")),
+    // consul
+    ("kv", Instead("get KEY")),
+    ("agent", Instead("dev")),
+    ("members", Instead("member list")),
+    ("force-leave", Instead("hosts rm HOST")),
+    ("operator", Instead("member list")),
+    ("catalog", Instead("ls /services")),
+    ("services", Instead("register --name NAME --addr IP:PORT")),
+    ("acl", Instead("role list")),
+    ("tls", Instead("cert ca")),
+    // docker
+    ("builder", Instead("build FOLDER")),
+    ("buildx", Instead("build FOLDER")),
+    ("bake", Instead("compose build")),
+    ("containers", Instead("ps")),
+    ("volumes", Instead("volume ls")),
+    ("networks", Instead("network ls")),
+    ("prune", Instead("system prune")),
+    ("df", Instead("system df")),
+    ("down", Instead("compose down")),
+    ("docker-compose", Instead("compose up")),
+    ("stack", Instead("compose up")),
+    ("service", Instead("compose up")),
+    ("context", Instead("--host URL COMMAND")),
+    ("daemon", Instead("engine")),
+    ("dockerd", Instead("engine")),
+    ("swarm", Instead("up")),
+    ("node", Instead("hosts")),
+    ("plugin", Unsupported("there are no plugins")),
+    (
+        "manifest",
+        Unsupported("images are for the processor of this machine"),
+    ),
+    ("trust", Unsupported("images are not signed here")),
+    (
+        "secret",
+        Unsupported("a file does it: run --volume, or secrets of a compose file"),
+    ),
+    // redis-cli
+    ("keys", Instead("ls --recursive /")),
+    ("scan", Instead("ls --recursive /")),
+    ("exists", Instead("get KEY")),
+    ("mget", Instead("get KEY")),
+    ("getset", Instead("set KEY VALUE")),
+    ("mset", Instead("set KEY VALUE")),
+    ("setnx", Instead("mk KEY VALUE")),
+    ("setex", Instead("set KEY VALUE --ttl SECONDS")),
+    ("expire", Instead("set KEY --refresh --ttl SECONDS")),
+    ("ttl", Instead("get KEY --output extended")),
+    ("subscribe", Instead("watch --forever KEY")),
+    ("psubscribe", Instead("watch --forever --recursive KEY")),
+    ("publish", Instead("set KEY VALUE")),
+    ("monitor", Instead("watch --forever --recursive /")),
+    ("lpush", Instead("mk --in-order KEY VALUE")),
+    ("rpush", Instead("mk --in-order KEY VALUE")),
+    ("flushall", Instead("rm --recursive KEY")),
+    ("flushdb", Instead("rm --recursive KEY")),
+    ("ping", Instead("cluster-health")),
+    // Everybody's.
+    ("add", Instead("set KEY VALUE")),
+    ("delete", Instead("rm KEY")),
+    ("remove", Instead("rm KEY")),
+    ("unset", Instead("rm KEY")),
+    ("list", Instead("ls KEY")),
+    ("status", Instead("info")),
+    ("server", Instead("dev")),
+    ("serve", Instead("dev")),
+];
+
+/// Flags of etcdctl's v3 API, with the command that they stand behind, or none for all.
+const FLAGS: [(&str, &str, &str); 11] = [
+    ("get", "--prefix", "tree KEY"),
+    ("get", "--from-key", "ls --recursive KEY"),
+    ("get", "--keys-only", "ls --recursive KEY"),
+    ("get", "--print-value-only", "get KEY"),
+    ("ls", "--prefix", "ls --recursive KEY"),
+    ("rm", "--prefix", "rm --recursive KEY"),
+    ("watch", "--prefix", "watch --forever --recursive KEY"),
+    ("watch", "--rev", "watch --after-index INDEX KEY"),
+    ("set", "--lease", "set KEY VALUE --ttl SECONDS"),
+    ("", "--write-out", "--output json COMMAND"),
+    ("", "-w", "--output json COMMAND"),
+];
+
+/// What to type in the place of a command that is another program's.
+pub(super) fn command(name: &str) -> Option<String> {
+    let (_, suggestion) = COMMANDS.iter().find(|(word, _)| *word == name)?;
+    Some(match suggestion {
+        Instead(line) => {
+            let word = line.split(' ').next().unwrap_or(line);
+            format!("there is no command '{name}': '{word}' does it, as in: berth {line}")
+        }
+        Unsupported(reason) => format!("there is no command '{name}': {reason}"),
+    })
+}
+
+/// What to type in the place of a flag that is another program's.
+pub(super) fn flag(command: &str, name: &str) -> Option<String> {
+    let mut flags = FLAGS.iter();
+    let found = flags.find(|(of, flag, _)| *flag == name && (*of == command || of.is_empty()));
+    found.map(|(_, _, line)| format!("there is no flag {name}; this does it: berth {line}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::args::Cli;
+
+    /// Every flag and command of a line is there.
+    fn assert_valid(line: &str) {
+        let root = Cli::command();
+        let mut command = &root;
+        let mut follows_flag = false;
+        for word in line.split(' ') {
+            let is_value = std::mem::replace(&mut follows_flag, word.starts_with("--"));
+            if let Some(name) = word.strip_prefix("--") {
+                let known = |command: &clap::Command| {
+                    command
+                        .get_arguments()
+                        .any(|argument| argument.get_long() == Some(name))
+                };
+                assert!(known(command) || known(&root), "{line}: {word}");
+            } else if let Some(inner) = command.find_subcommand(word) {
+                command = inner;
+            } else {
+                let is_value = is_value
+                    || word.starts_with('/')
+                    || word.chars().all(|character| !character.is_lowercase());
+                assert!(is_value, "{line}: {word}");
+            }
+        }
+    }
+
+    #[test]
+    fn suggestions_are_valid_berth_commands() {
+        for (word, suggestion) in COMMANDS {
+            assert!(
+                Cli::command().find_subcommand(word).is_none(),
+                "{word} is a command here"
+            );
+            if let Instead(line) = suggestion {
+                assert_valid(line);
+            }
+        }
+        for (command, name, line) in FLAGS {
+            assert!(
+                command.is_empty() || Cli::command().find_subcommand(command).is_some(),
+                "{name}"
+            );
+            assert_valid(line);
+        }
+        let hint = command("put").expect("an answer");
+        assert_eq!(
+            hint,
+            "there is no command 'put': 'set' does it, as in: berth set KEY VALUE"
+        );
+    }
+}

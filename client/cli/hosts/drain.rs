@@ -1,0 +1,262 @@
+//! `drain` and `rebalance`: the scheduler moves the containers, and these commands tell how far it is.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_sdk::EngineClient;
+use berth_wire::cluster::{Availability, HostRow, LEFT_DATA, MoveRow, PlacementRow, SettingsChange};
+use tokio::time::sleep;
+
+use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
+use crate::docker::containers::client;
+use crate::docker::output;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{confirm, note, print, print_line};
+
+/// How often the commands ask how far the moves are.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Looks until a host has told which containers it still has.
+const FINAL_POLLS: usize = 30;
+
+pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
+    let engine = client(global)?;
+    let change = SettingsChange {
+        availability: Some(if args.undo {
+            Availability::Active
+        } else {
+            Availability::Drain
+        }),
+        ..SettingsChange::default()
+    };
+    let before = engine.placements(None).await?;
+    engine.change_host(&args.name, &change).await?;
+    let name = find_host(&engine, &args.name).await?.host.name;
+    if args.undo {
+        note(&format!(
+            "{name} gets containers again; berth rebalance moves some there"
+        ));
+        return Ok(0);
+    }
+    let followed = follow_drain(&engine, &name, before).await?;
+    let mut rows = engine.placements(None).await?;
+    // The host's own report of what runs there lags behind a move that was just aborted.
+    let has_failed = |row: &PlacementRow| {
+        if row.host == name {
+            row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
+        } else {
+            !row.waits.is_empty()
+        }
+    };
+    rows.retain(|row| followed.contains(&row.id) && has_failed(row));
+    for row in rows.iter().filter(|row| row.host != name) {
+        note(&format!("{} {}", row.name, row.waits));
+    }
+    if rows.is_empty() {
+        return report_remaining_containers(&engine, &name).await;
+    }
+    note(&format!(
+        "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
+        rows[0].name
+    ));
+    Ok(FAILED)
+}
+
+/// Reports each container of a drained host when it has moved or stays. Returns their ids.
+async fn follow_drain(
+    engine: &EngineClient,
+    name: &str,
+    mut all: Vec<PlacementRow>,
+) -> Result<Vec<String>, Failure> {
+    let mut pending: BTreeMap<String, Progress> = BTreeMap::new();
+    let mut done = Vec::new();
+    // An earlier command may have begun a move.
+    let origin = format!("moved from {name},");
+    let is_leaving = |row: &PlacementRow| {
+        row.host == name
+            || !row.is_settled
+                && row
+                    .reasons
+                    .first()
+                    .is_some_and(|reason| reason.starts_with(&origin))
+    };
+    loop {
+        for row in all
+            .iter()
+            .filter(|row| is_leaving(row) && !done.contains(&row.id))
+        {
+            pending.entry(row.id.clone()).or_default();
+        }
+        if pending.is_empty() {
+            return Ok(done);
+        }
+        sleep(POLL_INTERVAL).await;
+        all = engine.placements(None).await?;
+        let drained = find_host(engine, name).await?;
+        if drained.settings.availability != Availability::Drain {
+            let begun = all
+                .iter()
+                .filter(|row| pending.contains_key(&row.id) && row.host != name);
+            for row in begun {
+                note(&format!(
+                    "{} had begun to move, and continues to {}{}",
+                    row.name,
+                    row.host,
+                    left_volumes_suffix(row)
+                ));
+            }
+            return Err(Failure::usage(format!("{name} is no longer drained")));
+        }
+        for (id, mut progress) in std::mem::take(&mut pending) {
+            let Some(row) = all.iter().find(|row| row.id == id) else {
+                continue;
+            };
+            match reason_to_stay(row, &drained).filter(|_| row.host == name) {
+                Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
+                None if row.host != name && row.is_settled => {
+                    print_line(&format!(
+                        "{} moved to {}{}",
+                        row.name,
+                        row.host,
+                        left_volumes_suffix(row)
+                    ))?;
+                }
+                // The caller reports it.
+                None if row.waits.contains(" tries again: ") => {}
+                None => {
+                    progress.report(row);
+                    pending.insert(id, progress);
+                    continue;
+                }
+            }
+            done.push(id);
+        }
+    }
+}
+
+/// Why a container does not leave a drained host; none while it may still move.
+fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
+    let is_stuck = row.waits.contains(" tries again: ")
+        || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
+    let mut reasons = [&row.stays].into_iter().chain(is_stuck.then_some(&row.waits));
+    reasons.find(|reason| !reason.is_empty())
+}
+
+/// The end of a line about a move that has left anonymous volumes behind.
+fn left_volumes_suffix(row: &PlacementRow) -> String {
+    let reason = row.reasons.iter().find(|reason| reason.starts_with(LEFT_DATA));
+    reason.map(|reason| format!("; {reason}")).unwrap_or_default()
+}
+
+/// Says whether containers still run on a drained host.
+async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outcome {
+    let mut running = 0;
+    for _ in 0..FINAL_POLLS {
+        let drained = find_host(engine, name).await?;
+        running = drained.running;
+        // Containers that have failed over no longer count, but a host that is cut off still runs them.
+        if drained.silent.is_some() {
+            note(&format!(
+                "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
+            ));
+            return Ok(FAILED);
+        }
+        if running == 0 {
+            note(&format!(
+                "no container runs on {name}. berth drain --undo {name} lets it have some again"
+            ));
+            return Ok(0);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    note(&format!(
+        "{name} is drained, with {running} running that cannot move or belong to its own socket: berth -H cluster ps --filter node={name}"
+    ));
+    Ok(FAILED)
+}
+
+async fn find_host(engine: &EngineClient, reference: &str) -> Result<HostRow, Failure> {
+    let hosts = engine.hosts().await?;
+    let named = hosts
+        .iter()
+        .find(|row| row.host.name == reference || reference == "self" && row.is_own);
+    let found = named.or_else(|| hosts.iter().find(|row| row.host.id.starts_with(reference)));
+    found
+        .cloned()
+        .ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
+}
+
+/// What a container that moves was last said to wait for.
+#[derive(Debug, Default)]
+struct Progress(String);
+
+impl Progress {
+    fn report(&mut self, row: &PlacementRow) {
+        if !row.waits.is_empty() && self.0 != row.waits {
+            note(&format!("{} {}", row.name, row.waits));
+            self.0.clone_from(&row.waits);
+        }
+    }
+}
+
+pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Outcome {
+    let engine = client(global)?;
+    let moves = engine.moves().await?;
+    let rows = engine.placements(None).await?;
+    if global.output == Output::Json {
+        print_line(&serde_json::to_string(&moves)?)?;
+    } else if moves.is_empty() {
+        note("no move would make the hosts more even. Only containers that would fail over are moved");
+    } else {
+        let lines = moves
+            .iter()
+            .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
+        print(&output::columns(&["CONTAINERS", "FROM", "TO"], lines))?;
+    }
+    let question =
+        "Each is stopped, and started anew on the other host without the files that it has written.\n";
+    if moves.is_empty() || args.dry_run || !args.force && !confirm(question, "nothing was moved")? {
+        return Ok(0);
+    }
+    for one in &moves {
+        // A container may be renamed while it waits for its turn.
+        let members = rows.iter().filter(|row| one.names.contains(&row.name));
+        let ids: Vec<&String> = members.map(|row| &row.id).chain([&one.id]).collect();
+        if !execute_move(&engine, one, &ids).await? {
+            return Ok(FAILED);
+        }
+    }
+    Ok(0)
+}
+
+/// Orders a move and waits for its end; false if the containers stay.
+async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String]) -> Result<bool, Failure> {
+    engine.order_move(planned).await?;
+    let (names, mut progress) = (planned.names.join(", "), Progress::default());
+    loop {
+        let mut rows = engine.placements(None).await?;
+        rows.retain(|row| ids.contains(&&row.id));
+        match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
+            Ok(row) => progress.report(row),
+            Err(Some(row)) if row.host == planned.from => {
+                note(&format!(
+                    "{names} stayed on {}, since the cluster has changed or the move has failed: see berth why {}",
+                    row.host, row.name
+                ));
+                return Ok(false);
+            }
+            Err(row) => {
+                row.into_iter().for_each(|row| {
+                    note(&format!(
+                        "{names} moved to {}{}",
+                        row.host,
+                        left_volumes_suffix(row)
+                    ))
+                });
+                let troubled = rows.iter().find(|row| !row.waits.is_empty());
+                troubled.into_iter().for_each(|row| progress.report(row));
+                return Ok(troubled.is_none());
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

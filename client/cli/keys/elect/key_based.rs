@@ -1,0 +1,151 @@
+//! An election on a store without the leader module: whoever makes the key leads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use berth_sdk::{EtcdClient, Failures, KeyAnswer, KeysCall};
+use tokio::sync::Mutex;
+
+use super::Candidate;
+use crate::boot_time::BootTime;
+use crate::exit::{self, Failure};
+use crate::keys::store_module::OUTAGE_STATUS;
+use crate::lease::{Lease, Renewal};
+use crate::terminal::report;
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
+use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, code};
+
+/// One who stands. The key has its name while it leads.
+pub(super) struct KeyCandidate<'a> {
+    client: &'a EtcdClient,
+    key: &'a str,
+    name: &'a str,
+    /// Seconds.
+    ttl: u64,
+    /// It has made the key, which may still be there.
+    has_led: Arc<AtomicBool>,
+    /// Locked while a request is on its way that may make this one the leader.
+    create_lock: Arc<Mutex<()>>,
+}
+
+impl<'a> KeyCandidate<'a> {
+    pub(super) fn new(client: &'a EtcdClient, key: &'a str, name: &'a str, ttl: u64) -> Self {
+        Self {
+            client,
+            key,
+            name,
+            ttl,
+            has_led: Arc::default(),
+            create_lock: Arc::default(),
+        }
+    }
+
+    /// Makes the key. That goes on when nobody waits for it any more, so that its outcome is known before the key is removed.
+    async fn create_key(&self) -> Result<KeyAnswer, Failures> {
+        let call = KeysCall::put(self.key).query("prevExist", false);
+        let call = call.form("value", self.name).form("ttl", self.ttl);
+        let guard = Arc::clone(&self.create_lock).lock_owned().await;
+        let (client, has_led) = (self.client.clone(), Arc::clone(&self.has_led));
+        let result = tokio::spawn(async move {
+            let result = client.send(&call).await;
+            has_led.store(result.is_ok(), Ordering::Relaxed);
+            drop(guard);
+            result
+        });
+        result
+            .await
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    }
+
+    /// Tries to lead; none when another one does.
+    async fn try_once(&self) -> Result<Option<Lease>, Failures> {
+        // The time of the last term may not be over yet.
+        if self.has_led.load(Ordering::Relaxed) {
+            let sent = BootTime::now();
+            if let Renewal::Done = self.renew(self.client).await {
+                return Ok(Some(Lease::new(self.ttl, sent)));
+            }
+        }
+        let sent = BootTime::now();
+        match self.create_key().await {
+            Ok(_) => Ok(Some(Lease::new(self.ttl, sent))),
+            Err(failures) if code(&failures) == Some(KEY_EXISTS) => Ok(None),
+            Err(failures) => Err(failures),
+        }
+    }
+
+    /// Returns when the key may have gone.
+    async fn wait_for_vacancy(&self) -> Result<(), Failures> {
+        let leader = self
+            .client
+            .send(&KeysCall::get(self.key, false, false, true))
+            .await;
+        let leader = match leader {
+            Err(failures) if code(&failures) == Some(KEY_NOT_FOUND) => return Ok(()),
+            leader => leader?,
+        };
+        let mut events = ResumableWatch::new(self.client, self.key, false, Some(leader.index + 1));
+        loop {
+            match events.next().await? {
+                EventOrGap::Event(event) if event.event.node.value.is_some() => {}
+                EventOrGap::Event(_) | EventOrGap::Gap(_) | EventOrGap::Resumed => return Ok(()),
+            }
+        }
+    }
+}
+
+impl Candidate for KeyCandidate<'_> {
+    async fn campaign(&self) -> Result<Lease, Failure> {
+        let mut retry = StoreBackoff::with_logger(report);
+        loop {
+            let attempt = async {
+                let lease = self.try_once().await?;
+                if lease.is_none() {
+                    self.wait_for_vacancy().await?;
+                }
+                Ok(lease)
+            };
+            match attempt.await {
+                Ok(lease) => {
+                    retry.reset();
+                    if let Some(lease) = lease {
+                        return Ok(lease);
+                    }
+                }
+                Err(failures) => {
+                    let retry_result = retry.wait_if_retryable(OUTAGE_STATUS, failures).await;
+                    retry_result.map_err(|failures| exit::store_failure(failures.into_error()))?;
+                }
+            }
+        }
+    }
+
+    async fn renew(&self, client: &EtcdClient) -> Renewal {
+        let call = KeysCall::put(self.key)
+            .query("prevValue", self.name)
+            .form("refresh", true)
+            .form("ttl", self.ttl);
+        match client.send(&call).await {
+            Ok(_) => Renewal::Done,
+            Err(failures) if matches!(code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
+                self.has_led.store(false, Ordering::Relaxed);
+                Renewal::Gone
+            }
+            Err(failures) => Renewal::Failed(failures.into_error().chain()),
+        }
+    }
+
+    async fn step_down(&self) -> Result<(), String> {
+        let _guard = self.create_lock.lock().await;
+        if !self.has_led.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let call = KeysCall::delete(self.key).query("prevValue", self.name);
+        match self.client.send(&call).await {
+            Err(failures) if !matches!(code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
+                Err(failures.into_error().chain())
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}

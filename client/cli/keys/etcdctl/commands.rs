@@ -1,0 +1,299 @@
+//! The commands of etcdctl that berth answers to, their flags and their help.
+
+use super::flags::{Flag, FlagKind};
+
+/// A command.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CommandSpec {
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+    pub(super) usage: &'static str,
+    pub(super) flags: &'static [Flag],
+}
+
+const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str) -> Flag {
+    Flag { names, kind, help }
+}
+
+const HELP: Flag = flag(&["help", "h"], FlagKind::Bool, "show help");
+const QUORUM: Flag = flag(&["quorum", "q"], FlagKind::Bool, "ask a majority of the members");
+const SORT: Flag = flag(&["sort"], FlagKind::Bool, "sort the listing");
+const TTL: Flag = flag(&["ttl"], FlagKind::Number, "seconds until it goes by itself");
+const AFTER_INDEX: Flag = flag(&["after-index"], FlagKind::Number, "begin after this index");
+
+/// What stands in front of a command.
+pub(super) const GLOBAL_FLAGS: &[Flag] = &[
+    flag(
+        &["debug"],
+        FlagKind::Bool,
+        "print every request as a curl command line",
+    ),
+    flag(
+        &["no-sync"],
+        FlagKind::Bool,
+        "ask only the members that are given",
+    ),
+    flag(&["output", "o"], FlagKind::Text, "simple, extended or json"),
+    flag(
+        &["discovery-srv", "D"],
+        FlagKind::Text,
+        "domain name to query for SRV records describing cluster endpoints",
+    ),
+    flag(
+        &["insecure-discovery"],
+        FlagKind::Bool,
+        "members without TLS count too, where records name them",
+    ),
+    flag(&["peers", "C"], FlagKind::Text, "as --endpoints"),
+    flag(&["endpoint"], FlagKind::Text, "as --endpoints"),
+    flag(
+        &["endpoints"],
+        FlagKind::Text,
+        "members of the store, separated by commas (default: \"http://127.0.0.1:2379,http://127.0.0.1:4001\")",
+    ),
+    flag(
+        &["cert-file"],
+        FlagKind::Text,
+        "certificate that is shown to https members, PEM",
+    ),
+    flag(&["key-file"], FlagKind::Text, "private key of --cert-file, PEM"),
+    flag(
+        &["ca-file"],
+        FlagKind::Text,
+        "authorities of the members' certificates, PEM",
+    ),
+    flag(
+        &["username", "u"],
+        FlagKind::Text,
+        "user and password, with a colon between them",
+    ),
+    flag(
+        &["timeout"],
+        FlagKind::Time,
+        "longest wait for one member (default: 2s)",
+    ),
+    flag(
+        &["total-timeout"],
+        FlagKind::Time,
+        "longest wait for a command other than a watch (default: 5s)",
+    ),
+    HELP,
+    flag(&["version", "v"], FlagKind::Bool, "print the version"),
+];
+
+/// The commands in the order of the help.
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "cluster-health",
+        help: "ask every member for its health",
+        usage: "[command options]",
+        flags: &[
+            flag(
+                &["forever", "f"],
+                FlagKind::Bool,
+                "again every 10 seconds until Ctrl-C",
+            ),
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "mk",
+        help: "make a key that is not there",
+        usage: "[command options] <key> <value>",
+        flags: &[
+            flag(
+                &["in-order"],
+                FlagKind::Bool,
+                "let the store choose a name in order",
+            ),
+            TTL,
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "mkdir",
+        help: "make a directory",
+        usage: "[command options] <key>",
+        flags: &[TTL, HELP],
+    },
+    CommandSpec {
+        name: "rm",
+        help: "remove a key or a directory",
+        usage: "[command options] <key>",
+        flags: &[
+            flag(&["dir"], FlagKind::Bool, "an empty directory too"),
+            flag(
+                &["recursive", "r"],
+                FlagKind::Bool,
+                "a directory with everything in it",
+            ),
+            flag(&["with-value"], FlagKind::Text, "only if it has this value"),
+            flag(
+                &["with-index"],
+                FlagKind::Number,
+                "only if it was last changed at this index",
+            ),
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "rmdir",
+        help: "remove a key or an empty directory",
+        usage: "<key>",
+        flags: &[HELP],
+    },
+    CommandSpec {
+        name: "get",
+        help: "print the value of a key",
+        usage: "[command options] <key>",
+        flags: &[SORT, QUORUM, HELP],
+    },
+    CommandSpec {
+        name: "ls",
+        help: "list a directory",
+        usage: "[command options] [key]",
+        flags: &[
+            SORT,
+            flag(&["recursive", "r"], FlagKind::Bool, "all levels"),
+            flag(&["p"], FlagKind::Bool, "a slash after each directory"),
+            QUORUM,
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "set",
+        help: "write a key",
+        usage: "[command options] <key> <value>",
+        flags: &[
+            TTL,
+            flag(&["swap-with-value"], FlagKind::Text, "only if it has this value"),
+            flag(
+                &["swap-with-index"],
+                FlagKind::Number,
+                "only if it was last changed at this index",
+            ),
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "setdir",
+        help: "make a directory, or give the key a new time to live",
+        usage: "[command options] <key>",
+        flags: &[TTL, HELP],
+    },
+    CommandSpec {
+        name: "update",
+        help: "change a key that is there",
+        usage: "[command options] <key> <value>",
+        flags: &[TTL, HELP],
+    },
+    CommandSpec {
+        name: "updatedir",
+        help: "give a directory a new time to live",
+        usage: "[command options] <key>",
+        flags: &[TTL, HELP],
+    },
+    CommandSpec {
+        name: "watch",
+        help: "wait for a change of a key",
+        usage: "[command options] <key>",
+        flags: &[
+            flag(&["forever", "f"], FlagKind::Bool, "every change until Ctrl-C"),
+            AFTER_INDEX,
+            flag(
+                &["recursive", "r"],
+                FlagKind::Bool,
+                "everything below the key too",
+            ),
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "exec-watch",
+        help: "run a command at every change of a key",
+        usage: "[command options] <key> <command> [args...]",
+        flags: &[
+            AFTER_INDEX,
+            flag(
+                &["recursive", "r"],
+                FlagKind::Bool,
+                "everything below the key too",
+            ),
+            HELP,
+        ],
+    },
+    CommandSpec {
+        name: "member",
+        help: "list, add, remove and update members",
+        usage: "list | add <name> <peerURL> | remove <id> | update <id> <peerURL,...>",
+        flags: &[HELP],
+    },
+    CommandSpec {
+        name: "user",
+        help: "list, add, remove and change users",
+        usage: "list | add <user>[:<password>] | get <user> | remove <user> | passwd <user> | \
+                grant --roles <role> <user> | revoke --roles <role> <user>",
+        flags: &[HELP],
+    },
+    CommandSpec {
+        name: "role",
+        help: "list, add, remove and change roles",
+        usage: "list | add <role> | get <role> | remove <role> | \
+                grant --path <key> --read|--write|--readwrite <role> | revoke --path <key> --read|--write|--readwrite <role>",
+        flags: &[HELP],
+    },
+    CommandSpec {
+        name: "auth",
+        help: "let users and roles count, or not",
+        usage: "enable | disable",
+        flags: &[HELP],
+    },
+];
+
+/// Commands of etcdctl that are not here, so that they can be refused by name.
+pub(super) const UNSUPPORTED_COMMANDS: [&str; 1] = ["backup"];
+
+pub(super) fn command_spec(name: &str) -> Option<&'static CommandSpec> {
+    COMMANDS.iter().find(|word| word.name == name)
+}
+
+/// The help of the program.
+pub(super) fn help() -> String {
+    let mut text = String::from(
+        "NAME:\n   etcdctl - the keys of an etcd v2 or Berth store (this is berth)\n\n\
+         USAGE:\n   etcdctl [global options] command [command options] [arguments...]\n\n",
+    );
+    text.push_str(&format!("VERSION:\n   {}\n\nCOMMANDS:\n", super::VERSION));
+    for spec in COMMANDS {
+        text.push_str(&format!("   {:<16}{}\n", spec.name, spec.help));
+    }
+    text.push_str("   help, h         show a list of commands or help for one of them\n\nGLOBAL OPTIONS:\n");
+    text.push_str(&flag_lines(GLOBAL_FLAGS));
+    text
+}
+
+/// The help of a command.
+pub(super) fn command_help(spec: &CommandSpec) -> String {
+    let CommandSpec {
+        name,
+        help,
+        usage,
+        flags,
+    } = spec;
+    let lines = flag_lines(flags);
+    format!("NAME:\n   etcdctl {name} - {help}\n\nUSAGE:\n   etcdctl {name} {usage}\n\nOPTIONS:\n{lines}")
+}
+
+fn flag_lines(flags: &[Flag]) -> String {
+    let mut lines = String::new();
+    for flag in flags {
+        let value = if flag.kind == FlagKind::Bool { "" } else { " value" };
+        let names: Vec<String> = flag
+            .names
+            .iter()
+            .map(|name| format!("{}{name}{value}", if name.len() == 1 { "-" } else { "--" }))
+            .collect();
+        lines.push_str(&format!("   {:<33}{}\n", names.join(", "), flag.help));
+    }
+    lines
+}

@@ -1,0 +1,69 @@
+//! Which places of a service are meant: those of instances with a tag, and none that leads to somebody else from here.
+
+use berth_sdk::{EtcdClient, GetOptions, SdkError};
+use berth_wire::etcd::Node;
+
+use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
+
+/// What is looked for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct EndpointFilter<'a> {
+    pub(super) store: &'a EtcdClient,
+    /// The directory of all services.
+    pub(super) directory: &'a str,
+    pub(super) service: &'a str,
+    pub(super) tag: Option<&'a str>,
+}
+
+impl EndpointFilter<'_> {
+    /// Says of each place whether it is meant. The store is asked for documents only where it takes them.
+    pub(super) async fn matches(&self, mut endpoints: Vec<ServiceEndpoint>) -> Result<Vec<bool>, SdkError> {
+        let mut instances = Vec::new();
+        // Under the own name of a container stand only its keys: its document is somewhere among all.
+        let own = format!("{}/{INSTANCES_DIR}/{}", self.directory, self.service);
+        for documents in [own, format!("{}/{INSTANCES_DIR}", self.directory)] {
+            if !self.needs_instance_documents(&endpoints, &instances) {
+                break;
+            }
+            instances = read_instances(self.store, &documents).await?;
+        }
+        let holders = EndpointOwners::new(&instances);
+        holders.fill_ids(&mut endpoints);
+        let is_match = |endpoint: &ServiceEndpoint| {
+            let tags = holders
+                .owner_of(endpoint)
+                .map(|instance| instance.tags.as_slice());
+            let is_tagged = |tag: &str| tags.is_some_and(|tags| tags.iter().any(|found| found == tag));
+            !holders.is_shadowed(endpoint) && self.tag.is_none_or(is_tagged)
+        };
+        Ok(endpoints.iter().map(is_match).collect())
+    }
+
+    fn needs_instance_documents(&self, endpoints: &[ServiceEndpoint], instances: &[Instance]) -> bool {
+        let holders = EndpointOwners::new(instances);
+        let mut named = endpoints.to_vec();
+        holders.fill_ids(&mut named);
+        let is_unknown = |endpoint: &ServiceEndpoint| holders.owner_of(endpoint).is_none();
+        holders.needs_more_documents(&named) || self.tag.is_some() && named.iter().any(is_unknown)
+    }
+}
+
+/// The documents at and below a key.
+async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, SdkError> {
+    fn collect(node: &Node, documents: &mut Vec<Instance>) {
+        documents.extend(node.value.as_deref().map(Instance::new));
+        node.nodes.iter().for_each(|node| collect(node, documents));
+    }
+    let options = GetOptions {
+        recursive: true,
+        ..GetOptions::default()
+    };
+    let mut documents = Vec::new();
+    match store.get(key, options).await {
+        Ok(response) => collect(&response.event.node, &mut documents),
+        // There are none, or none for this user.
+        Err(error) if error.is_store_refusal() => {}
+        Err(error) => return Err(error),
+    }
+    Ok(documents)
+}

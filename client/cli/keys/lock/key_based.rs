@@ -1,0 +1,169 @@
+//! A lock on a store without the lock module: in-order keys with a time to live are the queue.
+
+use std::cell::{Cell, RefCell};
+
+use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
+use berth_wire::etcd::Node;
+
+use super::{HeldLock, LockQueue};
+use crate::boot_time::BootTime;
+use crate::exit::{self, Failure};
+use crate::keys::store_module::OUTAGE_STATUS;
+use crate::lease::{Lease, Renewal};
+use crate::terminal::report;
+use berth_discovery::error_codes::KEY_NOT_FOUND;
+use berth_discovery::follow::StoreBackoff;
+
+/// One who queues.
+pub(super) struct KeyQueue<'a> {
+    client: &'a EtcdClient,
+    /// The directory of the queue.
+    directory: &'a str,
+    /// The value of the place, which no other process may have.
+    name: String,
+    /// Seconds.
+    ttl: u64,
+    /// The key of the place.
+    entry_key: RefCell<Option<String>>,
+}
+
+impl<'a> KeyQueue<'a> {
+    pub(super) fn new(client: &'a EtcdClient, directory: &'a str, name: String, ttl: u64) -> Self {
+        Self {
+            client,
+            directory,
+            name,
+            ttl,
+            entry_key: RefCell::new(None),
+        }
+    }
+
+    /// All places, in order; none where nobody has ever queued.
+    async fn list(&self) -> Result<(Vec<Node>, u64), Failures> {
+        let call = KeysCall::get(self.directory, false, true, true);
+        match self.client.send(&call).await {
+            Ok(listed) => Ok((listed.event.node.nodes, listed.index)),
+            Err(failures) if is_missing(&failures) => Ok((Vec::new(), 0)),
+            Err(failures) => Err(failures),
+        }
+    }
+
+    /// The index of this process's place, which is taken at the end of the queue if there is none.
+    async fn enqueue(&self) -> Result<(u64, Lease), Failures> {
+        // An earlier request may have taken one without an answer.
+        let (entries, _) = self.list().await?;
+        let existing = entries.into_iter().find(|entry| self.is_mine(entry));
+        let sent = BootTime::now();
+        if let Some(existing) = existing {
+            self.entry_key.replace(Some(existing.key));
+            if let Renewal::Done = self.renew(self.client).await {
+                return Ok((existing.created_index, Lease::new(self.ttl, sent)));
+            }
+        }
+        let call = KeysCall::post(self.directory).form("value", &self.name);
+        let sent = BootTime::now();
+        let node = self.client.send(&call.form("ttl", self.ttl)).await?.event.node;
+        self.entry_key.replace(Some(node.key));
+        Ok((node.created_index, Lease::new(self.ttl, sent)))
+    }
+
+    fn is_mine(&self, entry: &Node) -> bool {
+        entry.value.as_ref() == Some(&self.name)
+    }
+
+    /// Waits until no earlier place is left; false when this one is gone.
+    async fn wait_until_first(&self, own_index: u64) -> Result<bool, Failures> {
+        loop {
+            let (entries, index) = self.list().await?;
+            if !entries.iter().any(|entry| entry.created_index == own_index) {
+                return Ok(false);
+            }
+            let earlier = entries.iter().filter(|entry| entry.created_index < own_index);
+            // Only the place just before matters: when it goes, one waiter wakes and not all of them.
+            let Some(before) = earlier.max_by_key(|entry| entry.created_index) else {
+                return Ok(true);
+            };
+            let call = KeysCall::watch(&before.key, false, Some(index + 1));
+            match self.client.send(&call).await {
+                // A history that was cleared is no trouble: the list is read again.
+                Err(failures) if failures.refusal().is_none() => return Err(failures),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Waits at a place for its turn; none if the place was lost.
+    async fn wait(&self, retry: &mut StoreBackoff) -> Result<Option<HeldLock>, Failures> {
+        let (own_index, lease) = self.enqueue().await?;
+        retry.reset();
+        let last = Cell::new(lease);
+        let renewing = self.client.clone().with_limit(lease.renewal_timeout());
+        let keep_alive = lease.keep_alive(async || self.renew(&renewing).await, |lease| last.set(lease));
+        let first = async {
+            loop {
+                match self.wait_until_first(own_index).await {
+                    Ok(first) => return Ok::<_, Failures>(first),
+                    Err(failures) => retry.wait_if_retryable(OUTAGE_STATUS, failures).await?,
+                }
+            }
+        };
+        let is_first = tokio::select! {
+            first = first => first?,
+            _ = keep_alive => false,
+        };
+        Ok(is_first.then(|| HeldLock {
+            index: own_index.to_string(),
+            lease: last.get(),
+        }))
+    }
+}
+
+impl LockQueue for KeyQueue<'_> {
+    async fn acquire(&self) -> Result<HeldLock, Failure> {
+        let mut retry = StoreBackoff::with_logger(report);
+        loop {
+            match self.wait(&mut retry).await {
+                Ok(Some(turn)) => return Ok(turn),
+                Ok(None) => {}
+                Err(failures) => {
+                    let retry_result = retry.wait_if_retryable(OUTAGE_STATUS, failures).await;
+                    retry_result.map_err(|failures| exit::store_failure(failures.into_error()))?;
+                }
+            }
+        }
+    }
+
+    async fn renew(&self, client: &EtcdClient) -> Renewal {
+        let Some(key) = self.entry_key.borrow().clone() else {
+            return Renewal::Gone;
+        };
+        let call = KeysCall::put(&key)
+            .query("prevExist", true)
+            .form("refresh", true)
+            .form("ttl", self.ttl);
+        match client.send(&call).await {
+            Ok(_) => Renewal::Done,
+            Err(failures) if is_missing(&failures) => Renewal::Gone,
+            Err(failures) => Renewal::Failed(failures.into_error().chain()),
+        }
+    }
+
+    async fn release(&self) -> Result<(), String> {
+        let left = async {
+            let (entries, _) = self.list().await?;
+            for entry in entries.iter().filter(|entry| self.is_mine(entry)) {
+                match self.client.send(&KeysCall::delete(&entry.key)).await {
+                    Err(failures) if !is_missing(&failures) => return Err(failures),
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            Ok(())
+        };
+        left.await
+            .map_err(|failures: Failures| failures.into_error().chain())
+    }
+}
+
+fn is_missing(failures: &Failures) -> bool {
+    failures.refusal().and_then(SdkError::store_code) == Some(KEY_NOT_FOUND)
+}

@@ -1,0 +1,47 @@
+//! A lock of the store's lock module, which keeps the queue and answers when the turn has come.
+
+use berth_sdk::{EtcdClient, Method, query_of};
+
+use super::{HeldLock, LockQueue};
+use crate::exit::Failure;
+use crate::keys::store_module::{acquire, call_module};
+use crate::lease::Renewal;
+
+/// One who queues. The name stands for the place: no other process may have it.
+pub(super) struct ModuleQueue<'a> {
+    pub(super) client: &'a EtcdClient,
+    /// The path of the lock in the module.
+    pub(super) path: String,
+    pub(super) name: String,
+    /// Seconds.
+    pub(super) ttl: u64,
+}
+
+impl ModuleQueue<'_> {
+    fn request_path(&self, ttl: Option<u64>) -> String {
+        let ttl = ttl.map(|ttl| ttl.to_string());
+        let ttl = ttl.as_deref().map(|ttl| ("ttl", ttl));
+        let pairs: Vec<(&str, &str)> = ttl.into_iter().chain([("value", self.name.as_str())]).collect();
+        format!("{}?{}", self.path, query_of(&pairs))
+    }
+}
+
+impl LockQueue for ModuleQueue<'_> {
+    async fn acquire(&self) -> Result<HeldLock, Failure> {
+        let request = self.request_path(Some(self.ttl));
+        let (index, lease) = acquire(self.client, Method::POST, &request, self.ttl).await?;
+        Ok(HeldLock { index, lease })
+    }
+
+    async fn renew(&self, client: &EtcdClient) -> Renewal {
+        call_module(client, Method::PUT, &self.request_path(Some(self.ttl)))
+            .await
+            .into()
+    }
+
+    async fn release(&self) -> Result<(), String> {
+        call_module(self.client, Method::DELETE, &self.request_path(None))
+            .await
+            .into_release_result()
+    }
+}

@@ -1,0 +1,276 @@
+//! `berth notify`: tells a command or a URL when instances of services have gone, and when the store has lost its majority.
+
+mod departures;
+mod receiver;
+
+use std::time::Duration;
+
+use berth_sdk::EtcdClient;
+use serde::Serialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::args::NotifyArgs;
+use crate::exit::Outcome;
+use crate::keys::kv::Session;
+use crate::terminal::{StopSignals, report};
+use berth_discovery::announce::{CHANGES, services_directory};
+use berth_discovery::endpoints::INSTANCES_DIR;
+use berth_discovery::follow::{Debounce, Follower};
+use berth_discovery::services::check_quorum;
+use departures::{Departure, DepartureTracker};
+
+/// What goes together is told together: a host with all its instances, say.
+const DEBOUNCE: Debounce = Debounce {
+    quiet: Duration::from_secs(1),
+    max_delay: Duration::from_secs(3),
+};
+
+/// Most notices of one document; it says how many there are beyond them.
+const MAX_NOTICES: usize = 100;
+
+/// Most documents that wait for a receiver that does not answer. What happens then is told in the next one.
+const MAX_QUEUED_BATCHES: usize = 16;
+
+/// How long a receiver has after the command was told to end, so that what has happened is told. A second signal ends it at once.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Time between two questions that only a majority of the store can answer.
+const QUORUM_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest wait for such an answer.
+const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Without an answer for so long the majority is lost. The election of a new leader takes less.
+const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One thing that has happened.
+#[derive(Debug, Serialize)]
+struct Notice<'a> {
+    time: String,
+    #[serde(flatten)]
+    what: &'a NoticeEvent,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "what", rename_all = "lowercase")]
+enum NoticeEvent {
+    Instance(Departure),
+    Store { reason: String },
+}
+
+/// What a receiver gets. Chat programs show the text.
+#[derive(Debug, Serialize)]
+struct NotifyPayload<'a> {
+    text: String,
+    notices: Vec<Notice<'a>>,
+    /// Those that happened as well.
+    #[serde(skip_serializing_if = "is_none")]
+    more: usize,
+    /// Those before them that nobody took.
+    #[serde(skip_serializing_if = "is_none")]
+    lost: usize,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde wants")]
+fn is_none(count: &usize) -> bool {
+    *count == 0
+}
+
+/// What is told in one document.
+#[derive(Debug, Default)]
+struct NoticeBatch {
+    events: Vec<NoticeEvent>,
+    more: usize,
+}
+
+pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
+    let mut stop_signals = StopSignals::new()?;
+    let directory = services_directory(&args.prefix);
+    let below = |name: &str| format!("{directory}/{name}");
+    let directories = vec![directory.clone(), below(INSTANCES_DIR), below(CHANGES)];
+    let mut follower = Follower::new(session.client(), directories, DEBOUNCE).with_logger(report);
+    let mut tracker = DepartureTracker::new(&directory, args.service.clone());
+    let (sender, waiting) = mpsc::channel(MAX_QUEUED_BATCHES);
+    let mut receiver = tokio::spawn(receiver::deliver(args, waiting));
+    let mut quorum = QuorumMonitor::new(session.client(), below("_majority"));
+    let first = tokio::select! {
+        change = follower.next() => change.map_err(|failures| session.failed(failures, false))?,
+        _ = stop_signals.next() => return Ok(0),
+    };
+    tracker.update(first);
+    report(&format!("{} services are followed", tracker.count()));
+    let mut batch = NoticeBatch::default();
+    loop {
+        tokio::select! {
+            change = follower.next() => {
+                let change = change.map_err(|failures| session.failed(failures, false))?;
+                tracker.update(change).into_iter().for_each(|gone| batch.add(NoticeEvent::Instance(gone)));
+            }
+            reason = quorum.lost() => batch.add(NoticeEvent::Store { reason }),
+            Ok(permit) = sender.reserve(), if !batch.events.is_empty() => permit.send(std::mem::take(&mut batch)),
+            _ = stop_signals.next() => break,
+        }
+    }
+    let last = async {
+        if !batch.events.is_empty() {
+            // Without a receiver that is seen below.
+            drop(sender.send(batch).await);
+        }
+        drop(sender);
+        (&mut receiver).await
+    };
+    let delivered = tokio::select! {
+        delivered = timeout(SHUTDOWN_FLUSH_TIMEOUT, last) => delivered.is_ok(),
+        _ = stop_signals.next() => false,
+    };
+    if !delivered {
+        receiver.abort();
+        report("notices are lost: the receiver has not taken them");
+    }
+    Ok(0)
+}
+
+impl NoticeBatch {
+    fn add(&mut self, event: NoticeEvent) {
+        if self.events.len() < MAX_NOTICES {
+            self.events.push(event);
+        } else {
+            self.more += 1;
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.events.len() + self.more
+    }
+
+    /// For a receiver that did not take so many notices before.
+    fn document(&self, lost: usize) -> String {
+        let now = OffsetDateTime::now_utc();
+        let now = now.replace_nanosecond(0).unwrap_or(now);
+        let time = now.format(&Rfc3339).unwrap_or_default();
+        let mut lines: Vec<String> = self.events.iter().map(NoticeEvent::text).collect();
+        if self.more > 0 {
+            lines.push(format!("and {} more", self.more));
+        }
+        if lost > 0 {
+            lines.push(format!("{lost} earlier notices were lost: nobody took them"));
+        }
+        let notices = self.events.iter().map(|what| Notice {
+            time: time.clone(),
+            what,
+        });
+        let document = NotifyPayload {
+            text: lines.join("\n"),
+            notices: notices.collect(),
+            more: self.more,
+            lost,
+        };
+        // Texts and numbers only: always a document.
+        serde_json::to_string(&document).unwrap_or_default()
+    }
+}
+
+impl NoticeEvent {
+    fn text(&self) -> String {
+        match self {
+            Self::Store { reason } => format!("the store has no majority: {reason}"),
+            Self::Instance(gone) => {
+                let services = gone
+                    .services
+                    .iter()
+                    .map(|(name, left)| format!("{name} ({left} left)"));
+                let services: Vec<String> = services.collect();
+                let addresses: Vec<&str> = gone.addresses.iter().map(String::as_str).collect();
+                let name = if gone.name.is_empty() { "" } else { " " };
+                format!(
+                    "{}: {}{name}{} is gone: {}",
+                    services.join(", "),
+                    gone.name,
+                    addresses.join(" "),
+                    gone.reason
+                )
+            }
+        }
+    }
+}
+
+/// Asks what only a majority of the store can answer.
+struct QuorumMonitor {
+    store: EtcdClient,
+    /// A key that need not be there.
+    key: String,
+    last_success: Instant,
+    is_reported: bool,
+}
+
+impl QuorumMonitor {
+    fn new(store: &EtcdClient, key: String) -> Self {
+        Self {
+            store: store.clone().with_limit(QUORUM_PROBE_TIMEOUT),
+            key,
+            last_success: Instant::now(),
+            is_reported: false,
+        }
+    }
+
+    /// Returns when the majority is lost, once for each time, with the reason.
+    async fn lost(&mut self) -> String {
+        loop {
+            match check_quorum(&self.store, &self.key).await {
+                Ok(()) => (self.last_success, self.is_reported) = (Instant::now(), false),
+                Err(error) if self.last_success.elapsed() >= QUORUM_LOSS_TIMEOUT && !self.is_reported => {
+                    self.is_reported = true;
+                    return error.chain();
+                }
+                Err(_) => {}
+            }
+            sleep(QUORUM_PROBE_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_notices_into_one_payload() {
+        let gone = |at: usize| {
+            NoticeEvent::Instance(Departure {
+                services: [("web".to_owned(), 1)].into(),
+                addresses: [format!("10.0.0.2:{at}")].into(),
+                reason: "unhealthy".to_owned(),
+                ..Departure::default()
+            })
+        };
+        let payload = |count: usize, lost: usize| {
+            let mut batch = NoticeBatch::default();
+            (0..count).for_each(|at| batch.add(gone(80 + at)));
+            assert_eq!(batch.count(), count);
+            serde_json::from_str::<serde_json::Value>(&batch.document(lost)).expect("a document")
+        };
+        let one = payload(1, 0);
+        assert_eq!(one["text"], "web (1 left): 10.0.0.2:80 is gone: unhealthy");
+        assert_eq!(one["notices"][0]["what"], "instance");
+        assert_eq!(one["notices"][0]["services"]["web"], 1);
+        assert_eq!(
+            (&one["more"], &one["lost"]),
+            (&serde_json::Value::Null, &serde_json::Value::Null)
+        );
+        let many = payload(120, 0);
+        assert_eq!(many["more"], 20);
+        assert_eq!(many["notices"].as_array().map(Vec::len), Some(MAX_NOTICES));
+        assert!(
+            many["text"]
+                .as_str()
+                .is_some_and(|text| text.ends_with("and 20 more"))
+        );
+        let late = payload(1, 3);
+        assert_eq!(late["lost"], 3);
+        let text = late["text"].as_str().expect("a text");
+        assert!(text.ends_with("\n3 earlier notices were lost: nobody took them"));
+    }
+}

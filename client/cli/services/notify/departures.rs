@@ -1,0 +1,270 @@
+//! Which instances of services have gone between two looks, and why.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use berth_discovery::announce::{self, CHANGES, HEALTHY};
+use berth_discovery::endpoints::{EndpointOwners, Instance, ServiceEndpoint, documents, sanitize, services};
+use berth_discovery::follow::{Change, KeyValueMap};
+
+/// An instance that has gone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Departure {
+    /// The services that it was an instance of, and how many each has left.
+    pub(super) services: BTreeMap<String, usize>,
+    /// Its name, id and host, where they are known.
+    pub(super) name: String,
+    pub(super) id: String,
+    pub(super) host: String,
+    pub(super) addresses: BTreeSet<String>,
+    pub(super) reason: String,
+}
+
+/// What was there at the last look.
+#[derive(Debug)]
+pub(super) struct DepartureTracker {
+    directory: String,
+    /// Only these services, if there are any.
+    service_filter: Vec<String>,
+    files: Option<KeyValueMap>,
+}
+
+type Services = BTreeMap<String, Vec<ServiceEndpoint>>;
+
+impl DepartureTracker {
+    pub(super) fn new(directory: &str, service_filter: Vec<String>) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            service_filter,
+            files: None,
+        }
+    }
+
+    /// Notes what is there now. Returns what has gone; nothing at the first look.
+    pub(super) fn update(&mut self, change: Change) -> Vec<Departure> {
+        let Some(old) = self.files.replace(change.files) else {
+            return Vec::new();
+        };
+        let Some(new) = &self.files else {
+            return Vec::new();
+        };
+        let (documents, later) = (self.documents(&old), self.documents(new));
+        let holders = EndpointOwners::new(&documents);
+        let before = self.services(&old, &holders);
+        let after = self.services(new, &EndpointOwners::new(&later));
+        let mut gone: BTreeMap<String, Departure> = BTreeMap::new();
+        for (service, endpoints) in &before {
+            let now = after.get(service).map(Vec::as_slice).unwrap_or_default();
+            for endpoint in endpoints {
+                let instance = holders.owner_of(endpoint);
+                if now
+                    .iter()
+                    .any(|found| is_same_endpoint(found, endpoint, instance))
+                {
+                    continue;
+                }
+                let left = count_same_port(now, endpoint);
+                let has_moved = match instance {
+                    Some(known) => later
+                        .iter()
+                        .any(|found| found.id == known.id && found.state == HEALTHY),
+                    // One that has started again has another address, as a rule.
+                    None => left >= count_same_port(endpoints, endpoint),
+                };
+                if has_moved {
+                    continue;
+                }
+                let id = instance.map_or(&endpoint.address, |instance| &instance.id);
+                let departure = gone.entry(id.clone()).or_default();
+                if let Some(instance) = instance {
+                    departure.name.clone_from(&instance.name);
+                    departure.id.clone_from(&instance.id);
+                    departure.host.clone_from(&instance.host);
+                }
+                departure.addresses.insert(endpoint.address.clone());
+                let remaining = departure.services.entry(service.clone()).or_insert(left);
+                *remaining = left.min(*remaining);
+                if departure.reason.is_empty() {
+                    let reported = instance
+                        .and_then(|instance| self.reported_reason(new, service, &instance.id, &later));
+                    let expired = change
+                        .expired
+                        .iter()
+                        .any(|key| old.get(key) == Some(&endpoint.address));
+                    departure.reason = reported.unwrap_or_else(|| inferred_reason(expired).to_owned());
+                }
+            }
+        }
+        gone.into_values().collect()
+    }
+
+    /// How many services were there at the last look.
+    pub(super) fn count(&self) -> usize {
+        self.files
+            .as_ref()
+            .map_or(0, |files| self.services(files, &EndpointOwners::default()).len())
+    }
+
+    fn services(&self, files: &KeyValueMap, holders: &EndpointOwners<'_>) -> Services {
+        let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let mut services = services(&self.directory, files, holders);
+        services.retain(|name, _| self.service_filter.is_empty() || self.service_filter.contains(name));
+        services
+    }
+
+    fn documents(&self, files: &KeyValueMap) -> Vec<Instance> {
+        let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        documents(&self.directory, files)
+    }
+
+    /// What the host says of an instance: now, or as the last thing.
+    fn reported_reason(
+        &self,
+        files: &KeyValueMap,
+        service: &str,
+        id: &str,
+        documents: &[Instance],
+    ) -> Option<String> {
+        let now = documents.iter().find(|instance| instance.id == id);
+        if let Some(now) = now.filter(|now| !now.state.is_empty()) {
+            return Some(format_state(&now.state, &now.reason));
+        }
+        let entries = files.get(&format!("{}/{CHANGES}/{service}", self.directory))?;
+        let entries: Vec<announce::Change> = serde_json::from_str(entries).ok()?;
+        let last = entries.into_iter().find(|entry| entry.id == id)?;
+        (last.state != HEALTHY).then(|| format_state(&sanitize(&last.state), &sanitize(&last.reason)))
+    }
+}
+
+/// Whether a place that is found now is the same as before. Of an instance that nobody tells more of only the address is known;
+/// others may share that with one on another host.
+fn is_same_endpoint(found: &ServiceEndpoint, before: &ServiceEndpoint, instance: Option<&Instance>) -> bool {
+    let id_matches = instance.is_none() || found.id.is_empty() || found.id == before.id;
+    id_matches && found.is_same_endpoint(before)
+}
+
+/// How many have the same port.
+fn count_same_port(endpoints: &[ServiceEndpoint], like: &ServiceEndpoint) -> usize {
+    let same = |endpoint: &&ServiceEndpoint| endpoint.port == like.port && endpoint.protocol == like.protocol;
+    endpoints.iter().filter(same).count()
+}
+
+fn format_state(state: &str, reason: &str) -> String {
+    match (state, reason) {
+        (state, "") => state.to_owned(),
+        ("", reason) => reason.to_owned(),
+        (state, reason) => format!("{state}: {reason}"),
+    }
+}
+
+fn inferred_reason(expired: bool) -> &'static str {
+    if expired {
+        "its host is gone: nobody renewed its key"
+    } else {
+        "its host has taken it out: it was stopped, has ended, or does not work"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn observe(tracker: &mut DepartureTracker, files: &[(&str, &str)], expired: &[&str]) -> Vec<String> {
+        let files = files
+            .iter()
+            .map(|(key, value)| (format!("/s/{key}"), (*value).to_owned()));
+        let gone = tracker.update(Change {
+            files: files.collect(),
+            expired: expired.iter().map(|key| format!("/s/{key}")).collect(),
+        });
+        let text = |gone: &Departure| {
+            let addresses: Vec<&str> = gone.addresses.iter().map(String::as_str).collect();
+            let reason = gone.reason.split(':').next().unwrap_or_default();
+            format!(
+                "{:?} {}{} {reason}",
+                gone.services,
+                gone.name,
+                addresses.join("+")
+            )
+        };
+        gone.iter().map(text).collect()
+    }
+
+    #[test]
+    fn reports_only_departed_instances() {
+        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        let none: [&str; 0] = [];
+        let two = [
+            ("web/80-tcp", "a:80"),
+            ("web/80-tcp.1", "b:80"),
+            ("db/1-tcp", "c:1"),
+        ];
+        assert_eq!(observe(&mut tracker, &two, &[]), none);
+        // The second takes the place of the first.
+        let one = [("web/80-tcp", "b:80"), ("db/1-tcp", "c:1")];
+        assert_eq!(
+            observe(&mut tracker, &one, &[]),
+            [r#"{"web": 1} a:80 its host has taken it out"#]
+        );
+        // It starts again elsewhere.
+        let moved = [("web/80-tcp", "d:80"), ("db/1-tcp", "c:1")];
+        assert_eq!(observe(&mut tracker, &moved, &[]), none);
+        assert_eq!(
+            observe(&mut tracker, &[], &["web/80-tcp"]),
+            [
+                r#"{"db": 0} c:1 its host has taken it out"#,
+                r#"{"web": 0} d:80 its host is gone"#
+            ]
+        );
+    }
+
+    #[test]
+    fn one_address_on_two_hosts_is_two_instances() {
+        let document =
+            |id: &str| format!(r#"{{"id":"{id}","state":"healthy","ports":[{{"address":"a:80"}}]}}"#);
+        let (one, two) = (document("1"), document("2"));
+        let both = [
+            ("web/80-tcp", "a:80"),
+            ("web/80-tcp.2", "a:80"),
+            ("_instances/web/1", one.as_str()),
+            ("_instances/web/2", two.as_str()),
+        ];
+        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        assert!(observe(&mut tracker, &both, &[]).is_empty());
+        let left = [("web/80-tcp", "a:80"), ("_instances/web/2", two.as_str())];
+        let gone = observe(&mut tracker, &left, &[]);
+        assert_eq!(gone, [r#"{"web": 1} a:80 its host has taken it out"#]);
+        assert!(observe(&mut tracker, &left, &[]).is_empty());
+    }
+
+    #[test]
+    fn uses_reason_reported_by_host() {
+        let document = |state: &str| {
+            format!(
+                r#"{{"id":"7","name":"web1","state":"{state}","reason":"no answer","ports":[{{"address":"a:80"}},{{"address":"a:81"}}]}}"#
+            )
+        };
+        let (healthy, unhealthy) = (document("healthy"), document("unhealthy"));
+        let all = [
+            ("web/80-tcp", "a:80"),
+            ("web/81-tcp", "a:81"),
+            ("web1/80-tcp", "a:80"),
+            ("_instances/web/7", healthy.as_str()),
+        ];
+        let expected = r#"{"web": 0, "web1": 0} web1a:80+a:81 unhealthy"#;
+        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        assert!(observe(&mut tracker, &all, &[]).is_empty());
+        assert_eq!(
+            observe(&mut tracker, &[("_instances/web/7", &unhealthy)], &[]),
+            [expected]
+        );
+        let mut tracker = DepartureTracker::new("/s", vec!["web".to_owned()]);
+        assert!(observe(&mut tracker, &all, &[]).is_empty());
+        let last = r#"[{"id":"7","state":"gone","reason":"exit code 1"},{"id":"7","state":"healthy"}]"#;
+        assert_eq!(
+            observe(&mut tracker, &[("_changes/web", last)], &[]),
+            [r#"{"web": 0} web1a:80+a:81 gone"#]
+        );
+    }
+}

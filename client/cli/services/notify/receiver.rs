@@ -1,0 +1,81 @@
+//! Hands notices to the command and the URL that were named, with a bound on the tries.
+
+use std::time::Duration;
+
+use berth_sdk::{Call, Method, Transport};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::NoticeBatch;
+use crate::args::{HookUrl, NotifyArgs};
+use crate::shell;
+use crate::terminal::report;
+
+/// How often a document is tried.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// First pause after a failure; it doubles each time, so that all tries take 15 s and the time of the receiver.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Longest time of one try.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Who is told.
+enum Receiver {
+    Command(String),
+    Url(HookUrl),
+}
+
+/// Hands on one document after the other, until there are no more senders. A receiver that is back hears how many notices it has
+/// missed.
+pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBatch>) {
+    let command = args.command.map(Receiver::Command);
+    let receivers = command.into_iter().chain(args.url.map(Receiver::Url));
+    let mut receivers: Vec<(Receiver, usize)> = receivers.map(|receiver| (receiver, 0)).collect();
+    while let Some(batch) = queue.recv().await {
+        for (receiver, lost) in &mut receivers {
+            match receiver.send_with_retries(&batch.document(*lost)).await {
+                Ok(()) => *lost = 0,
+                Err(why) => {
+                    *lost += batch.count();
+                    report(&format!("a notice is lost after {MAX_ATTEMPTS} tries: {why}"));
+                }
+            }
+        }
+    }
+}
+
+impl Receiver {
+    /// Tries several times; the error is the last one.
+    async fn send_with_retries(&self, document: &str) -> Result<(), String> {
+        let mut backoff = INITIAL_BACKOFF;
+        for _ in 1..MAX_ATTEMPTS {
+            if self.try_once(document).await.is_ok() {
+                return Ok(());
+            }
+            sleep(backoff).await;
+            backoff *= 2;
+        }
+        self.try_once(document).await
+    }
+
+    async fn try_once(&self, document: &str) -> Result<(), String> {
+        let url = match self {
+            Self::Command(line) => {
+                return shell::run_captured(line, document.as_bytes().to_vec(), ATTEMPT_TIMEOUT).await;
+            }
+            Self::Url(url) => url,
+        };
+        let call = Call::new(Method::POST, url.path.clone()).body("application/json", document.to_owned());
+        let transport = Transport::new(url.server.clone());
+        let response = timeout(ATTEMPT_TIMEOUT, transport.send(call)).await;
+        let response =
+            response.map_err(|_| format!("{} did not answer within {ATTEMPT_TIMEOUT:?}", url.server))?;
+        let status = response.map_err(|error| error.chain())?.status;
+        if status.is_success() {
+            Ok(())
+        } else {
+            Err(format!("{} answered with status {status}", url.server))
+        }
+    }
+}

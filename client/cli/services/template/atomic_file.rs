@@ -1,0 +1,181 @@
+//! Puts a new file in the place of an old one, whole or not at all.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use crate::args::Owner;
+
+/// The mode of a file that was not there.
+const NEW_MODE: u32 = 0o644;
+
+/// What the mode of a file is made of.
+const MODE_BITS: u32 = 0o7777;
+
+/// What the new file is to be, where the old one does not decide it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Ownership {
+    pub(super) mode: Option<u32>,
+    pub(super) owner: Option<Owner>,
+}
+
+/// A new file beside the one that it is to replace. It is removed unless it is put there.
+#[derive(Debug)]
+pub(super) struct StagedFile {
+    file: File,
+    path: PathBuf,
+    target: PathBuf,
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        // It has been renamed as a rule.
+        if self.owns_path() {
+            drop(fs::remove_file(&self.path));
+        }
+    }
+}
+
+/// Whether a file has this text, and this mode and owner where they are asked for.
+pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> bool {
+    let Ok(old) = fs::metadata(target) else {
+        return false;
+    };
+    let mode = ownership.mode.is_none_or(|mode| mode == old.mode() & MODE_BITS);
+    let owner = ownership.owner.is_none_or(|owner| {
+        owner.user.is_none_or(|user| user == old.uid()) && owner.group.is_none_or(|group| group == old.gid())
+    });
+    mode && owner
+        && old.len() == text.len() as u64
+        && fs::read(target).is_ok_and(|known| known == text.as_bytes())
+}
+
+impl StagedFile {
+    /// Writes the new file beside `target`, with the mode and the owner that the old one has. A link stays one.
+    pub(super) fn write(target: &Path, text: &str, ownership: Ownership) -> io::Result<Self> {
+        let target = match fs::canonicalize(target) {
+            Err(error) if error.kind() == ErrorKind::NotFound => target.to_owned(),
+            found => found?,
+        };
+        let old = match fs::metadata(&target) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found?),
+        };
+        if old.as_ref().is_some_and(|old| !old.is_file()) {
+            return Err(io::Error::other("it is no file"));
+        }
+        let name = target
+            .file_name()
+            .ok_or_else(|| io::Error::other("it is no file"))?;
+        // No pattern such as *.conf or * takes it for one of the files.
+        let mut temp_name = OsString::from(".");
+        temp_name.push(name);
+        temp_name.push(".berth");
+        let path = target.with_file_name(temp_name);
+        // One that a killed process has left.
+        drop(fs::remove_file(&path));
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create_new(true).mode(0o600).open(&path)?;
+        let staged = Self { file, path, target };
+        let mut file = &staged.file;
+        file.write_all(text.as_bytes())?;
+        let owner = ownership.owner.unwrap_or_default();
+        let user = owner.user.or(old.as_ref().map(MetadataExt::uid));
+        let group = owner.group.or(old.as_ref().map(MetadataExt::gid));
+        let created = file.metadata()?;
+        if user.is_some_and(|user| user != created.uid()) || group.is_some_and(|group| group != created.gid())
+        {
+            fchown(file, user, group)?;
+        }
+        let mode = ownership.mode.or(old.map(|old| old.mode() & MODE_BITS));
+        // After the owner, for a change of that takes some bits away.
+        file.set_permissions(fs::Permissions::from_mode(mode.unwrap_or(NEW_MODE)))?;
+        file.sync_all()?;
+        Ok(staged)
+    }
+
+    /// Where it is until it is put in its place.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether it still is where it was written: another process for the same target writes in the same place.
+    fn owns_path(&self) -> bool {
+        let same =
+            |own: fs::Metadata, found: fs::Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
+        let found = fs::symlink_metadata(&self.path);
+        self.file
+            .metadata()
+            .is_ok_and(|own| found.is_ok_and(|found| same(own, found)))
+    }
+
+    /// Puts it in the place of the old one.
+    pub(super) fn commit(self) -> io::Result<()> {
+        if !self.owns_path() {
+            return Err(io::Error::other("another process writes it, too"));
+        }
+        match fs::rename(&self.path, &self.target) {
+            // A file that is mounted, as containers get them, can only be written over.
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                let text = fs::read(&self.path)?;
+                fs::write(&self.target, text)
+            }
+            Err(error) => Err(error),
+            Ok(()) => match self.target.parent() {
+                // After a power cut there is one of the two.
+                Some(directory) if !directory.as_os_str().is_empty() => File::open(directory)?.sync_all(),
+                Some(_) | None => Ok(()),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replace_preserves_mode_and_symlinks_without_leftovers() {
+        let directory = std::env::temp_dir().join(format!("berth-swap-{}", std::process::id()));
+        fs::create_dir_all(&directory).expect("a folder");
+        let (target, link) = (directory.join("x.conf"), directory.join("link"));
+        let put = |target: &Path, text: &str, ownership| {
+            let staged = StagedFile::write(target, text, ownership).expect("a file");
+            staged.commit().expect("a swap");
+        };
+        let mode = |mode| Ownership {
+            mode: Some(mode),
+            owner: None,
+        };
+        put(&target, "one", Ownership::default());
+        assert_eq!(
+            fs::metadata(&target).expect("a file").mode() & MODE_BITS,
+            NEW_MODE
+        );
+        put(&target, "two", mode(0o4640));
+        std::os::unix::fs::symlink("x.conf", &link).expect("a link");
+        put(&link, "three", Ownership::default());
+        assert!(fs::symlink_metadata(&link).expect("a link").is_symlink());
+        assert_eq!(fs::metadata(&target).expect("a file").mode() & MODE_BITS, 0o4640);
+        assert!(
+            is_up_to_date(&target, "three", mode(0o4640)) && !is_up_to_date(&target, "three", mode(0o600))
+        );
+        assert!(!is_up_to_date(&target, "other", Ownership::default()));
+        drop(StagedFile::write(&target, "never", Ownership::default()).expect("a file"));
+        assert_eq!(fs::read(&target).expect("a file"), b"three");
+        let write = |text| StagedFile::write(&target, text, Ownership::default()).expect("a file");
+        let (late, last) = (write("of one process"), write("four"));
+        assert!(late.commit().is_err());
+        last.commit().expect("a swap");
+        assert_eq!(fs::read(&target).expect("a file"), b"four");
+        assert_eq!(
+            fs::read_dir(&directory).expect("a folder").count(),
+            2,
+            "nothing is left beside"
+        );
+        assert!(StagedFile::write(&directory, "x", Ownership::default()).is_err());
+        fs::remove_dir_all(&directory).expect("an end");
+    }
+}

@@ -1,0 +1,242 @@
+//! Looks through a template that was read: what cannot be right is found before it runs, and the rest says where it fails.
+
+use std::collections::BTreeSet;
+
+use gotmpl::parse::{
+    ActionNode, BranchNode, CommandNode, DefineNode, Expr, ListNode, Node, Number, PipeNode, Pos, SmolStr,
+};
+
+use super::fields::{FIELD_FUNCTION, OUTPUT_FUNCTION};
+use super::migration_hints::replacement_hint;
+
+/// The function that notes the line; a name that no template can have.
+pub(super) const LINE_MARKER_FUNCTION: &str = "line of a template";
+
+/// The functions whose first argument is what they work on. What comes by a pipe is that, as in consul-template; Go would make it
+/// the last one.
+pub(super) const PIPE_FIRST_FUNCTIONS: [&str; 5] = ["split", "join", "contains", "replace", "trimSuffix"];
+
+/// Most letters of a template that an error repeats.
+const MAX_EXCERPT_CHARS: usize = 60;
+
+/// The name of such a function behind a pipe.
+pub(super) fn piped_function_name(function: &str) -> String {
+    format!("{function} behind a pipe")
+}
+
+/// Puts a note of its line in front of each action, and looks for names that are not there.
+pub(super) struct Instrumenter<'a> {
+    text: &'a str,
+    functions: &'a BTreeSet<&'a str>,
+    templates: BTreeSet<SmolStr>,
+    /// Those that can be seen, with their dollars.
+    variables: Vec<SmolStr>,
+    /// The dot is something.
+    has_dot: bool,
+    /// `$` is something.
+    has_root: bool,
+    /// The first mistake, with its line.
+    first_error: Option<(usize, String)>,
+}
+
+impl<'a> Instrumenter<'a> {
+    pub(super) fn new(text: &'a str, functions: &'a BTreeSet<&'a str>, defined: &[DefineNode]) -> Self {
+        Self {
+            text,
+            functions,
+            templates: defined.iter().map(|part| part.name.clone()).collect(),
+            variables: Vec::new(),
+            has_dot: false,
+            has_root: false,
+            first_error: None,
+        }
+    }
+
+    /// Marks a template, or a part of one that has a name. The error has its line.
+    pub(super) fn template(&mut self, body: &mut ListNode, has_name: bool) -> Result<(), (usize, String)> {
+        self.variables = vec!["$".into()];
+        (self.has_dot, self.has_root) = (has_name, has_name);
+        self.list(body);
+        self.first_error.take().map_or(Ok(()), Err)
+    }
+
+    fn record_error(&mut self, pos: Pos, message: impl FnOnce() -> String) {
+        self.first_error.get_or_insert_with(|| (pos.line, message()));
+    }
+
+    fn list(&mut self, list: &mut ListNode) {
+        let nodes = std::mem::take(&mut list.nodes);
+        for mut node in nodes {
+            if let Some(pos) = self.node(&mut node) {
+                list.nodes.push(mark(pos));
+            }
+            list.nodes.push(node);
+        }
+    }
+
+    /// Looks through a node; the place of one that can fail.
+    fn node(&mut self, node: &mut Node) -> Option<Pos> {
+        match node {
+            Node::List(list) => {
+                self.list(list);
+                None
+            }
+            Node::Action(action) => {
+                self.pipe(&mut action.pipe);
+                if action.pipe.decl.is_empty() {
+                    let excerpt = Expr::String(action.pos, self.action_excerpt(action.pos).into());
+                    let args = vec![Expr::Identifier(action.pos, OUTPUT_FUNCTION.into()), excerpt];
+                    let pos = action.pos;
+                    action.pipe.commands.push(CommandNode { pos, args });
+                }
+                Some(action.pos)
+            }
+            Node::If(branch) => Some(self.branch(branch, false)),
+            Node::Range(branch) | Node::With(branch) => Some(self.branch(branch, true)),
+            Node::Template(call) => {
+                if !self.templates.contains(&call.name) {
+                    self.record_error(call.pos, || {
+                        format!("there is no template {:?}", call.name.as_str())
+                    });
+                }
+                if let Some(pipe) = &mut call.pipe {
+                    self.pipe(pipe);
+                }
+                Some(call.pos)
+            }
+            Node::Define(part) => {
+                self.list(&mut part.body);
+                None
+            }
+            Node::Text(_) | Node::Break(_) | Node::Continue(_) => None,
+        }
+    }
+
+    fn branch(&mut self, branch: &mut BranchNode, sets_dot: bool) -> Pos {
+        let (outer_variables, had_dot) = (self.variables.len(), self.has_dot);
+        self.pipe(&mut branch.pipe);
+        self.has_dot |= sets_dot;
+        self.list(&mut branch.body);
+        self.has_dot = had_dot;
+        if let Some(body) = &mut branch.else_body {
+            self.list(body);
+        }
+        self.variables.truncate(outer_variables);
+        branch.pos
+    }
+
+    fn pipe(&mut self, pipe: &mut PipeNode) {
+        for (at, command) in pipe.commands.iter_mut().enumerate() {
+            for expression in &mut command.args {
+                self.expression(expression);
+            }
+            if let Some(Expr::Identifier(_, name)) = command.args.first_mut()
+                && at > 0
+                && PIPE_FIRST_FUNCTIONS.contains(&name.as_str())
+            {
+                *name = piped_function_name(name).into();
+            }
+        }
+        if !pipe.is_assign {
+            self.variables.extend(pipe.decl.iter().cloned());
+            return;
+        }
+        for name in &pipe.decl {
+            self.variable(pipe.pos, name);
+        }
+    }
+
+    fn variable(&mut self, pos: Pos, name: &SmolStr) {
+        if !self.variables.contains(name) {
+            self.record_error(pos, || {
+                format!("there is no variable {name}: {name} := … makes one")
+            });
+        }
+    }
+
+    fn expression(&mut self, expression: &mut Expr) {
+        match expression {
+            Expr::Identifier(pos, name) => {
+                if !self.functions.contains(name.as_str()) {
+                    let pos = *pos;
+                    self.record_error(pos, || {
+                        let suffix = replacement_hint(name).map_or(String::new(), |hint| format!(": {hint}"));
+                        format!("there is no function {:?}{suffix}", name.as_str())
+                    });
+                }
+            }
+            Expr::Pipe(_, pipe) => self.pipe(pipe),
+            Expr::Chain(pos, inner, fields) => {
+                self.expression(inner);
+                // A function with words behind it is another thing.
+                if !matches!(**inner, Expr::Identifier(..)) {
+                    *expression = field(*pos, (**inner).clone(), fields);
+                }
+            }
+            Expr::Field(pos, fields) => {
+                self.check_dot(*pos, self.has_dot, fields);
+                *expression = field(*pos, Expr::Dot(*pos), fields);
+            }
+            Expr::Variable(pos, name, fields) => {
+                self.variable(*pos, name);
+                if !fields.is_empty() {
+                    if name.as_str() == "$" {
+                        self.check_dot(*pos, self.has_root, fields);
+                    }
+                    *expression = field(*pos, Expr::Variable(*pos, name.clone(), Vec::new()), fields);
+                }
+            }
+            Expr::Dot(_) | Expr::String(..) | Expr::Number(..) | Expr::Bool(..) | Expr::Nil(_) => {}
+        }
+    }
+
+    /// A template begins with nothing.
+    fn check_dot(&mut self, pos: Pos, has_value: bool, fields: &[SmolStr]) {
+        if !has_value {
+            let name = fields.first().map_or("", SmolStr::as_str);
+            self.record_error(pos, || {
+                format!(".{name} has no value outside of {{{{range}}}} and {{{{with}}}}")
+            });
+        }
+    }
+
+    /// What stands in an action.
+    fn action_excerpt(&self, pos: Pos) -> String {
+        let rest = self.text.get(pos.offset..).unwrap_or_default();
+        let inside = rest.split("}}").next().unwrap_or_default();
+        let inside = inside.strip_suffix('-').unwrap_or(inside).trim_end();
+        match inside.char_indices().nth(MAX_EXCERPT_CHARS) {
+            Some((end, _)) => format!("{}…", &inside[..end]),
+            None => inside.to_owned(),
+        }
+    }
+}
+
+/// The field of a value, found by a function of ours.
+fn field(pos: Pos, value: Expr, fields: &[SmolStr]) -> Expr {
+    let names = fields.iter().map(|name| Expr::String(pos, name.as_str().into()));
+    let function = Expr::Identifier(pos, FIELD_FUNCTION.into());
+    let args = [function, value].into_iter().chain(names).collect();
+    Expr::Pipe(pos, pipe(pos, args))
+}
+
+fn mark(pos: Pos) -> Node {
+    let line = i64::try_from(pos.line).unwrap_or_default();
+    let args = vec![
+        Expr::Identifier(pos, LINE_MARKER_FUNCTION.into()),
+        Expr::Number(pos, Number::Int(line)),
+    ];
+    Node::Action(ActionNode {
+        pos,
+        pipe: pipe(pos, args),
+    })
+}
+
+fn pipe(pos: Pos, args: Vec<Expr>) -> PipeNode {
+    PipeNode {
+        pos,
+        decl: Vec::new(),
+        commands: vec![CommandNode { pos, args }],
+        is_assign: false,
+    }
+}

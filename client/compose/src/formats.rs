@@ -1,0 +1,95 @@
+//! One form out of three: the Compose Specification with `services:`, files of Fig and of version 1 with the services at the
+//! top, and the early form with `containers:`.
+
+use std::collections::BTreeSet;
+
+use crate::error::Result;
+use crate::tree::{Map, Node, Value};
+
+/// Keys at the top that are no services, in files of version 1 too.
+const TOP_LEVEL_KEYS: [&str; 11] = [
+    "version",
+    "name",
+    "include",
+    "services",
+    "containers",
+    "networks",
+    "volumes",
+    "configs",
+    "secrets",
+    "models",
+    "provider",
+];
+
+/// Keys by which a mapping shows that it is a service.
+const SERVICE_MARKER_KEYS: [&str; 3] = ["image", "build", "extends"];
+
+/// A file in the form of the Compose Specification.
+#[derive(Debug)]
+pub(crate) struct SpecFile {
+    pub(crate) top: Map,
+    /// Services of an early form: they meet on the bridge network by links, as there is no other.
+    pub(crate) legacy_services: BTreeSet<String>,
+}
+
+/// Brings a file into the one form.
+pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
+    let location = root.location.clone();
+    let mut top = match root.value {
+        Value::Map(map) => map,
+        Value::Null => return Err(location.error("the file is empty: it needs services")),
+        Value::Text { .. } | Value::List(_) => {
+            return Err(location.error("lines of NAME: VALUE belong there"));
+        }
+    };
+    let is_service = |name: &str, node: &Node| {
+        !TOP_LEVEL_KEYS.contains(&name)
+            && !name.starts_with("x-")
+            && SERVICE_MARKER_KEYS
+                .iter()
+                .any(|marker| node.get(marker).is_some())
+    };
+    let holds_services = |name: &str, node: &Node| {
+        let below = node.as_map().into_iter().flatten();
+        !TOP_LEVEL_KEYS.contains(&name)
+            && !name.starts_with("x-")
+            && below.into_iter().any(|(_, node)| is_service("", node))
+    };
+    let services = if top.contains_key("services") {
+        // One step too far left it would be no service at all.
+        if let Some((name, node)) = top.iter().find(|(name, node)| is_service(name, node)) {
+            return Err(node.error(format!(
+                "{name}: it looks like a service, which belongs below services: with blanks before its name"
+            )));
+        }
+        return Ok(SpecFile {
+            top,
+            legacy_services: BTreeSet::new(),
+        });
+    } else if let Some(containers) = top.remove("containers") {
+        containers
+    } else if top.iter().any(|(name, node)| is_service(name, node)) {
+        let names: Vec<String> = top
+            .keys()
+            .filter(|name| !name.starts_with("x-") && !["name", "version"].contains(&name.as_str()))
+            .cloned()
+            .collect();
+        let services = names.into_iter().filter_map(|name| top.remove_entry(&name));
+        Node::map(&location, services.collect())
+    } else if let Some((name, node)) = top.iter().find(|(name, node)| holds_services(name, node)) {
+        return Err(node.error(format!("{name}: it holds services, and must be called services")));
+    } else {
+        return Ok(SpecFile {
+            top,
+            legacy_services: BTreeSet::new(),
+        });
+    };
+    let legacy_services = services
+        .as_map()
+        .into_iter()
+        .flat_map(Map::keys)
+        .cloned()
+        .collect();
+    top.insert("services".to_owned(), services);
+    Ok(SpecFile { top, legacy_services })
+}

@@ -1,0 +1,237 @@
+//! One form of a service out of all that people write: lists of `NAME=VALUE` become mappings, one text a list of one, the keys
+//! of early files those of today, and paths whole. What has no such form stays, and is refused where it is read.
+
+use std::path::Path;
+
+use crate::error::SourceLocation;
+use crate::paths::PathResolver;
+use crate::tree::{Map, Node, Value};
+
+/// Keys whose lists are `NAME=VALUE`.
+const NAME_VALUE_KEYS: [&str; 5] = ["environment", "labels", "annotations", "sysctls", "storage_opt"];
+
+/// Keys where a text alone is a list of one.
+const STRING_OR_LIST_KEYS: [&str; 7] = [
+    "dns",
+    "dns_opt",
+    "dns_search",
+    "label_file",
+    "profiles",
+    "tmpfs",
+    "env_file",
+];
+
+/// Brings the entries of a service into their one form.
+pub(crate) fn service(service: &mut Map, base: &PathResolver) {
+    legacy_keys(service);
+    for key in NAME_VALUE_KEYS {
+        edit(service, key, pairs);
+    }
+    for key in STRING_OR_LIST_KEYS {
+        edit(service, key, string_to_list);
+    }
+    edit(service, "extra_hosts", hosts);
+    edit(service, "extends", |node| string_to_mapping(node, "service"));
+    edit(service, "depends_on", |node| {
+        names_to_mapping(node, |location| {
+            let condition = Node::text(location, "service_started");
+            Node::map(location, Map::from([("condition".to_owned(), condition)]))
+        });
+    });
+    edit(service, "networks", |node| {
+        names_to_mapping(node, |location| Node::new(location, Value::Null));
+    });
+    edit(service, "build", |node| build(node, base));
+    edit(service, "label_file", |node| {
+        each_text(node, |text| base.text(text));
+    });
+    edit(service, "env_file", |node| env_files(node, base));
+    edit(service, "volumes", |node| volumes(node, base));
+    edit(service, "deploy", |node| {
+        if let Some(deploy) = node.as_map_mut() {
+            edit(deploy, "labels", pairs);
+        }
+    });
+    edit(service, "extends", |node| {
+        if let Some(extends) = node.as_map_mut() {
+            edit(extends, "file", |node| change_text(node, |text| base.text(text)));
+        }
+    });
+}
+
+/// A build without a folder has that of the project.
+pub(crate) fn default_build_context(service: &mut Node, directory: &Path) {
+    let build = service.as_map_mut().and_then(|service| service.get_mut("build"));
+    let Some(build) = build else { return };
+    let context = Node::text(&build.location, directory.to_string_lossy());
+    if let Some(build) = build.as_map_mut() {
+        build.entry("context".to_owned()).or_insert(context);
+    }
+}
+
+/// A volume that is a folder of the host has its whole path.
+pub(crate) fn volume(node: &mut Node, base: &PathResolver) {
+    let is = |node: Option<&Node>, text: &str| node.and_then(Node::as_text) == Some(text);
+    let options = node.get("driver_opts");
+    let is_bind = is(node.get("driver"), "local") && is(options.and_then(|options| options.get("o")), "bind");
+    let options = node.as_map_mut().and_then(|volume| volume.get_mut("driver_opts"));
+    if let Some(options) = options.and_then(Node::as_map_mut).filter(|_| is_bind) {
+        edit(options, "device", |node| {
+            change_text(node, |text| base.text(text))
+        });
+    }
+}
+
+fn edit(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
+    if let Some(node) = map.get_mut(key) {
+        change(node);
+    }
+}
+
+/// Keys of the first compose files, and what they are called now.
+fn legacy_keys(service: &mut Map) {
+    if let Some(net) = service.remove("net") {
+        service.entry("network_mode".to_owned()).or_insert(net);
+    }
+    if let Some(dockerfile) = service.remove("dockerfile")
+        && let Some(build) = service.get_mut("build")
+    {
+        string_to_mapping(build, "context");
+        if let Some(build) = build.as_map_mut() {
+            build.entry("dockerfile".to_owned()).or_insert(dockerfile);
+        }
+    }
+    for (early, current) in [("log_driver", "driver"), ("log_opt", "options")] {
+        if let Some(node) = service.remove(early) {
+            let location = node.location.clone();
+            let logging = service.entry("logging".to_owned());
+            let logging = logging.or_insert_with(|| Node::map(&location, Map::new()));
+            if let Some(logging) = logging.as_map_mut() {
+                logging.entry(current.to_owned()).or_insert(node);
+            }
+        }
+    }
+}
+
+/// A text alone is what stands below `key`.
+fn string_to_mapping(node: &mut Node, key: &str) {
+    if matches!(node.value, Value::Text { .. }) {
+        let location = node.location.clone();
+        let text = Node::new(&location, std::mem::replace(&mut node.value, Value::Null));
+        node.value = Value::Map(Map::from([(key.to_owned(), text)]));
+    }
+}
+
+fn string_to_list(node: &mut Node) {
+    if matches!(node.value, Value::Text { .. }) {
+        let location = node.location.clone();
+        let text = Node::new(&location, std::mem::replace(&mut node.value, Value::Null));
+        node.value = Value::List(vec![text]);
+    }
+}
+
+/// A list of `NAME=VALUE` as a mapping; a name alone has no value.
+pub(crate) fn pairs(node: &mut Node) {
+    let Value::List(list) = &node.value else { return };
+    let pair = |item: &Node| {
+        let text = item.as_text()?;
+        Some(match text.split_once('=') {
+            Some((name, value)) => (name.to_owned(), Node::text(&item.location, value)),
+            None => (text.to_owned(), Node::new(&item.location, Value::Null)),
+        })
+    };
+    if let Some(map) = list.iter().map(pair).collect::<Option<Map>>() {
+        node.value = Value::Map(map);
+    }
+}
+
+/// A list of names as a mapping.
+fn names_to_mapping(node: &mut Node, value: impl Fn(&SourceLocation) -> Node) {
+    let Value::List(list) = &node.value else { return };
+    let name = |item: &Node| Some((item.as_text()?.to_owned(), value(&item.location)));
+    if let Some(map) = list.iter().map(name).collect::<Option<Map>>() {
+        node.value = Value::Map(map);
+    }
+}
+
+/// Hosts as a list of `NAME:ADDRESS`.
+fn hosts(node: &mut Node) {
+    match &mut node.value {
+        Value::Map(map) => {
+            let mut list = Vec::new();
+            for (name, node) in map {
+                let addresses = match &node.value {
+                    Value::List(list) => list.as_slice(),
+                    Value::Null | Value::Text { .. } | Value::Map(_) => std::slice::from_ref(node),
+                };
+                for address in addresses {
+                    let text = address.as_text().unwrap_or_default();
+                    list.push(Node::text(&address.location, format!("{name}:{text}")));
+                }
+            }
+            node.value = Value::List(list);
+        }
+        Value::List(_) => each_text(node, |text| match text.split_once('=') {
+            Some((name, address)) if !name.contains(':') => {
+                format!("{name}:{}", address.trim_matches(['[', ']']))
+            }
+            Some(_) | None => text.to_owned(),
+        }),
+        Value::Null | Value::Text { .. } => {}
+    }
+}
+
+fn change_text(node: &mut Node, change: impl Fn(&str) -> String) {
+    if let Value::Text { text, .. } = &mut node.value {
+        *text = change(text);
+    }
+}
+
+fn each_text(node: &mut Node, change: impl Fn(&str) -> String) {
+    if let Value::List(list) = &mut node.value {
+        list.iter_mut().for_each(|item| change_text(item, &change));
+    }
+}
+
+fn build(node: &mut Node, base: &PathResolver) {
+    string_to_mapping(node, "context");
+    let Some(build) = node.as_map_mut() else { return };
+    edit(build, "context", |node| {
+        change_text(node, |text| base.context(text))
+    });
+    for key in ["args", "labels", "additional_contexts"] {
+        edit(build, key, pairs);
+    }
+    edit(build, "additional_contexts", |node| {
+        for context in node.as_map_mut().into_iter().flat_map(Map::values_mut) {
+            change_text(context, |text| base.context(text));
+        }
+    });
+    edit(build, "extra_hosts", hosts);
+    edit(build, "tags", string_to_list);
+}
+
+fn env_files(node: &mut Node, base: &PathResolver) {
+    let Value::List(list) = &mut node.value else {
+        return;
+    };
+    for item in list {
+        string_to_mapping(item, "path");
+        if let Some(file) = item.as_map_mut() {
+            edit(file, "path", |node| change_text(node, |text| base.text(text)));
+        }
+    }
+}
+
+fn volumes(node: &mut Node, base: &PathResolver) {
+    let Value::List(list) = &mut node.value else {
+        return;
+    };
+    for item in list {
+        change_text(item, |text| base.volume(text));
+        let Some(volume) = item.as_map_mut() else { continue };
+        if volume.get("type").and_then(Node::as_text) == Some("bind") {
+            edit(volume, "source", |node| change_text(node, |text| base.text(text)));
+        }
+    }
+}

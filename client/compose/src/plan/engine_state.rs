@@ -1,0 +1,116 @@
+//! What the engine has of a project, found by labels.
+
+use std::collections::BTreeMap;
+
+use berth_wire::docker::{ContainerSummary, NetworkResource, VolumeResource};
+
+use crate::names;
+
+/// Letters of an id that begin the name of a container until the old one is gone.
+pub(crate) const SHORT_ID_LEN: usize = 12;
+
+/// What is there already.
+#[derive(Debug, Clone, Default)]
+pub struct ExistingResources {
+    /// Containers of the project, whether they run or not.
+    pub containers: Vec<ContainerSummary>,
+    /// All networks.
+    pub networks: Vec<NetworkResource>,
+    /// All volumes.
+    pub volumes: Vec<VolumeResource>,
+    /// The ids of images, by the names that services have for them.
+    pub images: BTreeMap<String, String>,
+}
+
+/// The service of a container.
+#[must_use]
+pub fn service_of(container: &ContainerSummary) -> &str {
+    container.labels.get(names::SERVICE).map_or("", String::as_str)
+}
+
+/// Which one of its service a container is.
+#[must_use]
+pub fn number_of(container: &ContainerSummary) -> u32 {
+    container
+        .labels
+        .get(names::NUMBER)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
+}
+
+/// The name of a container without the slash that documents write in front.
+pub(crate) fn name_of(container: &ContainerSummary) -> &str {
+    let own = container.names.iter().find(|name| name.matches('/').count() == 1);
+    own.or(container.names.first())
+        .map_or(container.id.as_str(), |name| name.trim_start_matches('/'))
+}
+
+/// The short id of its predecessor and its final name, if a container has the name that `up` gives it first.
+pub(crate) fn interim_name(container: &ContainerSummary) -> Option<(&str, &str)> {
+    let is_id = |text: &str| text.len() == SHORT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // docker-compose renames the old one instead, with its own id.
+    name_of(container)
+        .split_once('_')
+        .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
+}
+
+/// Whether `up` has created `new` to replace `old`, and was interrupted before it removed that.
+fn is_successor(new: &ContainerSummary, old: &ContainerSummary) -> bool {
+    (new.state == "created" || is_unknown(new))
+        && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
+}
+
+pub(crate) fn is_one_off(container: &ContainerSummary) -> bool {
+    let label = container.labels.get(names::ONE_OFF);
+    label.is_some_and(|text| text.eq_ignore_ascii_case("true"))
+}
+
+pub(crate) fn is_running(container: &ContainerSummary) -> bool {
+    ["running", "restarting", "paused"].contains(&container.state.as_str())
+}
+
+/// Whether a container is on a host of a cluster that does not respond. It may be in any state.
+#[must_use]
+pub fn is_unknown(container: &ContainerSummary) -> bool {
+    container.state == "unknown"
+}
+
+impl ExistingResources {
+    /// Two hosts of a cluster that each have the same replica: they run projects of their own under one name.
+    pub(crate) fn hosts_with_duplicate_replica(&self) -> Option<[&str; 2]> {
+        let mut hosts = BTreeMap::new();
+        self.containers
+            .iter()
+            .filter(|container| !is_one_off(container))
+            .find_map(|container| {
+                let host = container.labels.get(names::HOST)?.as_str();
+                let name = name_of(container);
+                let name = name.strip_suffix(&format!(".{host}")).unwrap_or(name);
+                let other = hosts.insert(name, host).filter(|other| *other != host)?;
+                Some([other, host])
+            })
+    }
+
+    pub(crate) fn successor_of(&self, old: &ContainerSummary) -> Option<&ContainerSummary> {
+        self.containers.iter().find(|new| is_successor(new, old))
+    }
+
+    /// Whether a container must not start, since the one that it was to replace is still there.
+    pub(crate) fn is_abandoned(&self, new: &ContainerSummary) -> bool {
+        self.containers.iter().any(|old| is_successor(new, old))
+    }
+
+    /// The containers of a service by their numbers, without those of `run` and abandoned ones.
+    pub(crate) fn of_service(&self, service: &str) -> Vec<&ContainerSummary> {
+        let own = |container: &&ContainerSummary| {
+            service_of(container) == service && !is_one_off(container) && !self.is_abandoned(container)
+        };
+        let mut all: Vec<&ContainerSummary> = self.containers.iter().filter(own).collect();
+        all.sort_by_key(|container| number_of(container));
+        all
+    }
+
+    pub(crate) fn label<'a>(container: &'a ContainerSummary, name: &str) -> &'a str {
+        container.labels.get(name).map_or("", String::as_str)
+    }
+}

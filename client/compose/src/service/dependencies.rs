@@ -1,0 +1,188 @@
+//! What a service needs of others: an order of starting, names, volumes, or the place of another container.
+
+use std::collections::BTreeMap;
+
+use berth_wire::docker::HostConfig;
+
+use crate::error::{Result, SourceLocation};
+use crate::fields::Fields;
+use crate::project::Context;
+
+/// What must have happened to a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// Its containers were started.
+    Started,
+    /// Their health checks succeed.
+    Healthy,
+    /// They have ended, and well.
+    Completed,
+}
+
+/// How a service needs another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Dependency {
+    /// What must have happened to that one.
+    pub condition: Condition,
+    /// Whether this one is started anew when that one is.
+    pub restart: bool,
+    /// Without it nothing starts; else it is only waited for where it belongs to the project.
+    pub required: bool,
+}
+
+impl Condition {
+    /// As files and labels write it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Started => "service_started",
+            Self::Healthy => "service_healthy",
+            Self::Completed => "service_completed_successfully",
+        }
+    }
+
+    fn parse(text: &str) -> std::result::Result<Self, &'static str> {
+        [Self::Started, Self::Healthy, Self::Completed]
+            .into_iter()
+            .find(|condition| condition.name() == text)
+            .ok_or("it must be service_started, service_healthy or service_completed_successfully")
+    }
+}
+
+impl Dependency {
+    pub(crate) const STARTED: Self = Self {
+        condition: Condition::Started,
+        restart: false,
+        required: true,
+    };
+}
+
+pub(super) fn read(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependency>> {
+    let dependency = |(name, mut fields): (String, Fields<'_>)| {
+        let dependency = Dependency {
+            condition: fields
+                .parsed("condition", Condition::parse)?
+                .unwrap_or(Condition::Started),
+            restart: fields.flag("restart")?,
+            required: fields.boolean("required")?.unwrap_or(true),
+        };
+        fields.finish();
+        Ok((name, dependency))
+    };
+    fields
+        .named_mappings("depends_on")?
+        .into_iter()
+        .map(dependency)
+        .collect()
+}
+
+/// Another container: the first one of a service, or one that the project did not make.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ContainerRef {
+    Service(String),
+    Container(String),
+}
+
+/// What its containers share with others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SharedResources {
+    /// The network, processes or memory of another, in this order.
+    pub(crate) namespaces: [Option<ContainerRef>; 3],
+    /// Whose volumes it has, and whether only to read.
+    pub(crate) volumes: Vec<(ContainerRef, String)>,
+    /// Others by names of its own.
+    pub(crate) links: Vec<(ContainerRef, String)>,
+}
+
+impl SharedResources {
+    pub(super) fn read(
+        fields: &mut Fields<'_>,
+        host: &mut HostConfig,
+        depends_on: &mut BTreeMap<String, Dependency>,
+        context: &Context<'_>,
+    ) -> Result<Self> {
+        let mut shares = Self::default();
+        let modes = [
+            ("network_mode", &mut host.network_mode),
+            ("pid", &mut host.pid_mode),
+            ("ipc", &mut host.ipc_mode),
+        ];
+        for ((key, mode), namespace) in modes.into_iter().zip(&mut shares.namespaces) {
+            let location = fields.location.clone();
+            let text = fields.text(key)?.unwrap_or_default();
+            *namespace = match text.split_once(':') {
+                Some(("service", name)) => Some(service(
+                    name,
+                    &format!("{}.{key}", fields.path),
+                    &location,
+                    context,
+                )?),
+                // Early files name a service that way, too.
+                Some(("container", name)) if context.services.contains(name) => {
+                    Some(ContainerRef::Service(name.to_owned()))
+                }
+                Some(("container", name)) => Some(ContainerRef::Container(name.to_owned())),
+                Some(_) | None => None,
+            };
+            if namespace.is_none() {
+                *mode = text;
+            } else {
+                // Filled in when the other one's name is known; until then it is no mode of the project's networks.
+                "container".clone_into(mode);
+            }
+        }
+        shares.volumes(fields, context)?;
+        shares.links(fields, context)?;
+        let references = shares.namespaces.iter().flatten();
+        let references = references.chain(shares.volumes.iter().chain(&shares.links).map(|(other, _)| other));
+        for other in references {
+            if let ContainerRef::Service(name) = other {
+                depends_on.entry(name.clone()).or_insert(Dependency::STARTED);
+            }
+        }
+        Ok(shares)
+    }
+
+    /// `SERVICE[:ro]` and `container:NAME[:ro]`.
+    fn volumes(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+        let path = format!("{}.volumes_from", fields.path);
+        for (text, location) in fields.items("volumes_from")? {
+            let (other, rest) = match text.strip_prefix("container:") {
+                Some(rest) => {
+                    let (name, mode) = rest.split_once(':').unwrap_or((rest, "rw"));
+                    (ContainerRef::Container(name.to_owned()), mode)
+                }
+                None => {
+                    let (name, mode) = text.split_once(':').unwrap_or((&text, "rw"));
+                    (service(name, &path, &location, context)?, mode)
+                }
+            };
+            self.volumes.push((other, rest.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// `SERVICE[:NAME]`, and with `external_links` containers of others.
+    fn links(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+        let path = format!("{}.links", fields.path);
+        for (text, location) in fields.items("links")? {
+            let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
+            self.links
+                .push((service(name, &path, &location, context)?, alias.to_owned()));
+        }
+        for text in fields.strings("external_links")? {
+            let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
+            self.links
+                .push((ContainerRef::Container(name.to_owned()), alias.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn service(name: &str, path: &str, location: &SourceLocation, context: &Context<'_>) -> Result<ContainerRef> {
+    if context.services.contains(name) {
+        Ok(ContainerRef::Service(name.to_owned()))
+    } else {
+        Err(location.error(format!("{path}: there is no service {name:?}")))
+    }
+}

@@ -1,0 +1,165 @@
+//! What services share: networks, volumes, and the texts of configurations and secrets.
+
+use std::collections::BTreeMap;
+
+use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
+
+use crate::error::Result;
+use crate::fields::Fields;
+use crate::load::{FileVariables, LoadEnvironment};
+use crate::names;
+use crate::project::{Content, DEFAULT, Network, Volume};
+use crate::tree::Node;
+
+/// `external: true`, or the early `external: {name: NAME}`.
+fn external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
+    let Some(node) = fields.take("external") else {
+        return Ok((false, None));
+    };
+    if let Some(name) = node.get("name").and_then(Node::as_text) {
+        return Ok((true, Some(name.to_owned())));
+    }
+    match node.as_text().and_then(crate::fields::parse_bool) {
+        Some(external) => Ok((external, None)),
+        None => Err(fields.error(&node, "external", "it must be true or false")),
+    }
+}
+
+/// Whether it exists without the project, and its name.
+fn resource_name(fields: &mut Fields<'_>, project: &str, key: &str) -> Result<(bool, String)> {
+    let (external, external_name) = external(fields)?;
+    let default_name = if external {
+        key.to_owned()
+    } else {
+        format!("{project}_{key}")
+    };
+    let name = external_name.or(fields.text("name")?);
+    Ok((external, name.unwrap_or(default_name)))
+}
+
+pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Network>> {
+    let mut all = BTreeMap::new();
+    for (key, mut fields) in top.named_mappings("networks")? {
+        let (external, name) = resource_name(&mut fields, project, &key)?;
+        let mut create = NetworkCreate {
+            name,
+            driver: fields.text("driver")?.unwrap_or_default(),
+            options: fields.string_map("driver_opts")?,
+            internal: fields.flag("internal")?,
+            attachable: fields.flag("attachable")?,
+            enable_ipv4: fields.boolean("enable_ipv4")?,
+            enable_ipv6: fields.boolean("enable_ipv6")?,
+            labels: labels(&mut fields)?,
+            ..NetworkCreate::default()
+        };
+        if let Some(ipam) = fields.mapping("ipam")? {
+            create.ipam = parse_ipam(ipam)?;
+        }
+        fields.finish();
+        create.labels.extend(names::network_labels(project, &key));
+        all.insert(key, Network { external, create });
+    }
+    all.entry(DEFAULT.to_owned()).or_insert_with(|| Network {
+        external: false,
+        create: NetworkCreate {
+            name: format!("{project}_{DEFAULT}"),
+            labels: names::network_labels(project, DEFAULT),
+            ..NetworkCreate::default()
+        },
+    });
+    Ok(all)
+}
+
+/// None where nothing is said of them.
+fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
+    let mut config = Vec::new();
+    let path = format!("{}.config", fields.path);
+    for item in fields.list("config")? {
+        let mut subnet = fields.nested(item, &path)?;
+        config.push(IpamConfig {
+            subnet: subnet.text("subnet")?.unwrap_or_default(),
+            ip_range: subnet.text("ip_range")?.unwrap_or_default(),
+            gateway: subnet.text("gateway")?.unwrap_or_default(),
+            auxiliary_addresses: subnet.string_map("aux_addresses")?,
+        });
+        subnet.finish();
+    }
+    let driver = fields.text("driver")?;
+    let options = fields.string_map("options")?;
+    fields.finish();
+    if driver.is_none() && options.is_empty() && config.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(NetworkIpam {
+        driver: driver.unwrap_or_else(|| DEFAULT.to_owned()),
+        options: (!options.is_empty()).then_some(options),
+        config,
+    }))
+}
+
+pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Volume>> {
+    let mut all = BTreeMap::new();
+    for (key, mut fields) in top.named_mappings("volumes")? {
+        let (external, name) = resource_name(&mut fields, project, &key)?;
+        let mut create = VolumeCreate {
+            name,
+            driver: fields.text("driver")?.unwrap_or_default(),
+            driver_opts: fields.string_map("driver_opts")?,
+            labels: labels(&mut fields)?,
+        };
+        fields.finish();
+        create.labels.extend(names::volume_labels(project, &key));
+        all.insert(key, Volume { external, create });
+    }
+    Ok(all)
+}
+
+/// Labels as a mapping or a list of `NAME=VALUE`.
+fn labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
+    fields.transform("labels", crate::normalize::pairs);
+    fields.string_map("labels")
+}
+
+pub(crate) fn configs_or_secrets(
+    top: &mut Fields<'_>,
+    kind: &str,
+    environment: &dyn LoadEnvironment,
+    file_vars: &FileVariables,
+) -> Result<BTreeMap<String, Content>> {
+    let mut all = BTreeMap::new();
+    for (key, mut fields) in top.named_mappings(kind)? {
+        let location = fields.location.clone();
+        let (external, _) = external(&mut fields)?;
+        fields.reject_unsupported(&[
+            ("driver", "drivers of secrets (driver)"),
+            ("template_driver", "templates (template_driver)"),
+        ])?;
+        for unused in ["name", "labels"] {
+            fields.take(unused);
+        }
+        let text = fields.parsed("content", |text| Ok(text.to_owned()))?;
+        let file = fields.text("file")?;
+        let variable = fields.text("environment")?;
+        fields.finish();
+        let content = match (file, text, variable) {
+            // Who does not use it is not bothered by it.
+            _ if external => Content::Missing("not supported: what a cluster keeps (external)".to_owned()),
+            (Some(file), None, None) => Content::File(file),
+            (None, Some(text), None) => Content::Text(text),
+            (None, None, Some(name)) => {
+                let text = file_vars.get(environment, &name);
+                text.map_or_else(
+                    || Content::Missing(format!("the variable {name} is not set")),
+                    Content::Text,
+                )
+            }
+            _ => {
+                return Err(location.error(format!(
+                    "{kind}.{key}: it needs one of file, content and environment"
+                )));
+            }
+        };
+        all.insert(key, content);
+    }
+    Ok(all)
+}

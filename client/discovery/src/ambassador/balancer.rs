@@ -1,0 +1,303 @@
+//! Which instance of a service gets the next connection: of those that are registered, the one with the fewest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::services::{Endpoint, Host, SharedServices};
+
+/// How long an instance that did not take a connection is the last choice.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
+
+/// What is led to.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// The name in the store.
+    pub service: String,
+    /// Which of its ports.
+    pub port: PortRule,
+    /// `tcp` or `udp`
+    pub protocol: &'static str,
+}
+
+/// Which port of the instances, as they number it themselves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortRule {
+    /// This one.
+    Exactly(u16),
+    /// This one if there is such, or else the lowest.
+    Preferred(u16),
+}
+
+/// Where a port of an instance is reached.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BackendAddress {
+    pub(super) host: Host,
+    pub(super) port: u16,
+}
+
+/// The instances of a target, and what goes to each.
+#[derive(Debug)]
+pub(super) struct Balancer {
+    target: Target,
+    services: SharedServices,
+    state: Mutex<BalancerState>,
+}
+
+#[derive(Debug, Default)]
+struct BalancerState {
+    candidates: BTreeMap<BackendAddress, Candidate>,
+    /// Counts the choices.
+    pick_count: u64,
+}
+
+#[derive(Debug)]
+struct Candidate {
+    instance: Arc<Instance>,
+    /// When it was chosen last.
+    last_picked: u64,
+    /// When it did not take a connection.
+    failed: Option<Instant>,
+    /// Since when it is not registered while others are.
+    deregistered_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Instance {
+    address: BackendAddress,
+    open: AtomicUsize,
+    cut: watch::Sender<bool>,
+}
+
+/// A connection that goes to an instance, until this is dropped.
+#[derive(Debug)]
+pub struct ConnectionGuard(Arc<Instance>);
+
+impl Target {
+    fn addresses<'a>(
+        &self,
+        endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
+    ) -> BTreeSet<BackendAddress> {
+        let endpoints = endpoints.filter(|endpoint| endpoint.protocol == self.protocol);
+        let port = match self.port {
+            PortRule::Exactly(port) => Some(port),
+            PortRule::Preferred(port) => {
+                let mut ports = endpoints.clone().map(|endpoint| endpoint.port);
+                let lowest = ports.clone().min();
+                ports.find(|other| *other == port).or(lowest)
+            }
+        };
+        endpoints
+            .filter(|endpoint| Some(endpoint.port) == port)
+            .map(|endpoint| BackendAddress {
+                host: endpoint.host.clone(),
+                port: endpoint.host_port,
+            })
+            .collect()
+    }
+}
+
+impl fmt::Display for BackendAddress {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.host {
+            Host::Address(address) => std::net::SocketAddr::new(*address, self.port).fmt(formatter),
+            Host::Name(name) => write!(formatter, "{name}:{}", self.port),
+        }
+    }
+}
+
+impl Balancer {
+    pub(super) fn new(services: SharedServices, target: Target) -> Self {
+        Self {
+            target,
+            services,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Tells of changes of all services.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.services.changes()
+    }
+
+    fn state(&self) -> MutexGuard<'_, BalancerState> {
+        // Every change is one of whole entries.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Those that are reached from here.
+    fn registered(&self) -> BTreeSet<BackendAddress> {
+        let home = self.services.local_containers();
+        self.services.inspect(|services| {
+            let service = services.and_then(|services| services.find(self.target.service.as_bytes()));
+            service.map_or_else(BTreeSet::new, |service| {
+                let reached = service.endpoints().filter(|endpoint| endpoint.is_reachable(home));
+                self.target.addresses(reached)
+            })
+        })
+    }
+
+    /// Why an instance is not reached from here, if there is such.
+    pub(super) fn unreachable_reason(&self) -> Option<String> {
+        let home = self.services.local_containers();
+        self.services.inspect(|services| {
+            let service = services?.find(self.target.service.as_bytes())?;
+            let out_of_reach = service.endpoints().find(|endpoint| !endpoint.is_reachable(home));
+            out_of_reach?.unreachable_reason().map(|(why, _)| why)
+        })
+    }
+
+    /// Takes the instance with the fewest connections, and of several the one that has waited longest.
+    pub(super) fn pick(&self, tried: &BTreeSet<BackendAddress>) -> Option<ConnectionGuard> {
+        let (registered, now) = (self.registered(), Instant::now());
+        let mut state = self.state();
+        let BalancerState {
+            candidates: known,
+            pick_count,
+        } = &mut *state;
+        for address in &registered {
+            if !known.contains_key(address) {
+                known.insert(address.clone(), Candidate::new(address.clone()));
+            }
+        }
+        let eligible = known
+            .iter_mut()
+            .filter(|(address, _)| registered.contains(address) && !tried.contains(address));
+        let (_, chosen) = eligible.min_by_key(|(_, known)| known.rank(now))?;
+        *pick_count += 1;
+        chosen.last_picked = *pick_count;
+        chosen.instance.open.fetch_add(1, Ordering::Relaxed);
+        Some(ConnectionGuard(Arc::clone(&chosen.instance)))
+    }
+
+    /// Notes whether an instance took a connection.
+    pub(super) fn record_result(&self, address: &BackendAddress, succeeded: bool) {
+        if let Some(candidate) = self.state().candidates.get_mut(address) {
+            candidate.failed = (!succeeded).then(Instant::now);
+        }
+    }
+
+    /// Returns when an instance is not registered any more while others are.
+    pub(super) async fn wait_until_deregistered(&self, lease: &ConnectionGuard) {
+        let mut changes = self.changes();
+        loop {
+            let registered = self.registered();
+            if !registered.is_empty() && !registered.contains(lease.address()) {
+                return;
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Open connections by instance.
+    pub(super) fn open(&self) -> Vec<(String, usize)> {
+        let state = self.state();
+        let candidate = state.candidates.values();
+        candidate
+            .map(|candidate| (candidate.instance.address.to_string(), candidate.instance.open()))
+            .collect()
+    }
+
+    /// Cuts what goes to instances that left so long ago, for ever. While no other is registered there is nothing better, and
+    /// they keep what they have.
+    pub(super) async fn run_drain_loop(&self, drain: Duration) {
+        let mut changes = self.changes();
+        loop {
+            let next = self.close_drained(drain);
+            let due = async {
+                match next {
+                    Some(next) => sleep_until(next).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = due => {}
+            }
+        }
+    }
+
+    /// Returns when the next ones are due.
+    fn close_drained(&self, drain: Duration) -> Option<Instant> {
+        let (registered, now) = (self.registered(), Instant::now());
+        let mut next: Option<Instant> = None;
+        self.state().candidates.retain(|address, candidate| {
+            if registered.contains(address) {
+                candidate.deregistered_at = None;
+                return true;
+            }
+            if candidate.instance.open() == 0 {
+                return false;
+            }
+            if registered.is_empty() {
+                candidate.deregistered_at = None;
+                return true;
+            }
+            let deadline = *candidate.deregistered_at.get_or_insert(now) + drain;
+            if deadline <= now {
+                candidate.instance.cut.send_replace(true);
+                return false;
+            }
+            next = Some(next.map_or(deadline, |next| next.min(deadline)));
+            true
+        });
+        next
+    }
+}
+
+impl Candidate {
+    fn new(address: BackendAddress) -> Self {
+        Self {
+            instance: Arc::new(Instance {
+                address,
+                open: AtomicUsize::new(0),
+                cut: watch::Sender::new(false),
+            }),
+            last_picked: 0,
+            failed: None,
+            deregistered_at: None,
+        }
+    }
+
+    /// The lowest is the best choice.
+    fn rank(&self, now: Instant) -> (bool, usize, u64) {
+        let in_cooldown = self.failed.is_some_and(|failed| now < failed + FAILURE_COOLDOWN);
+        (in_cooldown, self.instance.open(), self.last_picked)
+    }
+}
+
+impl Instance {
+    fn open(&self) -> usize {
+        self.open.load(Ordering::Relaxed)
+    }
+}
+
+impl ConnectionGuard {
+    pub(super) fn address(&self) -> &BackendAddress {
+        &self.0.address
+    }
+
+    /// Returns when the instance has left for too long.
+    pub(super) async fn drain_expired(&self) {
+        let mut cut = self.0.cut.subscribe();
+        if cut.wait_for(|cut| *cut).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests;

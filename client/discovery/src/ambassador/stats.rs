@@ -1,0 +1,226 @@
+//! What an ambassador counts, and how it tells that: by a page of metrics and by lines of the log.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use berth_wire::prometheus::{Page, seconds};
+
+use super::route::Route;
+
+/// The first bucket of times has those up to so many microseconds, each further one those up to twice as long.
+const FIRST_BUCKET_MICROS: u64 = 100;
+
+/// So many buckets, the last for all that took more than 6.5 s.
+const BUCKETS: usize = 18;
+
+/// The counts of one route.
+#[derive(Debug, Default)]
+pub(super) struct RouteStats {
+    /// Connections of clients, for UDP clients.
+    pub(super) connections: AtomicU64,
+    /// Instances that did not take one.
+    pub(super) failures: AtomicU64,
+    /// Those that no instance took in time.
+    pub(super) unserved: AtomicU64,
+    /// Those that were cut since their instance had left.
+    pub(super) cut: AtomicU64,
+    pub(super) bytes_to_service: AtomicU64,
+    pub(super) bytes_to_clients: AtomicU64,
+    /// From a client's connection to that to an instance.
+    pub(super) connect: LatencyHistogram,
+    /// From a client's connection to the first byte of an instance.
+    pub(super) first_byte: LatencyHistogram,
+}
+
+/// A histogram.
+#[derive(Debug, Default)]
+pub(super) struct LatencyHistogram {
+    micros: AtomicU64,
+    counts: [AtomicU64; BUCKETS],
+}
+
+pub(super) fn increment(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+fn read(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+impl LatencyHistogram {
+    pub(super) fn add(&self, time: Duration) {
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let bucket = (0..BUCKETS - 1).find(|bucket| micros <= FIRST_BUCKET_MICROS << bucket);
+        increment(&self.counts[bucket.unwrap_or(BUCKETS - 1)]);
+        self.micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    fn counts(&self) -> Vec<u64> {
+        self.counts.iter().map(read).collect()
+    }
+
+    /// So many of a hundred took no longer than this many seconds, which is the bound of a bucket.
+    fn percentile(&self, percent: u64) -> String {
+        let counts = self.counts();
+        let all: u64 = counts.iter().sum();
+        if all == 0 {
+            return "-".to_owned();
+        }
+        let mut below = 0;
+        let bucket = counts.iter().position(|count| {
+            below += count;
+            below * 100 >= all * percent
+        });
+        match bucket.filter(|bucket| *bucket < BUCKETS - 1) {
+            Some(bucket) => format!("<={}s", seconds(FIRST_BUCKET_MICROS << bucket)),
+            None => format!(">{}s", seconds(FIRST_BUCKET_MICROS << (BUCKETS - 2))),
+        }
+    }
+}
+
+/// A family with one sample for each route.
+type Family = (&'static str, &'static str, fn(&RouteStats) -> &AtomicU64);
+
+const COUNTERS: [Family; 4] = [
+    (
+        "berth_ambassador_connections_total",
+        "Connections of clients; for UDP clients.",
+        |stats| &stats.connections,
+    ),
+    (
+        "berth_ambassador_failed_connects_total",
+        "Instances that did not take a connection.",
+        |stats| &stats.failures,
+    ),
+    (
+        "berth_ambassador_unserved_connections_total",
+        "Connections that no instance took in time.",
+        |stats| &stats.unserved,
+    ),
+    (
+        "berth_ambassador_cut_connections_total",
+        "Connections cut since their instance had left.",
+        |stats| &stats.cut,
+    ),
+];
+
+type HistogramFamily = (&'static str, &'static str, fn(&RouteStats) -> &LatencyHistogram);
+
+const HISTOGRAMS: [HistogramFamily; 2] = [
+    (
+        "berth_ambassador_connect_seconds",
+        "From a client's connection to that to an instance.",
+        |stats| &stats.connect,
+    ),
+    (
+        "berth_ambassador_answer_seconds",
+        "From a client's connection to the first byte of an instance.",
+        |stats| &stats.first_byte,
+    ),
+];
+
+/// The page for Prometheus.
+pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> String {
+    let mut page = Page::default();
+    for (name, help, counter) in COUNTERS {
+        page.head("counter", name, help);
+        for route in routes.clone() {
+            page.sample(name, &route.labels(), read(counter(&route.stats)));
+        }
+    }
+    let full = "berth_ambassador_full_places_total";
+    let help = "How often a connection had to wait, or a client of UDP found no free place, since there were too many.";
+    page.head("counter", full, help);
+    for route in routes.clone() {
+        page.sample(full, &route.labels(), route.slots.exhausted_count());
+    }
+    let dropped = "berth_ambassador_dropped_datagrams_total";
+    let help = "Datagrams that were dropped: the kernel had no room for them, or a client of UDP found no free place.";
+    page.head("counter", dropped, help);
+    for route in routes.clone() {
+        page.sample(dropped, &route.labels(), route.slots.dropped());
+    }
+    let bytes = "berth_ambassador_bytes_total";
+    page.head("counter", bytes, "Bytes passed on, by whom they are for.");
+    for route in routes.clone() {
+        let RouteStats {
+            bytes_to_service,
+            bytes_to_clients,
+            ..
+        } = &route.stats;
+        for (to, counter) in [("service", bytes_to_service), ("client", bytes_to_clients)] {
+            page.sample(
+                bytes,
+                &[&route.labels()[..], &[("to", to)]].concat(),
+                read(counter),
+            );
+        }
+    }
+    let open = "berth_ambassador_open_connections";
+    page.head("gauge", open, "Open connections to an instance.");
+    for route in routes.clone() {
+        for (instance, count) in route.balancer.open() {
+            let labels = [&route.labels()[..], &[("instance", &instance)]].concat();
+            page.sample(open, &labels, count);
+        }
+    }
+    for (name, help, times) in HISTOGRAMS {
+        page.head("histogram", name, help);
+        for route in routes.clone() {
+            let times = times(&route.stats);
+            let micros = read(&times.micros);
+            page.times(
+                name,
+                &route.labels(),
+                FIRST_BUCKET_MICROS,
+                micros,
+                &times.counts(),
+            );
+        }
+    }
+    page.into_text()
+}
+
+/// A line of the log for each route.
+pub(super) fn log<'a>(routes: impl Iterator<Item = &'a Route>) {
+    for route in routes {
+        let stats = &route.stats;
+        let open: usize = route.balancer.open().iter().map(|(_, open)| open).sum();
+        tracing::info!(
+            service = %route.service,
+            listen = %route.listen,
+            connections = read(&stats.connections),
+            open,
+            failed_connects = read(&stats.failures),
+            unserved = read(&stats.unserved),
+            cut = read(&stats.cut),
+            full = route.slots.exhausted_count(),
+            dropped = route.slots.dropped(),
+            bytes_to_service = read(&stats.bytes_to_service),
+            bytes_to_clients = read(&stats.bytes_to_clients),
+            half_connected_in = %stats.connect.percentile(50),
+            most_connected_in = %stats.connect.percentile(99),
+            half_answered_in = %stats.first_byte.percentile(50),
+            most_answered_in = %stats.first_byte.percentile(99),
+            "figures"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn histogram_assigns_buckets_and_percentiles() {
+        let times = LatencyHistogram::default();
+        assert_eq!(times.percentile(50), "-");
+        for micros in [1, 100, 101, 100_000_000] {
+            times.add(Duration::from_micros(micros));
+        }
+        assert_eq!(times.counts()[..3], [2, 1, 0]);
+        assert_eq!(times.percentile(50), "<=0.0001s");
+        assert_eq!(times.percentile(75), "<=0.0002s");
+        assert_eq!(times.percentile(99), ">6.5536s");
+    }
+}

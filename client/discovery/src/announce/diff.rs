@@ -1,0 +1,222 @@
+//! What is to be written: the difference between the keys that are wanted and those that are known. Pure.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use super::instances::{Instance, choose_primary, is_primary_key, primary_key_of};
+use super::key_cache::ContainerKeys;
+use super::known_keys::{KnownKeys, Write, WrittenKey};
+use super::layouts::OwnKey;
+
+/// The keys that are to be there.
+#[derive(Debug, Default)]
+pub(super) struct DesiredKeys {
+    /// The keys that something may have changed about; none for all. With a thousand containers, a look at all keys would cost a
+    /// start more than its own work.
+    pub(super) scope: Option<HashSet<String>>,
+    /// The containers that have one of these keys, in the order of their ids.
+    affected: Vec<Arc<ContainerKeys>>,
+}
+
+/// The writes about one container, which belong together.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Batch {
+    /// The short id.
+    pub(super) container: String,
+    pub(super) writes: Vec<Write>,
+}
+
+/// The writes by the containers that they are about.
+struct WritePlanner<'a> {
+    known: &'a KnownKeys,
+    /// The short ids of the containers that are to be found.
+    desired: HashSet<&'a str>,
+    batches: BTreeMap<&'a str, Vec<Write>>,
+}
+
+impl DesiredKeys {
+    pub(super) fn new(affected: Vec<Arc<ContainerKeys>>, scope: Option<HashSet<String>>) -> Self {
+        Self { scope, affected }
+    }
+
+    fn is_in_scope(&self, key: &str) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.contains(key))
+    }
+
+    fn instances(&self) -> impl Iterator<Item = &Instance> {
+        let all = self.affected.iter().flat_map(|container| &container.instances);
+        all.filter(|instance| self.is_in_scope(&instance.key))
+    }
+
+    fn own(&self) -> impl Iterator<Item = &OwnKey> {
+        let all = self.affected.iter().flat_map(|container| &container.own);
+        all.filter(|own| self.is_in_scope(&own.key))
+    }
+
+    /// The keys of this engine that are to be decided about.
+    fn ours<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
+        let ours: Vec<(&String, &WrittenKey)> = match &self.scope {
+            None => known.ours.iter().collect(),
+            Some(scope) => scope
+                .iter()
+                .filter_map(|key| known.ours.get_key_value(key))
+                .collect(),
+        };
+        ours.into_iter().map(|(key, ours)| (key.as_str(), ours)).collect()
+    }
+
+    pub(super) fn keys(&self) -> HashSet<&str> {
+        let shared = self.instances().flat_map(Instance::keys);
+        shared.chain(self.own().map(|own| own.key.as_str())).collect()
+    }
+
+    pub(super) fn containers(&self) -> impl Iterator<Item = &str> {
+        let instances = self.instances().map(|instance| instance.container.as_str());
+        instances.chain(self.own().map(|own| own.container.as_str()))
+    }
+}
+
+/// The keys of services that are given up here. Whoever stands beside them takes the place, so that has to be known.
+pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownKeys) -> Vec<&'a str> {
+    let keys = desired.keys();
+    let ours = desired.ours(known).into_iter().map(|(key, _)| key);
+    ours.filter(|key| is_primary_key(key) && !keys.contains(key))
+        .collect()
+}
+
+/// What is to be written, with containers that go in front: nobody should be sent there.
+pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch> {
+    let mut planner = WritePlanner {
+        known,
+        desired: desired.containers().collect(),
+        batches: BTreeMap::new(),
+    };
+    let mut services: BTreeMap<&str, Vec<&Instance>> = BTreeMap::new();
+    for instance in desired.instances() {
+        services.entry(&instance.key).or_default().push(instance);
+    }
+    for (key, instances) in services {
+        planner.sync_service(key, &instances);
+    }
+    for own in desired.own() {
+        planner.put(&own.container, &own.key, &own.value, &own.container);
+    }
+    let keys = desired.keys();
+    let mut stale = desired.ours(known);
+    stale.retain(|(key, _)| !keys.contains(key));
+    stale.sort_unstable_by_key(|(key, _)| *key);
+    for (key, ours) in stale {
+        planner.release(key, ours);
+    }
+    let WritePlanner { desired, batches, .. } = planner;
+    let mut batches: Vec<Batch> = batches
+        .into_iter()
+        .map(|(container, writes)| Batch {
+            container: container.to_owned(),
+            writes,
+        })
+        .collect();
+    batches.sort_by_key(|batch| desired.contains(batch.container.as_str()));
+    batches
+}
+
+impl<'a> WritePlanner<'a> {
+    fn write(&mut self, batch: &'a str, write: Write) {
+        self.batches.entry(batch).or_default().push(write);
+    }
+
+    /// Has one of a service's instances stand in its key if nobody else does, and the others beside it.
+    fn sync_service(&mut self, key: &'a str, instances: &[&'a Instance]) {
+        let known = self.known;
+        let has_secondary_key = |instance: &Instance| known.ours.contains_key(&instance.secondary_key);
+        let is_free = !known.others.contains_key(key) && !known.refused.contains(key);
+        let first = choose_primary(instances, known.value(key), has_secondary_key).filter(|_| is_free);
+        let mut primary_batch = None;
+        if let Some(first) = first {
+            let previous_owner = known.ours.get(key).map(|ours| ours.container.as_str());
+            let previous_owner = previous_owner.filter(|id| !id.is_empty() && !self.desired.contains(id));
+            // One that moves up goes with what is removed of the one that left.
+            let batch = previous_owner
+                .filter(|_| has_secondary_key(first))
+                .unwrap_or(&first.container);
+            self.put(batch, key, &first.value, &first.container);
+            self.remove(batch, &first.secondary_key);
+            primary_batch = Some(batch);
+        }
+        for instance in instances {
+            if first.is_some_and(|first| first.secondary_key == instance.secondary_key) {
+                continue;
+            }
+            let was_primary =
+                known.value(key) == Some(instance.value.as_str()) && !has_secondary_key(instance);
+            let batch = primary_batch
+                .filter(|_| was_primary)
+                .unwrap_or(&instance.container);
+            self.put(
+                batch,
+                &instance.secondary_key,
+                &instance.value,
+                &instance.container,
+            );
+        }
+    }
+
+    /// Writes a key unless it is there already, or somebody else's.
+    fn put(&mut self, batch: &'a str, key: &str, value: &str, container: &str) {
+        let known = self.known;
+        if known.others.contains_key(key) || known.refused.contains(key) {
+            return;
+        }
+        let current = known.ours.get(key);
+        if current.is_some_and(|ours| ours.value == value && ours.leased == known.leases) {
+            return;
+        }
+        self.write(
+            batch,
+            Write {
+                key: key.to_owned(),
+                from: current.map(|ours| ours.value.clone()),
+                to: Some(value.to_owned()),
+                container: Some(container.to_owned()),
+            },
+        );
+    }
+
+    fn remove(&mut self, batch: &'a str, key: &str) {
+        let known = self.known;
+        if let Some(ours) = known.ours.get(key).filter(|_| !known.refused.contains(key)) {
+            let write = delete_write(key, &ours.value);
+            self.write(batch, write);
+        }
+    }
+
+    /// A key is no longer wanted here: the next one takes its place, or it goes.
+    fn release(&mut self, key: &'a str, ours: &'a WrittenKey) {
+        let batch = ours.container.as_str();
+        let known = self.known;
+        let others = known.others.range(key.to_owned()..);
+        let next = others
+            .take_while(|(other, _)| other.starts_with(key))
+            .find(|(other, _)| primary_key_of(other) == Some(key));
+        match next.filter(|_| is_primary_key(key)) {
+            Some((other, found)) => {
+                let handover = Write {
+                    to: Some(found.value.clone()),
+                    ..delete_write(key, &ours.value)
+                };
+                self.write(batch, handover);
+                self.write(batch, delete_write(other, &found.value));
+            }
+            None => self.remove(batch, key),
+        }
+    }
+}
+
+fn delete_write(key: &str, value: &str) -> Write {
+    Write {
+        key: key.to_owned(),
+        from: Some(value.to_owned()),
+        to: None,
+        container: None,
+    }
+}

@@ -1,0 +1,235 @@
+//! The keys of containers as they were made last, so that a change costs what has changed.
+
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::Range;
+use std::sync::Arc;
+
+use berth_wire::registration::Registration;
+
+use super::diff::DesiredKeys;
+use super::instances::Instance;
+use super::layouts::OwnKey;
+
+/// The keys that are to be there for one container.
+#[derive(Debug, Default)]
+pub(super) struct ContainerKeys {
+    pub(super) instances: Vec<Instance>,
+    pub(super) own: Vec<OwnKey>,
+}
+
+impl ContainerKeys {
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        let shared = self.instances.iter().flat_map(Instance::keys);
+        shared.chain(self.own.iter().map(|own| own.key.as_str()))
+    }
+}
+
+/// Two keys may have the same one.
+fn hash(key: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The keys, and what they were made from.
+#[derive(Debug, Default)]
+pub(super) struct DesiredKeyCache {
+    /// They were made for a store that knows leases.
+    leases: bool,
+    /// In the order of their ids.
+    containers: Vec<Arc<Registration>>,
+    /// In the same order.
+    keys: Vec<Arc<ContainerKeys>>,
+    /// How many containers have keys that must be made anew each time.
+    volatile: usize,
+    /// By the hash of a key and the id of a container that wants it.
+    by_key: BTreeMap<(u64, Arc<str>), Arc<ContainerKeys>>,
+    /// The keys of containers that came or went since there was last nothing to decide; none if others may have changed too.
+    changed: Option<HashSet<String>>,
+}
+
+impl DesiredKeyCache {
+    /// Follows a list, which is in the order of the ids. `make` makes the keys of a container that is new or has changed.
+    pub(super) fn update(
+        &mut self,
+        running: &[Arc<Registration>],
+        leases: bool,
+        build_keys: impl Fn(&Registration) -> ContainerKeys,
+    ) {
+        if self.leases != leases {
+            *self = Self {
+                leases,
+                ..Self::default()
+            };
+        }
+        let (old, new) = match self.volatile {
+            0 => differing_ranges(&self.containers, running),
+            _ => (0..self.containers.len(), 0..running.len()),
+        };
+        let new = &running[new];
+        let before: Vec<_> = self.containers.splice(old.clone(), new.iter().cloned()).collect();
+        let mut before = before.iter().zip(self.keys[old.clone()].to_vec()).peekable();
+        let mut keys = Vec::with_capacity(new.len());
+        for container in new {
+            let stays = |known: &Arc<Registration>| Arc::ptr_eq(known, container) && !is_volatile(container);
+            while let Some((gone, keys)) =
+                before.next_if(|(known, _)| !stays(known) && known.container_id <= container.container_id)
+            {
+                self.remove(gone, &keys);
+            }
+            keys.push(match before.next_if(|(known, _)| stays(known)) {
+                Some((_, keys)) => keys,
+                None => self.add(container, build_keys(container)),
+            });
+        }
+        before.for_each(|(gone, keys)| self.remove(gone, &keys));
+        self.keys.splice(old, keys);
+    }
+
+    fn add(&mut self, container: &Registration, keys: ContainerKeys) -> Arc<ContainerKeys> {
+        let (id, keys): (Arc<str>, _) = (container.container_id.as_str().into(), Arc::new(keys));
+        for key in keys.keys() {
+            self.by_key
+                .insert((hash(key), Arc::clone(&id)), Arc::clone(&keys));
+        }
+        self.volatile += usize::from(is_volatile(container));
+        self.mark_changed(&keys);
+        keys
+    }
+
+    fn remove(&mut self, container: &Registration, keys: &ContainerKeys) {
+        let id: Arc<str> = container.container_id.as_str().into();
+        for key in keys.keys() {
+            self.by_key.remove(&(hash(key), Arc::clone(&id)));
+        }
+        self.volatile -= usize::from(is_volatile(container));
+        self.mark_changed(keys);
+    }
+
+    fn mark_changed(&mut self, keys: &ContainerKeys) {
+        if let Some(changed) = &mut self.changed {
+            changed.extend(keys.keys().map(str::to_owned));
+        }
+    }
+
+    /// The keys of all containers.
+    pub(super) fn all(&self) -> &[Arc<ContainerKeys>] {
+        &self.keys
+    }
+
+    /// What the next decision is about.
+    pub(super) fn desired(&self) -> DesiredKeys {
+        let Some(changed) = &self.changed else {
+            return DesiredKeys::new(self.keys.clone(), None);
+        };
+        let mut affected = BTreeMap::new();
+        for wanted in changed.iter().map(|key| hash(key)) {
+            let from_there = self.by_key.range((wanted, Arc::default())..);
+            let found = from_there.take_while(|((found, _), _)| *found == wanted);
+            affected.extend(found.map(|((_, id), keys)| (id, Arc::clone(keys))));
+        }
+        DesiredKeys::new(affected.into_values().collect(), Some(changed.clone()))
+    }
+
+    /// There is nothing to decide until a container changes.
+    pub(super) fn mark_clean(&mut self) {
+        self.changed = Some(HashSet::new());
+    }
+
+    /// The next decision is about all keys.
+    pub(super) fn mark_all_dirty(&mut self) {
+        self.changed = None;
+    }
+}
+
+/// The places in two lists between what both begin and end with. It compares pointers and follows none.
+pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
+    let is_same = |(one, other): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(one, other);
+    let first = one.iter().zip(other).take_while(is_same).count();
+    let from_the_end = one[first..].iter().rev().zip(other[first..].iter().rev());
+    let last = from_the_end.take_while(is_same).count();
+    (first..one.len() - last, first..other.len() - last)
+}
+
+/// A port without an address of its own is reached at the host's, which changes when its routes do.
+fn is_volatile(container: &Registration) -> bool {
+    container
+        .endpoints
+        .iter()
+        .any(|endpoint| endpoint.address.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use berth_wire::registration::RegisteredPort;
+
+    use super::*;
+
+    /// `name` is its one key; one named `host` has no address of its own.
+    fn container(id: u32, name: &str) -> Arc<Registration> {
+        Arc::new(Registration {
+            container_id: format!("{id:04}"),
+            name: name.to_owned(),
+            endpoints: vec![RegisteredPort {
+                port: 80,
+                protocol: "tcp".to_owned(),
+                address: (name != "host").then(String::new),
+                published: None,
+            }],
+            ..Registration::default()
+        })
+    }
+
+    /// Follows the list and settles. Returns how many containers had their keys made, the changed keys, and the containers that
+    /// want those.
+    fn update_cache(cache: &mut DesiredKeyCache, running: &[Arc<Registration>]) -> (u32, String, String) {
+        let count = Cell::new(0);
+        cache.update(running, true, |container| {
+            count.set(count.get() + 1);
+            let own = vec![OwnKey {
+                key: container.name.clone(),
+                value: String::new(),
+                container: container.container_id.clone(),
+            }];
+            ContainerKeys {
+                own,
+                ..ContainerKeys::default()
+            }
+        });
+        let all = cache.all().iter().map(|keys| &keys.own[0].container);
+        assert!(all.eq(running.iter().map(|container| &container.container_id)));
+        assert_eq!(cache.by_key.len(), running.len());
+        let desired = cache.desired();
+        let mut changed: Vec<&str> = desired.scope.iter().flatten().map(String::as_str).collect();
+        changed.sort_unstable();
+        let affected: Vec<&str> = desired.containers().collect();
+        cache.mark_clean();
+        (count.get(), changed.join(" "), affected.join(" "))
+    }
+
+    #[test]
+    fn change_affects_only_containers_that_share_its_keys() {
+        let mut running: Vec<_> = (0..1000).map(|id| container(2 * id, &format!("k{id}"))).collect();
+        let mut cache = DesiredKeyCache::default();
+        assert_eq!(update_cache(&mut cache, &running).0, 1000);
+        let mut expect = |running: &[_], count: u32, changed: &str, affected: &str| {
+            let expected = (count, changed.to_owned(), affected.to_owned());
+            assert_eq!(update_cache(&mut cache, running), expected);
+        };
+        expect(&running, 0, "", "");
+        running.insert(1, container(1, "k500"));
+        expect(&running, 1, "k500", "0001 1000");
+        running[1] = container(1, "other");
+        running.pop();
+        expect(&running, 1, "k500 k999 other", "0001 1000");
+        running[0] = container(0, "host");
+        expect(&running, 1, "host k0", "0000");
+        expect(&running, 1, "host", "0000");
+        running.remove(0);
+        expect(&running, 0, "host", "");
+        expect(&running, 0, "", "");
+    }
+}

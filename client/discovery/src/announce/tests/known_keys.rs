@@ -1,0 +1,177 @@
+//! What is learned from lists, watches and missing answers.
+
+use std::collections::BTreeMap;
+
+use super::super::known_keys::{KnownKeys, StoredKey, Write, WrittenKey};
+
+const PRIMARY_KEY: &str = "/s/api/80-tcp";
+const SECONDARY_KEY: &str = "/s/api/80-tcp.A";
+
+fn owned_key(value: &str) -> WrittenKey {
+    WrittenKey {
+        value: value.to_owned(),
+        index: 5,
+        container: "A".to_owned(),
+        leased: true,
+        unconfirmed: None,
+    }
+}
+
+fn listing(keys: &[(&str, &str)]) -> BTreeMap<String, StoredKey> {
+    let found = |(key, value): &(&str, &str)| {
+        let value = (*value).to_owned();
+        ((*key).to_owned(), StoredKey { value, index: 7 })
+    };
+    keys.iter().map(found).collect()
+}
+
+fn with_owned_keys(keys: &[(&str, &str)]) -> KnownKeys {
+    KnownKeys {
+        ours: keys
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), owned_key(value)))
+            .collect(),
+        leases: true,
+        ..KnownKeys::default()
+    }
+}
+
+/// `KEY=VALUE`, with a star at those of this engine.
+fn format_keys(known: &KnownKeys) -> String {
+    let ours = known
+        .ours
+        .iter()
+        .map(|(key, ours)| format!("*{key}={}", ours.value));
+    let others = known
+        .others
+        .iter()
+        .map(|(key, other)| format!("{key}={}", other.value));
+    ours.chain(others).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn listing_corrects_known_keys() {
+    for (description, before, list, after) in [
+        (
+            "the same",
+            &[(PRIMARY_KEY, "a")][..],
+            &[(PRIMARY_KEY, "a")][..],
+            "*/s/api/80-tcp=a",
+        ),
+        (
+            "somebody else's by now",
+            &[(PRIMARY_KEY, "a")],
+            &[(PRIMARY_KEY, "x")],
+            "/s/api/80-tcp=x",
+        ),
+        ("gone", &[(PRIMARY_KEY, "a")], &[], ""),
+        (
+            "left to the one beside it",
+            &[(SECONDARY_KEY, "a")],
+            &[(PRIMARY_KEY, "a")],
+            "*/s/api/80-tcp=a",
+        ),
+        (
+            "another host with the same address",
+            &[(SECONDARY_KEY, "a")],
+            &[(PRIMARY_KEY, "a"), (SECONDARY_KEY, "a")],
+            "*/s/api/80-tcp.A=a /s/api/80-tcp=a",
+        ),
+    ] {
+        let mut known = with_owned_keys(before);
+        known.apply_listing("/s/api", &listing(list));
+        assert_eq!(format_keys(&known), after, "{description}");
+    }
+    // Hidden keys are not in the list of the directory above, and other services are nobody's business.
+    let mut known = with_owned_keys(&[("/s/_instances/api/A", "a"), (PRIMARY_KEY, "a")]);
+    known.apply_listing(
+        "/s",
+        &listing(&[(PRIMARY_KEY, "a"), ("/s/far/80-tcp", "x"), ("/s/api/1-tcp", "y")]),
+    );
+    assert_eq!(
+        format_keys(&known),
+        "*/s/_instances/api/A=a */s/api/80-tcp=a /s/api/1-tcp=y"
+    );
+}
+
+#[test]
+fn write_with_lost_response_is_verified() {
+    let change = Write {
+        key: PRIMARY_KEY.to_owned(),
+        from: Some("a".to_owned()),
+        to: Some("b".to_owned()),
+        container: Some("A".to_owned()),
+    };
+    for (stored, after) in [
+        (&[(PRIMARY_KEY, "a")][..], "*/s/api/80-tcp=a"),
+        (&[(PRIMARY_KEY, "b")], "*/s/api/80-tcp=b"),
+        (&[(PRIMARY_KEY, "x")], "/s/api/80-tcp=x"),
+        (&[], ""),
+    ] {
+        let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+        let _ = known.mark_unconfirmed(&change);
+        assert_eq!(
+            known.unconfirmed_directories().into_iter().collect::<Vec<_>>(),
+            ["/s/api"]
+        );
+        known.apply_listing("/s/api", &listing(stored));
+        assert!(known.unconfirmed_directories().is_empty());
+        assert_eq!(format_keys(&known), after);
+    }
+    let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+    let undo = known.mark_unconfirmed(&change);
+    known.undo(undo);
+    assert_eq!(known, with_owned_keys(&[(PRIMARY_KEY, "a")]));
+}
+
+#[test]
+fn only_relevant_watch_events_wake_the_announcer() {
+    for (description, key, index, value, wakes, after) in [
+        (
+            "its own write",
+            PRIMARY_KEY,
+            5,
+            Some("a"),
+            false,
+            "*/s/api/80-tcp=a",
+        ),
+        (
+            "what it has overwritten",
+            PRIMARY_KEY,
+            4,
+            Some("x"),
+            false,
+            "*/s/api/80-tcp=a",
+        ),
+        ("an old end", PRIMARY_KEY, 4, None, false, "*/s/api/80-tcp=a"),
+        ("a hand", PRIMARY_KEY, 6, Some("x"), true, "/s/api/80-tcp=x"),
+        ("an end", PRIMARY_KEY, 6, None, true, ""),
+        ("the end of all", "/s", 6, None, true, ""),
+        (
+            "a neighbour",
+            "/s/api/80-tcp.X",
+            6,
+            Some("x"),
+            false,
+            "*/s/api/80-tcp=a /s/api/80-tcp.X=x",
+        ),
+        (
+            "another service",
+            "/s/apis/80-tcp",
+            6,
+            Some("x"),
+            false,
+            "*/s/api/80-tcp=a",
+        ),
+    ] {
+        let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+        assert_eq!(known.apply_event(key, index, value), wakes, "{description}");
+        assert_eq!(format_keys(&known), after, "{description}");
+    }
+    // Another host leaves its place in two steps.
+    let mut known = with_owned_keys(&[(SECONDARY_KEY, "a")]);
+    known.apply_listing("/s/api", &listing(&[(PRIMARY_KEY, "x"), (SECONDARY_KEY, "a")]));
+    assert!(!known.apply_event(PRIMARY_KEY, 8, Some("a")));
+    assert!(known.apply_event(SECONDARY_KEY, 9, None));
+    assert_eq!(format_keys(&known), "*/s/api/80-tcp=a");
+}

@@ -1,0 +1,71 @@
+//! What users wrote about their containers and cannot be so: each container is told of once, in the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_wire::registration::{Registration, Registrations};
+
+use super::documents::omissions;
+use super::instances::invalid_service_names;
+use super::key_cache::differing_ranges;
+use super::service_settings::{InvalidServiceName, ServiceSettings};
+use super::traefik::{is_router_rule, is_safe_rule};
+use crate::layout::RegistryLayout;
+
+/// Containers that are gone and remembered all the same: one that is started again has nothing new to tell.
+const MAX_REMEMBERED_STOPPED: usize = 1000;
+
+/// The containers that have been looked at, by their ids. What users write about one never changes.
+#[derive(Debug, Default)]
+pub(super) struct SettingsWarnings {
+    checked: BTreeSet<String>,
+    /// The last list: most of the next one is the same.
+    last: Registrations,
+}
+
+impl SettingsWarnings {
+    /// Says what there is to say of containers that are new.
+    pub(super) fn check_new_containers(&mut self, registered: &Registrations, layouts: &[RegistryLayout]) {
+        let last = std::mem::replace(&mut self.last, Arc::clone(registered));
+        let (_, new) = differing_ranges(&last, registered);
+        for container in &registered[new] {
+            if self.checked.insert(container.container_id.clone()) {
+                log_warnings(container, layouts);
+            }
+        }
+        if self.checked.len() > registered.len() + MAX_REMEMBERED_STOPPED {
+            let current = registered.iter().map(|container| container.container_id.as_str());
+            let current: BTreeSet<&str> = current.collect();
+            self.checked.retain(|id| current.contains(id.as_str()));
+        }
+    }
+}
+
+fn log_warnings(container: &Registration, layouts: &[RegistryLayout]) {
+    let id = &container.container_id;
+    for InvalidServiceName { name, reason, .. } in invalid_service_names(std::slice::from_ref(container)) {
+        tracing::warn!(
+            container = id,
+            service = name,
+            reason,
+            "the name of the service is refused, the container's own name stands for it"
+        );
+    }
+    for omission in omissions(container) {
+        tracing::warn!(
+            container = id,
+            name = container.name,
+            "the registration is not whole: {omission}"
+        );
+    }
+    let rules = container.endpoints.iter().filter_map(|endpoint| {
+        let rule = ServiceSettings::new(container, endpoint.port).traefik_rule();
+        rule.filter(|rule| !is_safe_rule(rule) && !is_router_rule(rule))
+    });
+    if layouts.contains(&RegistryLayout::Traefik) && rules.count() > 0 {
+        tracing::warn!(
+            container = id,
+            "its rule for traefik is empty, too long or has quotes, backslashes or control characters, and is left out"
+        );
+    }
+}

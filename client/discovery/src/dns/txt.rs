@@ -1,0 +1,73 @@
+//! Texts by DNS: what is told of instances, and how old the copy of the services is.
+
+use std::time::UNIX_EPOCH;
+
+use berth_wire::clock;
+use hickory_resolver::proto::op::Query;
+use hickory_resolver::proto::rr::rdata::TXT;
+use hickory_resolver::proto::rr::{RData, Record, RecordType};
+
+use super::answer::TTL;
+use crate::services::{Instance, Services};
+
+/// The name that tells of the copy; no service has one that begins so.
+pub(super) const STATUS_LABEL: &[u8] = b"_status";
+
+/// The longest text of a record, in bytes; the limit of DNS. A longer one is left out, which the record says.
+const MAX_STRING_BYTES: usize = 255;
+
+/// Texts of one record; it says how many there are beyond them.
+const MAX_STRINGS: usize = 32;
+
+/// Instances of one answer, which says how many there are beyond them. These are asked for by their names.
+const MAX_INSTANCES: usize = 64;
+
+/// One record for each instance: its name, its id, its tags, its attributes.
+pub(super) fn instance_records<'a>(
+    query: &Query,
+    mut instances: impl Iterator<Item = &'a Instance>,
+) -> Vec<Record> {
+    let record = |instance: &Instance| {
+        let own = [("name", &instance.name), ("id", &instance.id)];
+        let tags = instance.tags.iter().map(|tag| ("tag", tag));
+        let attributes = instance.attributes.iter();
+        let attributes = attributes.map(|(name, value)| (name.as_str(), value));
+        let texts = own.into_iter().chain(tags).chain(attributes);
+        let texts: Vec<String> = texts.map(|(name, value)| format!("{name}={value}")).collect();
+        let all = texts.len();
+        let short = texts.into_iter().filter(|text| text.len() <= MAX_STRING_BYTES);
+        let mut included: Vec<String> = short.take(MAX_STRINGS).collect();
+        if let Some(left_out @ 1..) = all.checked_sub(included.len()) {
+            included.push(format!("left-out={left_out}"));
+        }
+        txt_record(query, included)
+    };
+    let mut records: Vec<Record> = instances.by_ref().take(MAX_INSTANCES).map(record).collect();
+    if let more @ 1.. = instances.count() {
+        records.push(txt_record(query, vec![format!("more={more}")]));
+    }
+    records
+}
+
+/// Whether the answers are those of the store as it is, or since when they are old.
+pub(super) fn status(query: &Query, services: Option<&Services>) -> Vec<Record> {
+    if ![RecordType::TXT, RecordType::ANY].contains(&query.query_type) {
+        return Vec::new();
+    }
+    let texts = match services.map(Services::stale_since) {
+        None => vec!["state=unread".to_owned()],
+        Some(None) => vec!["state=current".to_owned()],
+        Some(Some(since)) => {
+            let seconds = since
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |since| since.as_secs());
+            let nanos = i64::try_from(seconds).unwrap_or_default() * clock::NANOS_PER_SECOND;
+            vec!["state=old".to_owned(), format!("since={}", clock::render(nanos))]
+        }
+    };
+    vec![txt_record(query, texts)]
+}
+
+fn txt_record(query: &Query, texts: Vec<String>) -> Record {
+    Record::from_rdata(query.name.clone(), TTL, RData::TXT(TXT::new(texts)))
+}

@@ -1,0 +1,112 @@
+//! Whether a container is reached from here at the address that its engine tells. That is one on a bridge, and counts only on its
+//! own host: elsewhere nobody has it, or another container.
+
+use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
+use std::sync::OnceLock;
+
+use berth_netlink::route_lookup::{RouteKind, routes_to};
+
+/// Another one after each start of the kernel, and the same for all that runs on it.
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The network namespace of this process.
+const NETNS_PATH: &str = "/proc/self/ns/net";
+
+/// Where an address leads from here.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reachability {
+    /// To the instance that is registered there.
+    #[default]
+    Reachable,
+    /// Nowhere: nobody has made a route to it.
+    NoRoute,
+    /// To whatever has that address here.
+    Shadowed,
+}
+
+/// Names the network that this process is in among those of all hosts, as `BOOT_ID_PATH:NETNS_PATH`; empty where there is no /proc.
+pub fn own_network() -> &'static str {
+    static OWN: OnceLock<String> = OnceLock::new();
+    OWN.get_or_init(|| {
+        let kernel = std::fs::read_to_string(BOOT_ID_PATH).ok();
+        let namespace = std::fs::metadata(NETNS_PATH).ok();
+        kernel
+            .zip(namespace)
+            .map_or_else(String::new, |(kernel, namespace)| {
+                format!("{}:{}", kernel.trim(), namespace.ino())
+            })
+    })
+}
+
+/// Where addresses lead that are on bridges of a network, in their order.
+pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
+    let own = own_network();
+    if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
+        return vec![Reachability::Reachable; addresses.len()];
+    }
+    match routes_to(addresses) {
+        Ok(routes) => routes
+            .into_iter()
+            .map(|route| classify_route(route, network, own))
+            .collect(),
+        Err(error) => {
+            tracing::debug!(%error, "the ways to containers of other hosts are unknown");
+            vec![Reachability::Reachable; addresses.len()]
+        }
+    }
+}
+
+/// Whether an address is on a bridge of this host, where its own containers are, or that of the host itself.
+pub fn is_host_local(address: Ipv4Addr) -> bool {
+    routes_to(&[address])
+        .is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
+}
+
+fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
+    let kernel = |network: &str| network.split(':').next().map(str::to_owned);
+    match route {
+        RouteKind::Explicit => Reachability::Reachable,
+        RouteKind::Default => Reachability::NoRoute,
+        // This process is in a container, and the other one beside it.
+        RouteKind::OnLink if kernel(network) == kernel(own) => Reachability::Reachable,
+        RouteKind::Local | RouteKind::Bridge | RouteKind::OnLink => Reachability::Shadowed,
+    }
+}
+
+/// Why an instance is not reached from here, and what helps.
+pub fn unreachable_message(host: &str, address: &str) -> String {
+    let host = if host.is_empty() { "its own host" } else { host };
+    format!("only {host} reaches {address}: publish the port there, and give that engine --advertise-host")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bridge_address_is_valid_only_on_its_own_host() {
+        let (own, neighbour, other) = ("a:1", "a:2", "b:1");
+        for (route, network, wanted) in [
+            (RouteKind::Bridge, other, Reachability::Shadowed),
+            (RouteKind::Bridge, neighbour, Reachability::Shadowed),
+            (RouteKind::Local, other, Reachability::Shadowed),
+            (RouteKind::Default, other, Reachability::NoRoute),
+            (RouteKind::Explicit, other, Reachability::Reachable),
+            (RouteKind::OnLink, other, Reachability::Shadowed),
+            (RouteKind::OnLink, neighbour, Reachability::Reachable),
+        ] {
+            assert_eq!(classify_route(route, network, own), wanted, "{route:?} {network}");
+        }
+        let address = [Ipv4Addr::new(192, 0, 2, 1)];
+        assert_eq!(
+            bridge_reachability(own_network(), &address),
+            [Reachability::Reachable]
+        );
+        assert_eq!(bridge_reachability("", &address), [Reachability::Reachable]);
+        assert_ne!(
+            bridge_reachability("b:1", &[Ipv4Addr::LOCALHOST]),
+            [Reachability::Reachable]
+        );
+    }
+}

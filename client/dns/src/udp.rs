@@ -1,0 +1,302 @@
+//! Ports for datagrams that answer from the address that was asked. The kernel would choose the one on the way to the asker,
+//! which on a host with several may be another, and whoever asked takes no answer from a stranger.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use nix::libc;
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, RecvMsg, SockaddrStorage, recvmsg, sendmsg, setsockopt,
+    sockopt,
+};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+/// Room for what the kernel says of one datagram: where it was sent to, in the larger of its two forms, and how many were dropped.
+#[must_use]
+pub fn recv_cmsg_buffer() -> Vec<u8> {
+    nix::cmsg_space!(libc::in6_pktinfo, u32)
+}
+
+/// Room for the one word that an answer says to the kernel. It may have no more: the kernel refuses what is left over and empty.
+#[must_use]
+pub fn send_cmsg_buffer() -> Vec<u8> {
+    nix::cmsg_space!(libc::in6_pktinfo)
+}
+
+/// The address of this host that a datagram was sent to, and that the answer is to come from.
+#[derive(Debug, Clone, Copy)]
+pub enum PacketInfo {
+    /// Of a socket for IPv4.
+    V4(libc::in_pktinfo),
+    /// Of a socket for IPv6, with IPv4 inside of it too.
+    V6(libc::in6_pktinfo),
+}
+
+impl PacketInfo {
+    /// Has the kernel tell it from now on, if the socket stands at all addresses; else there is one only. Says whether it does.
+    ///
+    /// # Errors
+    /// When the kernel does not.
+    pub fn enable(socket: &impl AsFd, local_addr: SocketAddr) -> io::Result<bool> {
+        let is_needed = local_addr.ip().is_unspecified();
+        if is_needed && local_addr.is_ipv4() {
+            setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?;
+        } else if is_needed {
+            setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+        }
+        Ok(is_needed)
+    }
+
+    /// What the kernel said with a datagram; none for what was sent to many.
+    #[must_use]
+    pub fn destination_of(message: &RecvMsg<'_, '_, SockaddrStorage>) -> Option<IpAddr> {
+        message.cmsgs().ok()?.find_map(|cmsg| {
+            if let ControlMessageOwned::Ipv4PacketInfo(info) = cmsg {
+                Some(IpAddr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()))
+            } else if let ControlMessageOwned::Ipv6PacketInfo(info) = cmsg {
+                Some(IpAddr::from(info.ipi6_addr.s6_addr)).filter(|address| !address.is_multicast())
+            } else {
+                None
+            }
+        })
+    }
+
+    /// The wish to send from `address`.
+    #[must_use]
+    pub fn new(address: IpAddr) -> Self {
+        // The interface is left to the kernel: the way back may be another one.
+        match address {
+            IpAddr::V4(address) => Self::V4(libc::in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: libc::in_addr {
+                    s_addr: u32::from_ne_bytes(address.octets()),
+                },
+                ipi_addr: libc::in_addr { s_addr: 0 },
+            }),
+            IpAddr::V6(address) => Self::V6(libc::in6_pktinfo {
+                ipi6_addr: libc::in6_addr {
+                    s6_addr: address.octets(),
+                },
+                ipi6_ifindex: 0,
+            }),
+        }
+    }
+
+    /// The same for the kernel.
+    #[must_use]
+    pub fn message(&self) -> ControlMessage<'_> {
+        match self {
+            Self::V4(info) => ControlMessage::Ipv4PacketInfo(info),
+            Self::V6(info) => ControlMessage::Ipv6PacketInfo(info),
+        }
+    }
+}
+
+/// Sends a datagram, from an address if one is given.
+///
+/// # Errors
+/// When the kernel does not take it.
+pub fn send_from(
+    socket: &impl AsRawFd,
+    bytes: &[u8],
+    from: Option<IpAddr>,
+    to: SocketAddr,
+) -> io::Result<()> {
+    let source = from.map(PacketInfo::new);
+    let source: Vec<ControlMessage<'_>> = source.iter().map(PacketInfo::message).collect();
+    let (bytes, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
+    sendmsg(socket.as_raw_fd(), &bytes, &source, MsgFlags::empty(), Some(&to))?;
+    Ok(())
+}
+
+/// Who sent a datagram, and to which address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UdpPeer {
+    address: SocketAddr,
+    local_ip: Option<IpAddr>,
+}
+
+/// Room for datagrams that come together, in bytes; the kernel doubles it, counts 768 bytes for a short one, and drops what finds no
+/// room. So some 20,000 wait at most: a fifth of a second where 100,000 come in one. Whoever waits longer has asked anew by then, and
+/// an answer would only keep others back. It takes memory only while they wait.
+const RECV_BUFFER_BYTES: usize = 8 << 20;
+
+/// Has a socket keep what comes together, and tell what it had no room for.
+///
+/// # Errors
+/// When the kernel does not do it.
+pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
+    setsockopt(socket, sockopt::RxqOvfl, &1)?;
+    // Only root gets more than the host gives everybody (`net.core.rmem_max`).
+    if setsockopt(socket, sockopt::RcvBufForce, &RECV_BUFFER_BYTES).is_err() {
+        setsockopt(socket, sockopt::RcvBuf, &RECV_BUFFER_BYTES)?;
+    }
+    Ok(())
+}
+
+/// How many datagrams a socket had no room for, as far as that was counted.
+#[derive(Debug, Default)]
+pub struct DropCounter(AtomicU32);
+
+impl DropCounter {
+    /// Those since the last time. The kernel tells of them with the next datagram that it had room for.
+    pub fn since(&self, message: &RecvMsg<'_, '_, SockaddrStorage>) -> u64 {
+        let reported = message.cmsgs().ok().into_iter().flatten().find_map(|cmsg| {
+            if let ControlMessageOwned::RxqOvfl(total) = cmsg {
+                Some(total)
+            } else {
+                None
+            }
+        });
+        reported.map_or(0, |total| self.count(total))
+    }
+
+    /// The kernel's number begins anew after the largest. Of several threads one may come late with an old number.
+    fn count(&self, total: u32) -> u64 {
+        let is_newer = |before: u32| (1..=u32::MAX / 2).contains(&total.wrapping_sub(before));
+        let before = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+                is_newer(before).then_some(total)
+            });
+        before.map_or(0, |before| u64::from(total.wrapping_sub(before)))
+    }
+}
+
+/// A port whose askers are answered from the address that they asked.
+#[derive(Debug)]
+pub struct UdpResponder {
+    socket: UdpSocket,
+    drops: DropCounter,
+}
+
+impl UdpResponder {
+    /// To be made before the first datagram is taken.
+    ///
+    /// # Errors
+    /// When the kernel does not tell where datagrams were sent to.
+    pub fn new(socket: UdpSocket) -> io::Result<Self> {
+        PacketInfo::enable(&socket, socket.local_addr()?)?;
+        enlarge_recv_buffer(&socket)?;
+        Ok(Self {
+            socket,
+            drops: DropCounter::default(),
+        })
+    }
+
+    /// Waits for a datagram, and tells how many had no room before it. It may be dropped and called again.
+    ///
+    /// # Errors
+    /// When the kernel says so.
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, UdpPeer, u64)> {
+        let socket = self.socket.as_raw_fd();
+        let recv = || {
+            let mut cmsg_buffer = recv_cmsg_buffer();
+            let mut slices = [IoSliceMut::new(buffer)];
+            let datagram = recvmsg::<SockaddrStorage>(
+                socket,
+                &mut slices,
+                Some(&mut cmsg_buffer),
+                MsgFlags::MSG_DONTWAIT,
+            )?;
+            let address = datagram.address.as_ref().and_then(socket_address);
+            let peer = UdpPeer {
+                address: address.ok_or(io::ErrorKind::InvalidData)?,
+                local_ip: PacketInfo::destination_of(&datagram),
+            };
+            Ok((datagram.bytes, peer, self.drops.since(&datagram)))
+        };
+        self.socket.async_io(Interest::READABLE, recv).await
+    }
+
+    /// Answers.
+    ///
+    /// # Errors
+    /// When the kernel does not take the answer.
+    pub async fn respond(&self, bytes: &[u8], peer: &UdpPeer) -> io::Result<()> {
+        let send = || send_from(&self.socket, bytes, peer.local_ip, peer.address);
+        self.socket.async_io(Interest::WRITABLE, send).await
+    }
+}
+
+/// An address as the kernel tells it; none for other families.
+#[must_use]
+pub fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address
+        .as_sockaddr_in()
+        .map(|address| SocketAddr::V4((*address).into()));
+    v4.or_else(|| Some(SocketAddr::V6((*address.as_sockaddr_in6()?).into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Asks at an address that the kernel would not answer from by itself, and takes only what comes from there.
+    async fn assert_response_source(port: &str, at: &str, from: &str) {
+        let port = UdpSocket::bind(port).await.expect("a port");
+        let number = port.local_addr().expect("an address").port();
+        let port = UdpResponder::new(port).expect("a port");
+        let client = UdpSocket::bind(from).await.expect("a client");
+        let at = SocketAddr::new(at.parse().expect("an address"), number);
+        client.send_to(b"question", at).await.expect("sent");
+        let mut buffer = [0; 16];
+        let (length, peer, dropped) = port.receive(&mut buffer).await.expect("a question");
+        assert_eq!(dropped, 0);
+        assert_eq!(&buffer[..length], b"question");
+        port.respond(b"answer", &peer).await.expect("answered");
+        let (length, from) = client.recv_from(&mut buffer).await.expect("an answer");
+        assert_eq!((&buffer[..length], from), (&b"answer"[..], at));
+    }
+
+    #[tokio::test]
+    async fn responses_come_from_the_queried_address() {
+        assert_response_source("0.0.0.0:0", "127.0.0.7", "127.0.0.1:0").await;
+        assert_response_source("[::]:0", "127.0.0.7", "127.0.0.1:0").await;
+        assert_response_source("[::]:0", "::1", "[::1]:0").await;
+        assert_response_source("127.0.0.7:0", "127.0.0.7", "127.0.0.1:0").await;
+    }
+
+    #[tokio::test]
+    async fn receive_buffer_overflow_is_counted() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+        let at = socket.local_addr().expect("an address");
+        let port = UdpResponder::new(socket).expect("a port");
+        // Room for a few.
+        setsockopt(&port.socket, sockopt::RcvBuf, &4096).expect("less room");
+        let client = std::net::UdpSocket::bind("127.0.0.1:0").expect("a client");
+        let send = |count: usize| {
+            for _ in 0..count {
+                client.send_to(b"question", at).expect("sent");
+            }
+        };
+        let mut buffer = [0; 16];
+        let mut received = 0;
+        send(100);
+        while let Ok(datagram) = timeout(Duration::from_millis(100), port.receive(&mut buffer)).await {
+            datagram.expect("a question");
+            received += 1;
+        }
+        // The next one tells of those before it.
+        send(1);
+        let (_, _, dropped) = port.receive(&mut buffer).await.expect("a question");
+        assert!(received > 0 && dropped > 0, "{received} {dropped}");
+        assert_eq!(received + dropped, 100);
+    }
+
+    #[test]
+    fn drop_counter_handles_wraparound_and_stale_values() {
+        let drops = DropCounter::default();
+        let counted = [5, 3, 5, 8].map(|total| drops.count(total));
+        assert_eq!(counted, [5, 0, 0, 3]);
+        drops.0.store(u32::MAX - 1, Ordering::Relaxed);
+        assert_eq!(drops.count(2), 4);
+    }
+}

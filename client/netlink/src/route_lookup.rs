@@ -1,0 +1,110 @@
+//! Which way the kernel sends packets, without sending any.
+
+use std::net::Ipv4Addr;
+
+use crate::message::{Message, attribute, read_u32, text};
+use crate::socket::{Family, Reply, Socket};
+
+/// The kind of a message that describes a route.
+pub const RTM_NEWROUTE: u16 = 24;
+/// The kind of a message that asks for routes.
+pub const RTM_GETROUTE: u16 = 26;
+/// The attribute with a route's destination.
+pub const RTA_DST: u16 = 1;
+const RTM_GETLINK: u16 = 18;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_INFO_KIND: u16 = 1;
+const RTA_OIF: u16 = 4;
+const RTA_GATEWAY: u16 = 5;
+const AF_INET: u8 = 2;
+/// The answer is to be the route itself, with its prefix, and not what it comes to.
+const RTM_F_FIB_MATCH: u32 = 0x2000;
+/// Made by the kernel for a subnet that an interface has an address of.
+const RTPROT_KERNEL: u8 = 2;
+const RTN_LOCAL: u8 = 2;
+
+/// How an address is reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RouteKind {
+    /// It is one of this host's own.
+    Local,
+    /// It is on a bridge of this host.
+    Bridge,
+    /// It is on another network that this host has an address in.
+    OnLink,
+    /// Somebody has made a route that leads there.
+    Explicit,
+    /// Nothing but the default route leads there, if there is one.
+    Default,
+}
+
+/// The ways to some addresses, in their order, from the network namespace of the calling thread. It takes no rights.
+///
+/// # Errors
+/// When the kernel does not answer.
+pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
+    let mut socket = Socket::open(Family::Route)?;
+    let routes = addresses.iter().map(|address| {
+        let mut fixed = [0; 12];
+        (fixed[0], fixed[1]) = (AF_INET, 32);
+        fixed[8..12].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
+        let request = Message::new(RTM_GETROUTE, 0).fixed(&fixed);
+        match socket.get(request.attribute(RTA_DST, &address.octets())) {
+            Ok(replies) => {
+                let found = replies.iter().find_map(parse_route);
+                let Some((route, interface)) = found else {
+                    return Ok(RouteKind::Default);
+                };
+                let on_bridge = route == RouteKind::OnLink && is_bridge(&mut socket, interface)?;
+                Ok(if on_bridge { RouteKind::Bridge } else { route })
+            }
+            // No way at all, or one that is closed.
+            Err(error) if is_unroutable(&error) => Ok(RouteKind::Default),
+            Err(error) => Err(error),
+        }
+    });
+    routes.collect()
+}
+
+fn is_unroutable(error: &std::io::Error) -> bool {
+    let codes = [libc::ENETUNREACH, libc::EHOSTUNREACH, libc::EACCES, libc::EINVAL];
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
+}
+
+fn is_bridge(socket: &mut Socket, interface: u32) -> std::io::Result<bool> {
+    let mut fixed = [0; 16];
+    fixed[4..8].copy_from_slice(&interface.to_ne_bytes());
+    let replies = match socket.get(Message::new(RTM_GETLINK, 0).fixed(&fixed)) {
+        Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(false),
+        replies => replies?,
+    };
+    let kind = replies.iter().find_map(|reply| {
+        let info = attribute(reply.payload.get(fixed.len()..)?, IFLA_LINKINFO)?;
+        attribute(info, IFLA_INFO_KIND).map(text)
+    });
+    Ok(kind.is_some_and(|kind| kind == "bridge"))
+}
+
+/// The way that a route is, and the number of its interface.
+fn parse_route(reply: &Reply) -> Option<(RouteKind, u32)> {
+    if reply.kind != RTM_NEWROUTE {
+        return None;
+    }
+    let (length, protocol, kind) = (
+        *reply.payload.get(1)?,
+        *reply.payload.get(5)?,
+        *reply.payload.get(7)?,
+    );
+    let parts = reply.payload.get(12..)?;
+    let interface = attribute(parts, RTA_OIF).and_then(|interface| read_u32(interface, 0));
+    let route = if kind == RTN_LOCAL {
+        RouteKind::Local
+    } else if length == 0 {
+        RouteKind::Default
+    } else if protocol == RTPROT_KERNEL && attribute(parts, RTA_GATEWAY).is_none() {
+        RouteKind::OnLink
+    } else {
+        RouteKind::Explicit
+    };
+    Some((route, interface.unwrap_or_default()))
+}

@@ -1,0 +1,228 @@
+//! Passes connections on.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::back_off;
+use crate::slots::SlotPool;
+
+/// What is read at once, in bytes; a connection that fills this gets the larger buffer, as long as there is much to read.
+const BUFFER: usize = 8 * 1024;
+const LARGE_BUFFER: usize = 256 * 1024;
+
+/// How long a container may take to accept a connection; then the client's is closed.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A connection that is silent for so long is asked whether the other side is there, so many times, in so many seconds each:
+/// hosts that vanish end no connection.
+const KEEPALIVE_IDLE_SECS: u32 = 60;
+const KEEPALIVE_PROBES: u32 = 4;
+const KEEPALIVE_INTERVAL_SECS: u32 = 15;
+
+/// Takes connections until `stopped` returns, as far as there are places; further ones wait to be accepted. Gives those that go on:
+/// they end with the set.
+pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    slots: &SlotPool,
+    stopped: impl Future<Output = ()>,
+    handle: impl Fn(TcpStream) -> A,
+) -> JoinSet<()> {
+    let mut connections = JoinSet::new();
+    let mut stopped = std::pin::pin!(stopped);
+    let mut last_accept_ok = true;
+    loop {
+        let accepted = async {
+            let accepted = listener.accept().await;
+            // One that waits for a place keeps the next ones of its port from being accepted, and no others.
+            (accepted, slots.acquire().await)
+        };
+        let (accepted, slot) = tokio::select! {
+            accepted = accepted => accepted,
+            () = &mut stopped => return connections,
+        };
+        while connections.try_join_next().is_some() {}
+        match accepted {
+            Ok((client, _)) => {
+                last_accept_ok = true;
+                let handler = handle(client);
+                connections.spawn(async move {
+                    handler.await;
+                    drop(slot);
+                });
+            }
+            Err(error) => {
+                if std::mem::take(&mut last_accept_ok) {
+                    tracing::warn!(port = ?listener.local_addr(), %error, "connections wait: they cannot be accepted");
+                }
+                back_off(&error).await;
+            }
+        }
+    }
+}
+
+/// Prepares a connection that is passed on: nothing waits for more to come, and a side that has vanished is noticed.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn prepare_stream(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    setsockopt(stream, sockopt::KeepAlive, &true)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_IDLE_SECS)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &KEEPALIVE_INTERVAL_SECS)?;
+    setsockopt(stream, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?;
+    Ok(())
+}
+
+/// Passes on what both sides say, to the ends of both. `asked` and `answered` are told how many bytes were passed on.
+///
+/// # Errors
+/// When one side breaks off.
+pub async fn relay_bidirectional(
+    client: &mut TcpStream,
+    service: &mut TcpStream,
+    on_request: impl FnMut(u64),
+    on_response: impl FnMut(u64),
+) -> io::Result<()> {
+    let (from_client, to_client) = client.split();
+    let (from_service, to_service) = service.split();
+    let requests = copy_one_way(from_client, to_service, on_request);
+    let responses = copy_one_way(from_service, to_client, on_response);
+    tokio::try_join!(requests, responses).map(drop)
+}
+
+/// Passes on what comes, to its end, and then the end. Whoever takes nothing more may have said why: the other direction still
+/// passes that on, and then ends by itself.
+async fn copy_one_way(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut on_copied: impl FnMut(u64),
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER);
+    loop {
+        let length = from.read_buf(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        match to.write_all(&buffer).await {
+            Err(error) if [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset].contains(&error.kind()) => {
+                return Ok(());
+            }
+            written => written?,
+        }
+        on_copied(length as u64);
+        if length >= BUFFER && buffer.capacity() < LARGE_BUFFER {
+            buffer = Vec::with_capacity(LARGE_BUFFER);
+        } else if length < BUFFER && buffer.capacity() >= LARGE_BUFFER {
+            buffer = Vec::with_capacity(BUFFER);
+        }
+        buffer.clear();
+    }
+}
+
+/// Takes connections, and passes them on to this address, until `stopped` returns: they end then, too.
+pub(crate) async fn relay(
+    listener: TcpListener,
+    to: SocketAddr,
+    slots: &SlotPool,
+    stopped: impl Future<Output = ()>,
+) {
+    let handle = |client| async move {
+        if let Err(error) = relay_one(client, to).await {
+            tracing::debug!(%to, %error, "a relayed connection ended");
+        }
+    };
+    drop(accept_streams(listener, slots, stopped, handle).await);
+}
+
+async fn relay_one(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
+    prepare_stream(&client)?;
+    let mut container = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+    prepare_stream(&container)?;
+    relay_bidirectional(&mut client, &mut container, |_| {}, |_| {}).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv6Addr;
+
+    use nix::sys::socket::getsockopt;
+    use tokio::sync::oneshot;
+    use tokio::task::JoinHandle;
+
+    use super::*;
+    use crate::slots::RelaySlots;
+
+    /// A relay to somebody who listens, and how to end it.
+    async fn start(slots: SlotPool) -> (TcpListener, SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {
+        let upstream = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+        let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.expect("bound");
+        let (to, at) = (
+            upstream.local_addr().expect("an address"),
+            listener.local_addr().expect("an address"),
+        );
+        let (stop, stopped) = oneshot::channel::<()>();
+        let task =
+            tokio::spawn(async move { relay(listener, to, &slots, async { drop(stopped.await) }).await });
+        (upstream, at, stop, task)
+    }
+
+    #[tokio::test]
+    async fn half_close_is_relayed_and_port_is_released() {
+        let (upstream, at, stop, task) = start(RelaySlots::new(8).tcp).await;
+        let mut client = TcpStream::connect(at).await.expect("connected");
+        let (mut container, _) = upstream.accept().await.expect("accepted");
+        client.write_all(b"question").await.expect("written");
+        client.shutdown().await.expect("closed");
+        let mut text = String::new();
+        container.read_to_string(&mut text).await.expect("read");
+        assert_eq!(text, "question");
+        container.write_all(b"answer").await.expect("still open");
+        drop(container);
+        text.clear();
+        client.read_to_string(&mut text).await.expect("read");
+        assert_eq!(text, "answer");
+        drop(stop);
+        task.await.expect("ended");
+        let refused = TcpStream::connect(at).await.expect_err("nobody listens");
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn connection_waits_for_a_free_slot() {
+        let slots = RelaySlots::new(4).tcp;
+        let (upstream, at, _stop, _task) = start(slots.clone()).await;
+        let first = TcpStream::connect(at).await.expect("connected");
+        let (container, _) = upstream.accept().await.expect("accepted");
+        let mut second = TcpStream::connect(at).await.expect("connected");
+        second.write_all(b"second").await.expect("written");
+        while slots.exhausted_count() == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        drop((first, container));
+        let (mut container, _) = upstream.accept().await.expect("accepted");
+        let mut text = [0; 6];
+        container.read_exact(&mut text).await.expect("read");
+        assert_eq!((&text, slots.exhausted_count()), (b"second", 1));
+    }
+
+    #[tokio::test]
+    async fn keepalive_is_enabled() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+        let at = listener.local_addr().expect("an address");
+        let stream = TcpStream::connect(at).await.expect("connected");
+        prepare_stream(&stream).expect("prepared");
+        assert!(getsockopt(&stream, sockopt::KeepAlive).expect("told"));
+        assert_eq!(
+            getsockopt(&stream, sockopt::TcpKeepIdle).expect("told"),
+            KEEPALIVE_IDLE_SECS
+        );
+    }
+}

@@ -1,0 +1,141 @@
+//! When the certificate of a port ends. Whoever runs the server reads it a month before in the log, and at any time in the metrics.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rustls_pki_types::CertificateDer;
+use tokio::task::JoinHandle;
+
+use crate::files::Pem;
+use crate::names::parse;
+
+/// How often the file is looked at: it may have been renewed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// How often the log tells of an end that is near.
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// An end is near in so many days.
+const WARNING_DAYS: i64 = 30;
+
+const DAY_SECONDS: i64 = 86_400;
+
+/// Looks after the certificate of one port, until this is dropped.
+#[derive(Debug)]
+pub struct CertificateExpiry {
+    port: &'static str,
+    seconds: Arc<AtomicI64>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for CertificateExpiry {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl CertificateExpiry {
+    /// Reads the file now, and again every hour. `port` says whose it is. It must run in a Tokio runtime.
+    #[must_use]
+    pub fn watch(port: &'static str, file: &Path) -> Self {
+        let seconds = Arc::new(AtomicI64::new(0));
+        let mut watcher = Watcher {
+            port,
+            file: file.to_owned(),
+            seconds: Arc::clone(&seconds),
+            last_warning: None,
+        };
+        watcher.check();
+        let task = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let checked = tokio::task::spawn_blocking(move || {
+                    watcher.check();
+                    watcher
+                });
+                let Ok(back) = checked.await else { return };
+                watcher = back;
+            }
+        });
+        Self { port, seconds, task }
+    }
+
+    /// Whose certificate it is.
+    #[must_use]
+    pub fn port(&self) -> &'static str {
+        self.port
+    }
+
+    /// When it ends, in seconds since 1970; 0 while its file cannot be read.
+    #[must_use]
+    pub fn seconds(&self) -> i64 {
+        self.seconds.load(Ordering::Relaxed)
+    }
+}
+
+struct Watcher {
+    port: &'static str,
+    file: PathBuf,
+    seconds: Arc<AtomicI64>,
+    last_warning: Option<Instant>,
+}
+
+impl Watcher {
+    fn check(&mut self) {
+        // Who reads the file to use it tells what is wrong with it.
+        let certificates = Pem::read(&self.file).and_then(|pem| pem.certificates());
+        let expiry = certificates
+            .ok()
+            .and_then(|all| earliest_expiry(&all))
+            .unwrap_or(0);
+        self.seconds.store(expiry, Ordering::Relaxed);
+        // A clock before 1970 is as good as any.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let remaining = expiry.saturating_sub(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+        let expires_soon = expiry != 0 && remaining < WARNING_DAYS * DAY_SECONDS;
+        if !expires_soon
+            || self
+                .last_warning
+                .is_some_and(|last_warning| last_warning.elapsed() < WARNING_INTERVAL)
+        {
+            return;
+        }
+        self.last_warning = Some(Instant::now());
+        let (port, file, days) = (self.port, self.file.display(), remaining / DAY_SECONDS);
+        if remaining > 0 {
+            tracing::warn!(port, %file, days, "the certificate ends soon: put a new one in its place, it is read by itself");
+        } else {
+            tracing::error!(port, %file, "the certificate has ended, nobody believes it: put a new one in its place");
+        }
+    }
+}
+
+/// The first end among a certificate and those between it and the authority.
+fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> Option<i64> {
+    let ends = certificates.iter().filter_map(parse);
+    ends.map(|parsed| parsed.validity().not_after.timestamp()).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn earliest_expiry_in_chain_is_reported() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("chain.pem");
+        let generate = |year| {
+            let mut params = rcgen::CertificateParams::new(vec!["a".to_owned()]).expect("a name");
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let key = rcgen::KeyPair::generate().expect("a key");
+            params.self_signed(&key).expect("a certificate").pem()
+        };
+        std::fs::write(&file, generate(2101) + &generate(2099)).expect("written");
+        let expiry = CertificateExpiry::watch("clients", &file);
+        assert_eq!((expiry.port(), expiry.seconds()), ("clients", 4_070_908_800));
+        let none = CertificateExpiry::watch("clients", &dir.path().join("none"));
+        assert_eq!(none.seconds(), 0);
+    }
+}

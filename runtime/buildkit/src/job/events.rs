@@ -1,0 +1,76 @@
+//! What the builder tells, as steps that clients draw.
+
+use berth_engine::{BuildEvent, LayerStage, PullEvent};
+use tokio::sync::mpsc;
+
+use crate::progress::{Progress, Step};
+
+/// Digits of a digest that people see.
+const SHORT_DIGEST_LEN: usize = 19;
+
+/// What is left when the builder tells nothing more.
+#[derive(Debug)]
+pub(super) struct FinalProgress<'a> {
+    /// The step in which it ended.
+    pub(super) open: Option<Step<'a>>,
+    /// The image that was made.
+    pub(super) image: Option<String>,
+}
+
+/// Shows all until the builder is done.
+pub(super) async fn forward_events(
+    progress: &Progress,
+    mut events: mpsc::Receiver<BuildEvent>,
+) -> FinalProgress<'_> {
+    let mut shown = FinalProgress {
+        open: None,
+        image: None,
+    };
+    while let Some(event) = events.recv().await {
+        match (event, &mut shown.open) {
+            (BuildEvent::Step { number, total, text }, open) => {
+                let name = format!("[{number}/{total}] {text}");
+                start_next_step(progress, open, &name).await;
+            }
+            (BuildEvent::Built(id), open) => {
+                start_next_step(progress, open, "exporting to image").await;
+                if let Some(step) = open {
+                    step.report_subtask(&format!("writing image {id}"), 0, 0, true)
+                        .await;
+                }
+                shown.image = Some(id);
+            }
+            (BuildEvent::Tagged(name), Some(step)) => {
+                let name = berth_engine::with_tag(&name);
+                step.report_subtask(&format!("naming to {name}"), 0, 0, true)
+                    .await;
+            }
+            (BuildEvent::Cached, Some(step)) => step.set_cached(),
+            (BuildEvent::Output(bytes), Some(step)) => step.log(bytes).await,
+            (BuildEvent::Note(text), Some(step)) => step.warn(&text).await,
+            (BuildEvent::Pull(event), Some(step)) => report_pull_progress(step, event).await,
+            (_, _) => {}
+        }
+    }
+    shown
+}
+
+/// Ends a step and begins another.
+async fn start_next_step<'a>(progress: &'a Progress, open: &mut Option<Step<'a>>, name: &str) {
+    if let Some(step) = open.take() {
+        step.finish(None).await;
+    }
+    *open = Some(progress.start_step(name).await);
+}
+
+async fn report_pull_progress(step: &mut Step<'_>, event: PullEvent) {
+    let PullEvent::Layer(layer, stage) = event else {
+        return;
+    };
+    let short: String = layer.chars().take(SHORT_DIGEST_LEN).collect();
+    match stage {
+        LayerStage::Downloading(current, total) => step.report_subtask(&short, current, total, false).await,
+        LayerStage::Done => step.report_subtask(&short, 0, 0, true).await,
+        LayerStage::Waiting | LayerStage::Extracting(_) | LayerStage::Failed(_) => {}
+    }
+}

@@ -1,0 +1,280 @@
+//! The keys that a host's own store has when the host joins a cluster, and their copy to the cluster's store.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use berth_etcd3::kv::{
+    Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use berth_sdk::{EtcdClient, GetOptions, SetOptions, V3Error};
+use berth_wire::cluster::JoinRequest;
+use berth_wire::etcd::Node;
+use tokio::task::JoinSet;
+
+use crate::error::ClusterError;
+
+/// How many keys an error message names.
+const MAX_KEYS_IN_ERROR: usize = 5;
+/// Keys of v3 in one response.
+const PAGE_SIZE: i64 = 32;
+const CONCURRENT_WRITES: usize = 16;
+/// etcd's error codes for a key whose place is taken: not a file, not a directory, and key exists.
+const KEY_CONFLICT_CODES: [u16; 3] = [102, 104, 105];
+/// The longest time to live that the store accepts.
+const MAX_TTL_SECONDS: u64 = 9_223_372_036;
+const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's store";
+
+/// A key or a directory of v2.
+#[derive(Debug)]
+struct Entry {
+    node: Node,
+    /// When it expires, by itself or with a directory above it.
+    deadline: Option<Instant>,
+}
+
+/// What users have written. Engines register their containers again, and the holder of a v3 lease writes its keys again.
+#[derive(Debug, Default)]
+pub(super) struct LocalKeys {
+    v2: BTreeMap<String, Entry>,
+    /// Directories of v2 with a time to live, parents first. The others come with their keys.
+    directories: Vec<Entry>,
+    v3: Vec<KeyValue>,
+}
+
+impl LocalKeys {
+    /// False if the request leaves all keys behind.
+    pub(super) fn must_read(request: &JoinRequest) -> bool {
+        request.keep_keys || !request.drop_keys
+    }
+
+    /// The keys to copy. An error if there are some, and the request does not say what becomes of them.
+    pub(super) async fn select(
+        store: &EtcdClient,
+        services: &str,
+        request: &JoinRequest,
+    ) -> Result<Self, ClusterError> {
+        let mut keys = Self::default();
+        if !Self::must_read(request) {
+            return Ok(keys);
+        }
+        let options = GetOptions {
+            recursive: true,
+            quorum: true,
+        };
+        let root = store.get("/", options).await;
+        let root = root
+            .map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
+        collect(root.event.node, services, None, &mut keys);
+        keys.directories.reverse();
+        keys.v3 = read_unleased_keys(store).await.map_err(|error| {
+            ClusterError::bad_request(format!(
+                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its keys behind: \
+                 berth leave brings them back",
+                error.chain()
+            ))
+        })?;
+        let count = keys.v2.len() + keys.v3.len();
+        if request.keep_keys || count == 0 {
+            return Ok(keys);
+        }
+        let named: Vec<String> = keys
+            .v2
+            .keys()
+            .cloned()
+            .chain(keys.v3.iter().map(v3_name))
+            .take(MAX_KEYS_IN_ERROR)
+            .collect();
+        Err(ClusterError::bad_request(format!(
+            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Use berth join with --keep-keys to write \
+             them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
+            named.join(", "),
+            if count > MAX_KEYS_IN_ERROR { ", …" } else { "" }
+        )))
+    }
+
+    /// Writes those that the store does not have.
+    pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
+        let mut taken = Vec::new();
+        for directory in self.directories {
+            let key = directory.node.key.clone();
+            if !copy_v2(store.clone(), directory, false).await? {
+                taken.push(key);
+            }
+        }
+        let copy = |entry: Entry| {
+            let needs_ttl = taken
+                .iter()
+                .any(|key| Path::new(&entry.node.key).starts_with(key));
+            let copied = copy_v2(store.clone(), entry, needs_ttl);
+            async { copied.await.map(drop) }
+        };
+        run_concurrently(self.v2.into_values().map(copy)).await?;
+        run_concurrently(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await
+    }
+}
+
+/// Runs several writes at a time, so that they share the store's flushes. Ends at the first error.
+async fn run_concurrently<F>(mut writes: impl Iterator<Item = F>) -> Result<(), ClusterError>
+where
+    F: Future<Output = Result<(), ClusterError>> + Send + 'static,
+{
+    let mut running = JoinSet::new();
+    loop {
+        running.extend(writes.by_ref().take(CONCURRENT_WRITES - running.len()));
+        match running.join_next().await {
+            Some(ended) => ended.map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))??,
+            None => return Ok(()),
+        }
+    }
+}
+
+/// False if the entry has expired, or its key is taken. `needs_ttl`: it does not expire with a directory of the cluster's store.
+async fn copy_v2(
+    store: EtcdClient,
+    Entry { node, deadline }: Entry,
+    needs_ttl: bool,
+) -> Result<bool, ClusterError> {
+    let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    if remaining == Some(Duration::ZERO) {
+        return Ok(false);
+    }
+    // A client may refresh the directory, so below one that was copied an entry keeps its own time to live.
+    let own = node
+        .ttl
+        .filter(|_| !needs_ttl)
+        .map(|ttl| ttl.max(1).cast_unsigned());
+    let inherited = remaining.filter(|_| needs_ttl).map(|left| left.as_secs() + 1);
+    let options = SetOptions {
+        prev_exist: Some(false),
+        dir: node.dir,
+        // A directory outlasts the last write below it, which would create it again without a time to live.
+        ttl: own
+            .or(inherited)
+            .map(|ttl| (ttl + u64::from(node.dir)).min(MAX_TTL_SECONDS)),
+        ..SetOptions::default()
+    };
+    match store
+        .set(&node.key, &node.value.unwrap_or_default(), &options)
+        .await
+    {
+        Ok(_) => Ok(true),
+        Err(error)
+            if error
+                .store_code()
+                .is_some_and(|code| KEY_CONFLICT_CODES.contains(&code)) =>
+        {
+            warn_key_exists(&node.key);
+            Ok(false)
+        }
+        Err(error) => Err(ClusterError::internal(COPY_ERROR_CONTEXT, &error)),
+    }
+}
+
+async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> {
+    let name = v3_name(&pair);
+    let is_free = Compare {
+        key: pair.key.clone(),
+        target: CompareTarget::Create as i32,
+        create_revision: Some(0),
+        ..Compare::default()
+    };
+    let request = TxnRequest {
+        compare: vec![is_free],
+        ..TxnRequest::only(PutRequest {
+            key: pair.key,
+            value: pair.value,
+            ..PutRequest::default()
+        })
+    };
+    let response: Result<TxnResponse, V3Error> = store.v3("kv/txn", &request).await;
+    if !response
+        .map_err(|error| ClusterError::internal(COPY_ERROR_CONTEXT, &error))?
+        .succeeded
+    {
+        warn_key_exists(&name);
+    }
+    Ok(())
+}
+
+fn warn_key_exists(key: &str) {
+    tracing::warn!(key, "the cluster has this key already: it keeps its value");
+}
+
+fn v3_name(pair: &KeyValue) -> String {
+    format!("{} in v3", pair.key.escape_ascii())
+}
+
+/// The keys of v3 that have no lease.
+async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
+    let mut request = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        limit: PAGE_SIZE,
+        ..RangeRequest::default()
+    };
+    let mut found = Vec::new();
+    loop {
+        let page: RangeResponse = store.v3("kv/range", &request).await?;
+        let next = page
+            .kvs
+            .last()
+            .filter(|_| page.more)
+            .map(|last| [&last.key[..], b"\0"].concat());
+        found.extend(page.kvs.into_iter().filter(|pair| pair.lease == 0));
+        match next {
+            Some(next) => request.key = next.into(),
+            None => return Ok(found),
+        }
+    }
+}
+
+/// All values below a node, except registrations: those have a time to live. Directories come after their children.
+fn collect(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut LocalKeys) {
+    let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
+    let (expires, before) = (node.expiration.is_some(), found.v2.len());
+    let ttl = Duration::from_secs(node.ttl.unwrap_or(0).max(0).cast_unsigned());
+    let own = Instant::now().checked_add(ttl).filter(|_| expires);
+    let deadline = own.into_iter().chain(inherited).min();
+    for child in std::mem::take(&mut node.nodes) {
+        collect(child, services, deadline, found);
+    }
+    if node.dir {
+        if expires && found.v2.len() > before {
+            found.directories.push(Entry { node, deadline });
+        }
+    } else if node.value.is_some() && !(is_service && expires) {
+        found.v2.insert(node.key.clone(), Entry { node, deadline });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registrations_are_not_copied() {
+        let value = |key: &str, expires: bool| Node {
+            key: key.to_owned(),
+            value: Some("x".to_owned()),
+            expiration: expires.then(|| "2030-01-01T00:00:00Z".to_owned()),
+            ..Node::default()
+        };
+        let root = Node {
+            dir: true,
+            nodes: vec![
+                value("/a", false),
+                value("/services/web/80-tcp", true),
+                value("/services/static/80-tcp", false),
+                value("/services2/b", true),
+            ],
+            ..Node::default()
+        };
+        let mut found = LocalKeys::default();
+        collect(root, "/services", None, &mut found);
+        assert_eq!(
+            found.v2.into_keys().collect::<Vec<_>>(),
+            ["/a", "/services/static/80-tcp", "/services2/b"]
+        );
+    }
+}

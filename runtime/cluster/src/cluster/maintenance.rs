@@ -1,0 +1,228 @@
+//! What a host sees to for as long as it belongs to a cluster: that the others know it as it is, that it has a certificate, and that
+//! its store has the right role.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_sdk::query_of;
+use berth_wire::cluster::{HOSTS_KEY, HostDocument};
+use bytes::Bytes;
+use http::{Method, Request, header};
+use http_body_util::Full;
+use tokio::time::{sleep, timeout};
+
+use super::addresses::{detect_advertise_address, is_local_address};
+use super::renewal::{renew, sync_ca_certificate};
+use super::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::membership::roles::StoreRole;
+use crate::state::commit::write_host;
+use crate::transport::http::{BufferedResponse, send};
+use crate::transport::tls::{PeerService, PeerTransport};
+
+/// How often everything is looked at without a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// A burst of changes is looked at once.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+/// Longest wait for the store of another host.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
+
+/// What has happened to the host's address since its process has started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AddressState {
+    Unchanged,
+    /// No interface has it, and no other one leads to the hosts.
+    Lost,
+    /// It is that of the route to the other hosts, and changes with that: the first route to come back may be a detour.
+    TrackingRoute,
+}
+
+/// Sees to it until the host leaves.
+pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
+    let mut view = joined.store.view.clone();
+    let (mut address, mut is_ca_synced) = (AddressState::Unchanged, false);
+    loop {
+        drop(timeout(POLL_INTERVAL, view.changed()).await);
+        sleep(DEBOUNCE).await;
+        let Some(cluster) = cluster.upgrade() else { return };
+        if is_duplicate(&joined).await {
+            // That ends this task.
+            tokio::spawn(cluster.become_duplicate(joined.identity.own()));
+            return;
+        }
+        for done in [
+            cluster.refresh_members(&joined),
+            cluster.refresh_address(&joined, &mut address).await,
+            renew(&joined, &mut is_ca_synced).await,
+            sync_ca_certificate(&joined, &mut is_ca_synced).await,
+            publish_document(&joined).await,
+            cluster.reconcile_role(&joined).await,
+        ] {
+            if let Err(error) = done {
+                tracing::debug!(reason = %error, "the host will try again");
+            }
+        }
+    }
+}
+
+/// Asked before the host tells the others of another address: the recorded one may still lead to this host's original.
+async fn is_duplicate(joined: &JoinedHost) -> bool {
+    let recorded = joined
+        .store
+        .view
+        .borrow()
+        .hosts
+        .get(&joined.identity.id)
+        .map(|host| host.address.clone());
+    joined
+        .has_original_at(&recorded.unwrap_or_else(|| joined.identity.own().address))
+        .await
+}
+
+impl Cluster {
+    /// Keeps the addresses of the members, also for the next start.
+    pub(super) fn refresh_members(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+        let view = joined.store.snapshot();
+        let members = view.members(&joined.identity.id);
+        if !view.is_synced || members.is_empty() {
+            return Ok(());
+        }
+        joined.upstreams.members.send_replace(members.clone());
+        joined.upstreams.announced.send_modify(|announced| {
+            drop(announced.take_if(|(id, address)| members.contains(address) || !view.hosts.contains_key(id)))
+        });
+        joined.identity.update_config(|own| own.peers = members).map(drop)
+    }
+
+    /// Unless an operator chose it, the address is that of the interface, which may change. A member sends it to the others when it
+    /// starts, also without a majority.
+    async fn refresh_address(
+        &self,
+        joined: &JoinedHost,
+        state: &mut AddressState,
+    ) -> Result<(), ClusterError> {
+        let own = joined.identity.own();
+        if own.is_fixed || *state != AddressState::TrackingRoute && is_local_address(&own.address) {
+            return Ok(());
+        }
+        let Ok(_guard) = self.change_lock.try_lock() else {
+            return Ok(());
+        };
+        let other: Option<SocketAddr> = own.peers.iter().find_map(|endpoint| endpoint.parse().ok());
+        let address = detect_advertise_address(other, &self.settings.bridge).inspect_err(|error| {
+            if std::mem::replace(state, AddressState::Lost) != AddressState::Lost {
+                tracing::warn!(
+                    reason = %error,
+                    "this host has lost its address, and waits for another one"
+                );
+            }
+        });
+        let address = address?.to_string();
+        *state = AddressState::TrackingRoute;
+        if address == own.address {
+            return Ok(());
+        }
+        tracing::warn!(
+            before = own.address,
+            now = address,
+            "this host has another address now"
+        );
+        let own = joined
+            .identity
+            .update_config(|own| own.address.clone_from(&address))?;
+        if own.is_member && !self.store_control.is_data_missing() {
+            let role = StoreRole::Member(self.member_settings(&own, None));
+            self.store_control.set_role(role).await?;
+        }
+        self.store_control.advertise(self.advertised()).await
+    }
+
+    async fn reconcile_role(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
+        // A join or leave is under way, and sets the role itself.
+        let Ok(_guard) = self.change_lock.try_lock() else {
+            return Ok(());
+        };
+        self.step_down(joined).await?;
+        self.replace_lost_member(joined).await?;
+        self.promote_if_needed(joined).await
+    }
+}
+
+/// Writes the host's document if it is out of date. A missing one means that the host was removed.
+async fn publish_document(joined: &JoinedHost) -> Result<(), ClusterError> {
+    let view = joined.store.snapshot();
+    let document = joined.identity.document();
+    let Some(known) = view.hosts.get(&joined.identity.id) else {
+        if view.is_synced {
+            tracing::warn!(
+                "this host was removed from its cluster: berth leave --force, and then berth join with a new token"
+            );
+        }
+        return Ok(());
+    };
+    if **known == document {
+        return Ok(());
+    }
+    if known.address == document.address {
+        let written = write_host(&joined.store.client, &document, false).await;
+        return written.map_err(|error| ClusterError::unavailable(error.chain()));
+    }
+    publish_new_address(joined, &document).await
+}
+
+/// Tells the others of a new address. The store of this host may hear nothing from them yet, so that one of theirs is asked.
+async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Result<(), ClusterError> {
+    let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
+    let target = format!(
+        "/v2/keys{}?prevExist=true",
+        berth_scheduler::keys::of("hosts", &joined.identity.id)
+    );
+    let members = joined.identity.own().peers;
+    if request_members(
+        &joined.transport,
+        &joined.identity.own().key,
+        &members,
+        (Method::PUT, &target),
+        body,
+    )
+    .await
+    .is_ok()
+    {
+        return Ok(());
+    }
+    let written = write_host(&joined.store.client, document, false).await;
+    written.map_err(|error| ClusterError::unavailable(error.chain()))
+}
+
+/// Sends a form to the store of other hosts, one after the other until it succeeds.
+pub(super) async fn request_members(
+    transport: &PeerTransport,
+    hosts_key: &str,
+    members: &[String],
+    (method, target): (Method, &str),
+    body: String,
+) -> Result<BufferedResponse, ClusterError> {
+    let mut last_error = ClusterError::unavailable("no other host has a member of the store");
+    for endpoint in members {
+        let sent = async {
+            let stream = transport.dial(endpoint, PeerService::Store).await?;
+            let request = Request::builder()
+                .method(method.clone())
+                .uri(target)
+                .header(header::CONTENT_TYPE, FORM_CONTENT_TYPE)
+                .header(HOSTS_KEY, hosts_key)
+                .body(Full::new(Bytes::from(body.clone())))
+                .map_err(std::io::Error::other)?;
+            send(stream, request, RESPONSE_TIMEOUT).await
+        };
+        match sent.await {
+            Ok(response) if response.status.is_success() => return Ok(response),
+            Ok(response) => last_error = ClusterError::unavailable(String::from_utf8_lossy(&response.body)),
+            Err(error) => last_error = ClusterError::internal(&format!("calling {endpoint}"), &error),
+        }
+    }
+    Err(last_error)
+}

@@ -1,0 +1,151 @@
+//! The cluster's own authority: each host gets a certificate that names it, and not its address, which may change.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SubjectPublicKeyInfo, date_time_ymd,
+};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+
+use super::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir};
+use crate::error::ClusterError;
+
+/// The name by which every host is called: the certificate says which one it is by its common name.
+pub(crate) const TLS_SERVER_NAME: &str = "host.berth.internal";
+
+/// Certificates begin earlier: clocks differ.
+const CERT_BACKDATE: Duration = Duration::from_secs(3600);
+/// How long a host's certificate holds, and how long before its end a new one is asked for.
+const HOST_CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const HOST_CERT_RENEW_BEFORE: Duration = Duration::from_secs(10 * 86_400);
+/// The same for the authority's.
+const CA_CERT_VALIDITY: Duration = Duration::from_secs(3650 * 86_400);
+pub(crate) const CA_CERT_RENEW_BEFORE: Duration = Duration::from_secs(1825 * 86_400);
+
+/// A certificate and its private key, in PEM.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct CaKeyPair {
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+}
+
+fn certificate_error(error: &rcgen::Error) -> ClusterError {
+    ClusterError::internal("making a certificate", error)
+}
+
+fn set_validity(params: &mut CertificateParams, time: Duration) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = date_time_ymd(1970, 1, 1) + now;
+    params.not_before = now - CERT_BACKDATE;
+    params.not_after = now + time;
+}
+
+/// Makes an authority.
+pub(crate) fn generate_ca() -> Result<CaKeyPair, ClusterError> {
+    self_sign(&KeyPair::generate().map_err(|error| certificate_error(&error))?)
+}
+
+fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
+    let mut params = CertificateParams::default();
+    set_validity(&mut params, CA_CERT_VALIDITY);
+    // It covers what its key has signed before, and a member whose clock is years ahead locks no host out.
+    params.not_before = date_time_ymd(2000, 1, 1);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "berth cluster");
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+    let certificate = params
+        .self_signed(key)
+        .map_err(|error| certificate_error(&error))?;
+    Ok(CaKeyPair {
+        certificate: certificate.pem(),
+        key: key.serialize_pem(),
+    })
+}
+
+/// A new private key, and the public one that is sent to the authority.
+pub(crate) fn new_key() -> Result<(String, String), ClusterError> {
+    let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
+    Ok((key.serialize_pem(), key.public_key_pem()))
+}
+
+impl CaKeyPair {
+    /// A certificate for the same authority that ends later. With the same name and key, a host that has missed it still believes
+    /// the others, and they believe that host.
+    pub(crate) fn renewed(&self) -> Result<String, ClusterError> {
+        let key = KeyPair::from_pem(&self.key).map_err(|error| certificate_error(&error))?;
+        Ok(self_sign(&key)?.certificate)
+    }
+
+    /// A certificate for a host, followed by that of this authority.
+    pub(crate) fn sign(&self, host: &str, public_key: &str) -> Result<String, ClusterError> {
+        let issue = || {
+            let mut params = CertificateParams::new(vec![TLS_SERVER_NAME.to_owned()])?;
+            set_validity(&mut params, HOST_CERT_VALIDITY);
+            params.distinguished_name.push(DnType::CommonName, host);
+            params.extended_key_usages = vec![
+                ExtendedKeyUsagePurpose::ServerAuth,
+                ExtendedKeyUsagePurpose::ClientAuth,
+            ];
+            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            params.use_authority_key_identifier_extension = true;
+            let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
+            params.signed_by(&SubjectPublicKeyInfo::from_pem(public_key)?, &issuer)
+        };
+        let certificate = issue().map_err(|error| certificate_error(&error))?;
+        Ok(certificate.pem() + &self.certificate)
+    }
+}
+
+/// The blocks of a PEM file.
+pub(crate) fn pem_blocks(text: &str) -> Vec<String> {
+    const BEGIN: &str = "-----BEGIN ";
+    text.split(BEGIN)
+        .skip(1)
+        .map(|rest| format!("{BEGIN}{rest}"))
+        .collect()
+}
+
+/// Whether two certificates are for the same key.
+pub(crate) fn has_same_key(one: &str, other: &str) -> bool {
+    public_key(one).is_some_and(|key| Some(key) == public_key(other))
+}
+
+fn public_key(certificate: &str) -> Option<Vec<u8>> {
+    berth_tls::public_key(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)
+}
+
+impl ClusterDir {
+    /// The certificate of the authority that signs.
+    pub(crate) fn ca_certificate(&self) -> Result<String, ClusterError> {
+        Ok(pem_blocks(&self.read(CA_CERT_FILE)?)
+            .into_iter()
+            .next()
+            .unwrap_or_default())
+    }
+
+    /// The same with its key, if this host has that.
+    pub(crate) fn ca_key_pair(&self) -> Option<CaKeyPair> {
+        let certificate = self.ca_certificate().ok()?;
+        let public = public_key(&certificate)?;
+        let fits =
+            |key: &String| KeyPair::from_pem(key).is_ok_and(|key| public.ends_with(key.public_key_raw()));
+        let key = pem_blocks(&self.read(CA_KEY_FILE).ok()?).into_iter().find(fits)?;
+        Some(CaKeyPair { certificate, key })
+    }
+
+    /// Changes the blocks of a PEM file.
+    pub(crate) fn update_pem_blocks(
+        &self,
+        file: &str,
+        change: impl FnOnce(&mut Vec<String>),
+    ) -> Result<(), ClusterError> {
+        let mut all = pem_blocks(&self.read(file)?);
+        change(&mut all);
+        self.write(file, &all.concat())
+    }
+}

@@ -1,0 +1,257 @@
+//! What a host keeps about itself and its cluster, in a folder for root alone. Without it there is no cluster.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::ClusterError;
+
+/// The authority's certificate. While it is being replaced, others follow that are trusted too.
+pub(crate) const CA_CERT_FILE: &str = "ca.pem";
+/// Its private key, and behind it earlier ones, for old backups. Only hosts with a member of the store have this file.
+pub const CA_KEY_FILE: &str = "ca-key.pem";
+/// The host's private key, its certificate and that of the authority. One file: two would have to be exchanged at the same time.
+pub(crate) const HOST_PEM_FILE: &str = "host.pem";
+const HOST_CONFIG_FILE: &str = "host.json";
+/// More than the files of this folder need.
+const NEEDED_BYTES: usize = 256 << 10;
+
+/// The version of `host.json`.
+pub(crate) const FORMAT: u32 = 1;
+
+/// A host that belongs to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalHostConfig {
+    /// The version of this document.
+    pub format: u32,
+    /// A random number in hexadecimal digits.
+    pub id: String,
+    /// A label for people.
+    pub name: String,
+    /// Where the other hosts reach it.
+    pub address: String,
+    /// The port for other hosts.
+    pub port: u16,
+    /// Where it listens for them.
+    pub listen: SocketAddr,
+    /// The port for other members of the store.
+    pub peer_port: u16,
+    /// The address was named by a person; else it follows that of the interface.
+    #[serde(default, rename = "is_told")]
+    pub is_fixed: bool,
+    /// Its store is a member of the cluster's, and not a gateway to it.
+    pub is_member: bool,
+    /// The secret that all hosts of the cluster share.
+    pub key: String,
+    /// Those that other hosts may use while the authority is being replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_keys: Vec<String>,
+    /// When it joined, in seconds since 1970.
+    pub since: i64,
+    /// The ports of the other hosts, as they were last known.
+    #[serde(rename = "entrances")]
+    pub peers: Vec<String>,
+}
+
+impl LocalHostConfig {
+    pub(crate) fn accepted_keys(&self) -> Vec<String> {
+        self.other_keys.iter().chain([&self.key]).cloned().collect()
+    }
+}
+
+impl Default for LocalHostConfig {
+    fn default() -> Self {
+        Self {
+            format: FORMAT,
+            id: String::new(),
+            name: String::new(),
+            address: String::new(),
+            port: 0,
+            listen: SocketAddr::from(([0, 0, 0, 0], 0)),
+            peer_port: 0,
+            is_fixed: false,
+            is_member: false,
+            key: String::new(),
+            other_keys: Vec::new(),
+            since: 0,
+            peers: Vec::new(),
+        }
+    }
+}
+
+/// The folder.
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterDir(PathBuf);
+
+/// The host that a data directory belongs to; `None` without a cluster.
+///
+/// # Errors
+/// When that cannot be read.
+pub fn read_host_config(data_dir: &Path) -> Result<Option<LocalHostConfig>, ClusterError> {
+    ClusterDir::of(data_dir).host()
+}
+
+impl ClusterDir {
+    pub(crate) fn of(data_dir: &Path) -> Self {
+        Self(data_dir.join("cluster"))
+    }
+
+    /// A folder in this one.
+    pub(crate) fn subdir(&self, name: &str) -> Self {
+        Self(self.0.join(name))
+    }
+
+    /// The names of its files; none if it is not there.
+    pub(crate) fn files(&self) -> Result<Vec<String>, ClusterError> {
+        let names = fs::read_dir(&self.0).and_then(|entries| {
+            entries
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                .collect()
+        });
+        match names {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            names => names
+                .map_err(|error| ClusterError::internal(&format!("reading {}", self.0.display()), &error)),
+        }
+    }
+
+    /// Removes a file if it is there.
+    pub(crate) fn remove_file(&self, file: &str) -> Result<(), ClusterError> {
+        match fs::remove_file(self.path(file)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(ClusterError::internal(
+                &format!("removing {}", self.path(file).display()),
+                &error,
+            )),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
+        self.0.join(file)
+    }
+
+    pub(crate) fn host(&self) -> Result<Option<LocalHostConfig>, ClusterError> {
+        let path = self.path(HOST_CONFIG_FILE);
+        let failed = |error: &(dyn std::error::Error + 'static)| {
+            ClusterError::internal(&format!("reading {}", path.display()), error)
+        };
+        let text = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| failed(&error))?,
+        };
+        let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
+        if host.format > FORMAT {
+            return Err(ClusterError::bad_request(format!(
+                "{} was written by a newer berth: install that one",
+                path.display()
+            )));
+        }
+        Ok(Some(host))
+    }
+
+    /// The last thing that makes a host belong to its cluster.
+    pub(crate) fn set_host(&self, host: &LocalHostConfig) -> Result<(), ClusterError> {
+        let text = serde_json::to_string_pretty(host).unwrap_or_default();
+        self.write(HOST_CONFIG_FILE, &text)
+    }
+
+    pub(crate) fn read(&self, file: &str) -> Result<String, ClusterError> {
+        let path = self.path(file);
+        fs::read_to_string(&path)
+            .map_err(|error| ClusterError::internal(&format!("reading {}", path.display()), &error))
+    }
+
+    /// Writes a file atomically, readable only by its owner.
+    pub(crate) fn write(&self, file: &str, text: &str) -> Result<(), ClusterError> {
+        let path = self.path(file);
+        let written = self.replace(&path, text);
+        written.map_err(|error| ClusterError::internal(&format!("writing {}", path.display()), &error))
+    }
+
+    /// Whether the disk has room for the files of a join or a leave. Both ask before they change anything in the cluster.
+    pub(crate) fn check_space(&self) -> Result<(), ClusterError> {
+        let path = self.0.with_extension("probe");
+        let written = File::create(&path).and_then(|mut file| {
+            file.write_all(&vec![b'x'; NEEDED_BYTES])?;
+            file.sync_all()
+        });
+        drop(fs::remove_file(&path));
+        written.map_err(|error| {
+            let directory = path.parent().unwrap_or(&path).display();
+            ClusterError::unavailable(format!(
+                "nothing was changed, because {directory} cannot be written: {error}"
+            ))
+        })
+    }
+
+    fn replace(&self, path: &Path, text: &str) -> io::Result<()> {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)?;
+        fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
+        let new = path.with_extension("new");
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, path)?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    /// The host belongs to no cluster any more. The document goes first: without it the rest means nothing.
+    pub(crate) fn remove(&self) -> Result<(), ClusterError> {
+        let failed =
+            |error: io::Error| ClusterError::internal(&format!("removing {}", self.0.display()), &error);
+        self.remove_file(HOST_CONFIG_FILE)?;
+        match fs::remove_dir_all(&self.0) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_config_is_readable_only_by_its_owner() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        assert_eq!(read_host_config(scratch.path()), Ok(None));
+        let dir = ClusterDir::of(scratch.path());
+        let host = LocalHostConfig {
+            format: FORMAT,
+            id: "a1".to_owned(),
+            ..LocalHostConfig::default()
+        };
+        dir.set_host(&host).expect("written");
+        assert_eq!(read_host_config(scratch.path()), Ok(Some(host.clone())));
+        let mode = fs::metadata(dir.path(HOST_CONFIG_FILE))
+            .expect("a file")
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600);
+        let newer = LocalHostConfig {
+            format: FORMAT + 1,
+            ..host
+        };
+        dir.set_host(&newer).expect("written");
+        assert!(
+            read_host_config(scratch.path()).is_err(),
+            "a newer berth wrote it"
+        );
+        dir.remove().expect("removed");
+        dir.remove().expect("nothing to remove");
+        assert_eq!(read_host_config(scratch.path()), Ok(None));
+    }
+}

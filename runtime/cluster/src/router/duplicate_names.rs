@@ -1,0 +1,75 @@
+//! A list shows each container under a name that leads to it, also if a filter hides the one that has its plain name.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use berth_scheduler::StoredStatus;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::Router;
+use super::find::is_stray;
+use super::merge::HostContainers;
+use crate::state::view::View;
+
+/// The ids that the view has for each name.
+fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
+    let listed = view.hosts.keys().flat_map(|host| view.listed_on(host));
+    let listed = listed.filter_map(|one| Some((one.names.first()?.trim_start_matches('/'), &one.id)));
+    let mut holders: HashMap<&str, Vec<&str>> = HashMap::new();
+    for (name, id) in listed.chain(view.containers.iter().map(|(id, one)| (one.name(), id))) {
+        holders.entry(name).or_default().push(id);
+    }
+    holders
+}
+
+impl Router {
+    /// Turns `NAME` into `NAME.HOST` where it means another container, or into the short id if that does too.
+    pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [HostContainers<'_>]) {
+        let (holders, mut ambiguous) = (ids_by_name(view), Vec::new());
+        for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id)
+        {
+            for row in rows {
+                let id = row["Id"].as_str().unwrap_or_default();
+                let name = row["Names"][0].as_str().unwrap_or_default();
+                if let Some((name, ids)) = holders.get_key_value(name.trim_start_matches('/'))
+                    && (is_stray(view, &host.id, id) || ids.iter().any(|other| *other != id))
+                {
+                    ambiguous.push((*name, *host, row));
+                }
+            }
+        }
+        let resolved = self
+            .find_all(ambiguous.iter().map(|(name, ..)| (*name).to_owned()).collect())
+            .await;
+        for (name, host, row) in ambiguous {
+            let id = row["Id"].as_str().unwrap_or_default();
+            if resolved
+                .get(name)
+                .is_some_and(|(on, other)| other != id || is_stray(view, &host.id, id) && *on != host.id)
+            {
+                let qualified = format!("{name}.{}", host.name);
+                let is_taken = holders.contains_key(qualified.as_str());
+                let shown = if is_taken {
+                    StoredStatus::short_id(id)
+                } else {
+                    &qualified
+                };
+                row["Names"][0] = json!(format!("/{shown}"));
+            }
+        }
+    }
+
+    /// The host and the id that each name leads to. They are looked up at once, since a silent host costs a second for each.
+    async fn find_all(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
+        let mut lookups = JoinSet::new();
+        for name in names {
+            let router = Arc::clone(self);
+            lookups.spawn(async move {
+                let found = router.find_container(&name).await.ok()?;
+                Some((name, found))
+            });
+        }
+        lookups.join_all().await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,355 @@
+//! The head of a request, parsed as far as routing needs. The rest is forwarded unchanged.
+
+use std::io;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::transport::http::encode;
+
+/// The newest version of Docker's API that the engines speak.
+pub(crate) const API_VERSION: &str = "1.44";
+
+/// The longest head; that of the engine, too.
+const MAX_HEADER_BYTES: usize = 64 << 10;
+const MAX_HEADERS: usize = 100;
+/// The longest body that is looked into.
+const MAX_BODY_BYTES: usize = 4 << 20;
+/// Small clients write JSON into a target without escaping it. The engines accept that, and `http::Uri` does not.
+const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}');
+
+/// A request of which the head was read.
+#[derive(Debug, Clone)]
+pub(super) struct RequestHead {
+    pub(super) method: String,
+    /// Path and query.
+    pub(super) target: String,
+    headers: Vec<(String, Vec<u8>)>,
+    /// What came behind the head.
+    rest: BytesMut,
+    /// The whole request was read, and the connection is kept for another one.
+    pub(super) is_reusable: bool,
+}
+
+fn malformed(why: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+impl RequestHead {
+    /// Reads one, of which `bytes` have arrived already; `None` if the client closes the connection instead.
+    pub(super) async fn read(
+        client: &mut UnixStream,
+        mut bytes: BytesMut,
+    ) -> io::Result<Option<RequestHead>> {
+        bytes.reserve(4096);
+        loop {
+            if let Some(head) = Self::parse(&bytes)? {
+                return Ok(Some(head));
+            }
+            if bytes.len() > MAX_HEADER_BYTES {
+                return Err(malformed("the head of the request is too long"));
+            }
+            if client.read_buf(&mut bytes).await? == 0 {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Reads the body of a request after which the connection can be kept. Returns what the client has sent beyond it.
+    pub(super) async fn prepare_reuse(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
+        // Older clients take the connection over on these routes without asking for an upgrade.
+        let segments = self.segments();
+        let is_stream = matches!(&segments[..], [kind, _, action, ..] if action == "attach" || kind == "exec" && action == "start");
+        let is_closing = self
+            .header("connection")
+            .is_some_and(|value| value.eq_ignore_ascii_case(b"close"));
+        let is_open_ended =
+            self.header("transfer-encoding").is_some() || self.content_length() > MAX_BODY_BYTES;
+        if is_stream || is_closing || is_open_ended || self.is_upgrade() {
+            return Ok(BytesMut::new());
+        }
+        let length = self.read_body(client).await?.len();
+        self.is_reusable = true;
+        Ok(self.rest.split_off(length))
+    }
+
+    /// The same request, after whose response the connection is closed.
+    pub(super) fn without_keep_alive(&self) -> Self {
+        Self {
+            is_reusable: false,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn has_body(&self) -> bool {
+        self.content_length() > 0 || self.header("transfer-encoding").is_some()
+    }
+
+    fn content_length(&self) -> usize {
+        let length = self
+            .header("content-length")
+            .and_then(|value| str::from_utf8(value).ok());
+        length.and_then(|length| length.trim().parse().ok()).unwrap_or(0)
+    }
+
+    fn parse(bytes: &BytesMut) -> io::Result<Option<RequestHead>> {
+        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut request = httparse::Request::new(&mut headers);
+        let httparse::Status::Complete(length) = request.parse(bytes).map_err(malformed)? else {
+            return Ok(None);
+        };
+        let mut rest = bytes.clone();
+        rest.advance(length);
+        let mut headers: Vec<(String, Vec<u8>)> = request
+            .headers
+            .iter()
+            .map(|header| (header.name.to_owned(), header.value.to_vec()))
+            .collect();
+        if request.version == Some(0) {
+            // HTTP/1.0 has one request for each connection.
+            headers.insert(0, ("Connection".to_owned(), b"close".to_vec()));
+        }
+        Ok(Some(RequestHead {
+            method: request.method.unwrap_or_default().to_owned(),
+            target: utf8_percent_encode(request.path.unwrap_or_default(), CHARS_TO_ESCAPE).to_string(),
+            headers,
+            rest,
+            is_reusable: false,
+        }))
+    }
+
+    fn header(&self, name: &str) -> Option<&[u8]> {
+        let mut headers = self.headers.iter();
+        let found = headers.find(|(known, _)| known.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value.as_slice())
+    }
+
+    /// The connection becomes a stream.
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.header("upgrade").is_some()
+    }
+
+    /// The same for another target, and for this one request only.
+    pub(super) fn with_target(&self, target: &str) -> Vec<u8> {
+        let mut bytes = format!("{} {target} HTTP/1.1\r\n", self.method).into_bytes();
+        let keeps = |name: &str| self.is_upgrade() || !name.eq_ignore_ascii_case("connection");
+        for (name, value) in self.headers.iter().filter(|(name, _)| keeps(name)) {
+            bytes.extend_from_slice(name.as_bytes());
+            bytes.extend_from_slice(b": ");
+            bytes.extend_from_slice(value);
+            bytes.extend_from_slice(b"\r\n");
+        }
+        if !self.is_upgrade() {
+            bytes.extend_from_slice(b"Connection: close\r\n");
+        }
+        bytes.extend_from_slice(b"\r\n");
+        bytes.extend_from_slice(&self.rest);
+        bytes
+    }
+
+    /// Path without version and query, and what is in front of it.
+    fn path(&self) -> (&str, &str) {
+        let path = self.target.split('?').next().unwrap_or_default();
+        let versioned = path.strip_prefix("/v").and_then(|rest| {
+            let (version, _) = rest.split_once('/')?;
+            let is_version = version
+                .bytes()
+                .all(|letter| letter.is_ascii_digit() || letter == b'.');
+            is_version.then_some(version.len() + 2)
+        });
+        path.split_at(versioned.unwrap_or(0))
+    }
+
+    /// The parts of the path, decoded.
+    pub(super) fn segments(&self) -> Vec<String> {
+        let (_, path) = self.path();
+        let parts = path.trim_start_matches('/').split('/');
+        parts
+            .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned())
+            .collect()
+    }
+
+    /// Whether a parameter says yes.
+    pub(super) fn flag(&self, name: &str) -> bool {
+        let value = self.parameter(name).unwrap_or_default().to_ascii_lowercase();
+        !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
+    }
+
+    pub(super) fn query(&self) -> &str {
+        self.target.split_once('?').map_or("", |(_, query)| query)
+    }
+
+    /// The target with another part of the path.
+    pub(super) fn with_segment(&self, at: usize, part: &str) -> String {
+        let (version, path) = self.path();
+        let parts = path.trim_start_matches('/').split('/').enumerate();
+        let parts: Vec<String> = parts
+            .map(|(number, known)| {
+                if number == at {
+                    encode(part)
+                } else {
+                    known.to_owned()
+                }
+            })
+            .collect();
+        let query = self.query();
+        let mark = if query.is_empty() { "" } else { "?" };
+        format!("{version}/{}{mark}{query}", parts.join("/"))
+    }
+
+    /// A parameter of the query.
+    pub(super) fn parameter(&self, name: &str) -> Option<String> {
+        self.parameters(name).next()
+    }
+
+    /// All values of a parameter that may be repeated.
+    pub(super) fn parameters(&self, name: &str) -> impl Iterator<Item = String> {
+        let pairs = self.query().split('&').filter_map(|pair| pair.split_once('='));
+        pairs.filter(move |(known, _)| *known == name).map(|(_, value)| {
+            percent_decode_str(&value.replace('+', " "))
+                .decode_utf8_lossy()
+                .into_owned()
+        })
+    }
+
+    /// The target with another value of a parameter; an empty one takes it away.
+    pub(super) fn with_parameter(&self, name: &str, value: &str) -> String {
+        let path = self.target.split('?').next().unwrap_or_default();
+        let others = self.query().split('&');
+        let others = others.filter(|pair| !pair.is_empty() && pair.split('=').next() != Some(name));
+        let mut pairs: Vec<String> = others.map(str::to_owned).collect();
+        if !value.is_empty() {
+            pairs.push(format!("{name}={}", encode(value)));
+        }
+        if pairs.is_empty() {
+            path.to_owned()
+        } else {
+            format!("{path}?{}", pairs.join("&"))
+        }
+    }
+
+    /// Reads the whole body, which also stays where it is.
+    pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
+        let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
+        body.ok_or_else(|| malformed("the body of the request is too long"))
+    }
+
+    /// The same; none for a longer body, which can still be forwarded.
+    pub(super) async fn read_body_up_to(
+        &mut self,
+        client: &mut UnixStream,
+        limit: usize,
+    ) -> io::Result<Option<Bytes>> {
+        if self.header("expect").is_some() {
+            self.headers
+                .retain(|(name, _)| !name.eq_ignore_ascii_case("expect"));
+            client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
+        }
+        let length = self.content_length();
+        let is_chunked = self.header("transfer-encoding").is_some();
+        loop {
+            let body = if is_chunked {
+                decode_chunked(&self.rest)?
+            } else {
+                self.rest.get(..length).map(<[u8]>::to_vec)
+            };
+            if let Some(body) = body {
+                return Ok((body.len() <= limit).then(|| body.into()));
+            }
+            if length.max(self.rest.len()) > limit {
+                return Ok(None);
+            }
+            self.rest.reserve(self.rest.len());
+            if tokio::time::timeout(2 * super::IDLE_TIMEOUT, client.read_buf(&mut self.rest)).await?? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+/// A body that comes in chunks; none while its last one is missing.
+fn decode_chunked(mut bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let mut body = Vec::new();
+    loop {
+        let size =
+            httparse::parse_chunk_size(bytes).map_err(|_| malformed("a chunk of the body has no size"))?;
+        let httparse::Status::Complete((begin, size)) = size else {
+            return Ok(None);
+        };
+        let end = begin.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
+        let Some(rest) = bytes.get(end.saturating_add(2)..) else {
+            return Ok(None);
+        };
+        if size == 0 {
+            return Ok(Some(body));
+        }
+        body.extend_from_slice(&bytes[begin..end]);
+        bytes = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(text: &str) -> RequestHead {
+        let bytes = BytesMut::from(text.as_bytes());
+        RequestHead::parse(&bytes)
+            .expect("a request")
+            .expect("a whole head")
+    }
+
+    #[test]
+    fn a_request_is_forwarded_with_connection_close() {
+        let head = head(
+            "POST /v1.41/containers/my%20web/stop?t=5 HTTP/1.1\r\nHost: docker\r\nConnection: keep-alive\r\nX: y\r\n\r\nbody",
+        );
+        assert_eq!(head.segments(), ["containers", "my web", "stop"]);
+        let target = head.with_segment(1, "0123");
+        assert_eq!(target, "/v1.41/containers/0123/stop?t=5");
+        assert_eq!(
+            String::from_utf8_lossy(&head.with_target(&target)),
+            "POST /v1.41/containers/0123/stop?t=5 HTTP/1.1\r\nHost: docker\r\nX: y\r\nConnection: close\r\n\r\nbody"
+        );
+    }
+
+    #[test]
+    fn chunked_body_is_decoded() {
+        let whole = b"2\r\n{\"\r\n3\r\na\"}\r\n0\r\n\r\n";
+        assert_eq!(
+            decode_chunked(whole).expect("chunks").as_deref(),
+            Some(&b"{\"a\"}"[..])
+        );
+        assert!((0..whole.len()).all(|end| decode_chunked(&whole[..end]).expect("a beginning").is_none()));
+        assert!(decode_chunked(b"x\r\n").is_err());
+    }
+
+    #[test]
+    fn upgrade_request_is_forwarded_unchanged() {
+        let text = "POST /containers/a/attach HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+        let head = head(text);
+        assert!(head.is_upgrade());
+        assert_eq!(String::from_utf8_lossy(&head.with_target(&head.target)), text);
+    }
+
+    #[test]
+    fn query_parameters_are_read_and_replaced() {
+        let head =
+            head("GET /v1.41/containers/json?all=1&filters=%7B%22a%22%3A%5B%22b%22%5D%7D HTTP/1.1\r\n\r\n");
+        assert_eq!(head.parameter("filters").as_deref(), Some(r#"{"a":["b"]}"#));
+        assert_eq!(head.parameter("limit"), None);
+        assert_eq!(head.with_parameter("filters", ""), "/v1.41/containers/json?all=1");
+        assert_eq!(
+            head.with_parameter("all", "a b"),
+            "/v1.41/containers/json?filters=%7B%22a%22%3A%5B%22b%22%5D%7D&all=a%20b"
+        );
+    }
+}

@@ -1,0 +1,122 @@
+//! Carrying out `COPY` and `ADD`: files go into the image.
+
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use berth_exec::{FileType, Root};
+use berth_images::{CopySource, ExtractOptions, extract_in_rootfs, is_archive};
+use berth_plan::PlanError;
+
+use super::copy_plan::CopyPlan;
+use super::sources::{ResolvedSource, resolve_symlinks};
+use crate::model::error::Failure;
+
+impl CopyPlan {
+    /// Copies everything, and says which owner the image does not know. May block.
+    pub(super) fn copy(&self, root: &Root) -> Result<Option<PlanError>, Failure> {
+        let owner = self.owner.as_deref().map(|text| owner_of(root, text));
+        let (owner, unknown) = owner.transpose()?.unzip();
+        let options = ExtractOptions {
+            owner: owner.or_else(|| (!self.keeps_owners).then_some((0, 0))),
+            mode: self.mode,
+            ..ExtractOptions::default()
+        };
+        let target = Path::new(&self.target);
+        let is_directory = |path: &Path| -> Result<bool, Failure> {
+            let found = root.metadata(path, true)?;
+            Ok(found.is_some_and(|found| found.kind() == FileType::Directory))
+        };
+        let into_directory = self.target.ends_with('/') || is_directory(target)?;
+        if self.sources.len() > 1 && !into_directory {
+            return Err(Failure::NoSuchThing(format!(
+                "when using more than one source file, the destination must be a directory and end with a /: {}",
+                self.target
+            )));
+        }
+        for found in &self.sources {
+            self.copy_one(root, found, target, into_directory, options)?;
+        }
+        Ok(unknown.flatten())
+    }
+
+    fn copy_one(
+        &self,
+        root: &Root,
+        found: &ResolvedSource,
+        target: &Path,
+        into_directory: bool,
+        options: ExtractOptions,
+    ) -> Result<(), Failure> {
+        let owner = options.owner.unwrap_or((0, 0));
+        let failed = |error: berth_images::ArchiveError| Failure::Image(error.into());
+        let CopySource::File(parent, name, _) = &found.source else {
+            let to = root.create_dir_all(target, owner)?;
+            return found.source.copy(to, options).map_err(failed);
+        };
+        if self.unpacks
+            && !found.never_unpack
+            && let Some(archive) = open_archive(parent, name)?
+        {
+            root.create_dir_all(target, owner)?;
+            let top = root.directory(Path::new("/"))?.ok_or(Failure::Stopping)?;
+            // Its files belong to whom it says, unless the instruction says otherwise. They always keep their permissions.
+            let options = ExtractOptions {
+                owner: self.owner.as_ref().and(options.owner),
+                mode: None,
+                keep_root: true,
+                ..options
+            };
+            return extract_in_rootfs(archive, top, target, options).map_err(failed);
+        }
+        let target = if into_directory {
+            target.join(found.name())
+        } else {
+            target.to_owned()
+        };
+        // What a link leads to is written, as by a command.
+        let target = resolve_symlinks(root, &target)?;
+        let directory = target.parent().unwrap_or(&target);
+        let as_name = target.file_name().unwrap_or_default();
+        let to = root.create_dir_all(directory, owner)?;
+        let source = CopySource::File(parent.try_clone()?, name.clone(), as_name.as_bytes().to_vec());
+        source.copy(to, options).map_err(failed)
+    }
+}
+
+/// A file that is an archive; none if it is anything else.
+fn open_archive(parent: &std::os::fd::OwnedFd, name: &[u8]) -> Result<Option<File>, Failure> {
+    let open = || berth_images::open_file(parent, name);
+    let Some(file) = open()? else {
+        return Ok(None);
+    };
+    Ok(if is_archive(file)? { open()? } else { None })
+}
+
+/// Whose the directories of an image's user are: root's while it names none that there is.
+pub(super) fn user_of(root: &Root, user: &str) -> Result<(u32, u32), Failure> {
+    let accounts = root.account_files()?;
+    Ok(berth_plan::account(&accounts.passwd, &accounts.group, user).unwrap_or_default())
+}
+
+/// `USER:GROUP`, by names of the image or numbers. A user alone has the group of that number, or else their own. Whom the image
+/// does not know is root, as for BuildKit; then it is said why.
+fn owner_of(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
+    let accounts = root.account_files()?;
+    let find = |text: &str| match text.parse() {
+        Ok(number) => Ok((number, number)),
+        Err(_) => berth_plan::account(&accounts.passwd, &accounts.group, text),
+    };
+    let unknown = match find(text) {
+        Ok(owner) => return Ok((owner, None)),
+        Err(unknown @ (PlanError::NoSuchUser(_) | PlanError::NoSuchGroup(_))) => unknown,
+        Err(error) => return Err(error.into()),
+    };
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let (user, default_group) = find(user).unwrap_or_default();
+    let group = find(&format!("0:{group}")).ok().filter(|_| !group.is_empty());
+    Ok((
+        (user, group.map_or(default_group, |(_, group)| group)),
+        Some(unknown),
+    ))
+}

@@ -1,0 +1,312 @@
+//! What `COPY` and `ADD` copy: which files, where to, with which owners and permissions.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use berth_exec::Root;
+use berth_images::{
+    ChmodSpec, IgnoreRules, Instruction, Keyword, digest_of, expand, expand_heredoc, is_pattern, shell_split,
+};
+
+use super::BuiltStage;
+use super::download::{is_repository, is_url};
+use super::sources::{ResolvedSource, clean, find, find_with_parents};
+use super::stage::StageBuild;
+use crate::model::build::{BuildFailure, NamedContext};
+use crate::model::error::Failure;
+
+/// Files that are to be copied, and where they go.
+#[derive(Debug)]
+pub(super) struct CopyPlan {
+    pub(super) sources: Vec<ResolvedSource>,
+    /// Absolute; ends with a slash where it was written as a directory.
+    pub(super) target: String,
+    pub(super) owner: Option<String>,
+    pub(super) mode: Option<ChmodSpec>,
+    /// Archives are unpacked.
+    pub(super) unpacks: bool,
+    /// The directories that files are in are made, too.
+    keeps_parents: bool,
+    /// Files keep their owners: they come from an image.
+    pub(super) keeps_owners: bool,
+    excludes: Option<IgnoreRules>,
+    digest: String,
+}
+
+/// Flags of either instruction, and those of `ADD` alone.
+const COMMON_FLAGS: [&str; 5] = ["chown", "chmod", "link", "parents", "exclude"];
+const ADD_FLAGS: [&str; 3] = ["checksum", "unpack", "keep-git-dir"];
+
+impl StageBuild<'_> {
+    /// Finds out what an instruction copies; files of other hosts are fetched.
+    pub(super) async fn resolve_copy(&self, instruction: &Instruction) -> Result<CopyPlan, Failure> {
+        let planned = self.plan_copy(instruction).await;
+        planned.map_err(|error| {
+            // Some say already where it is.
+            if matches!(error, Failure::Build(_)) {
+                return error;
+            }
+            BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, error).into()
+        })
+    }
+
+    async fn plan_copy(&self, instruction: &Instruction) -> Result<CopyPlan, Failure> {
+        let failed = Failure::NoSuchThing;
+        check_flags(instruction).map_err(failed)?;
+        let mut args = self.expanded_args(instruction)?;
+        let target = args.pop().filter(|_| !args.is_empty());
+        let target = target.ok_or_else(|| {
+            let reason = "requires at least two arguments, but only one was provided. Destination could not be determined.";
+            failed(reason.to_owned())
+        })?;
+        let heredocs = self.write_heredocs(instruction)?;
+        args.retain(|arg| !arg.starts_with("<<"));
+        let is_add = instruction.keyword == Keyword::Add;
+        let (urls, args): (Vec<String>, Vec<String>) = args
+            .into_iter()
+            .partition(|arg| is_url(arg) || is_repository(arg));
+        if let Some(url) = urls.iter().find(|url| !is_add || is_repository(url)) {
+            let reason = if is_add {
+                "repositories of git are not fetched"
+            } else {
+                "source can't be a URL for COPY"
+            };
+            return Err(failed(format!("{url}: {reason}")));
+        }
+        if instruction.flag("checksum").is_some() && (!args.is_empty() || heredocs.is_some()) {
+            return Err(failed("--checksum is for files of other hosts only".to_owned()));
+        }
+        let from = instruction.flag("from").filter(|from| !from.is_empty());
+        let root = self.source_root(from, instruction).await?;
+        let patterns: Vec<&str> = self.flags(instruction, "exclude");
+        let mode = self.flag(instruction, "chmod")?;
+        let excludes = (!patterns.is_empty()).then(|| IgnoreRules::parse(&patterns.join("\n")));
+        let excludes = excludes.transpose();
+        let excludes =
+            excludes.map_err(|error| failed(format!("--exclude={}: {}", error.text, error.reason)))?;
+        let mut plan = CopyPlan {
+            sources: Vec::new(),
+            target: resolve_target(&self.built.draft.config().working_dir, &target),
+            owner: self.flag(instruction, "chown")?,
+            mode: mode.map(|text| text.parse()).transpose().map_err(failed)?,
+            unpacks: is_add && bool_flag(instruction, "unpack").unwrap_or(true),
+            keeps_parents: bool_flag(instruction, "parents") == Some(true),
+            keeps_owners: from.is_some(),
+            excludes,
+            digest: String::new(),
+        };
+        for url in &urls {
+            let checksum = self.flag(instruction, "checksum")?;
+            let into_directory = plan.target.ends_with('/');
+            let mut found = self
+                .builder
+                .download(url, checksum.as_deref(), into_directory)
+                .await?;
+            found.never_unpack = bool_flag(instruction, "unpack") != Some(true);
+            plan.sources.push(found);
+        }
+        let found = self.builder.engine.actions.blocking(move || {
+            plan.find_sources(&root, &args)?;
+            if let Some(heredocs) = heredocs {
+                plan.find_heredocs(&heredocs)?;
+            }
+            plan.compute_digest()?;
+            Ok::<_, Failure>(plan)
+        });
+        found.await?
+    }
+
+    /// The arguments, with variables in their places.
+    fn expanded_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
+        let (scope, escape) = (self.scope(), self.builder.stages.escape);
+        let args = match instruction.json_arguments() {
+            Some(args) => args.iter().map(|arg| expand(arg, &scope, escape)).collect(),
+            None => shell_split(&instruction.arguments, &scope, escape),
+        };
+        args.map_err(|reason| Failure::NoSuchThing(reason.to_owned()))
+    }
+
+    /// The value of a flag, with variables in their places.
+    fn flag(&self, instruction: &Instruction, name: &str) -> Result<Option<String>, Failure> {
+        let value = instruction.flag(name);
+        let value = value.map(|text| expand(text, &self.scope(), self.builder.stages.escape));
+        value
+            .transpose()
+            .map_err(|reason| Failure::NoSuchThing(format!("--{name}: {reason}")))
+    }
+
+    /// The values of a flag that may be there several times.
+    fn flags<'a>(&self, instruction: &'a Instruction, name: &str) -> Vec<&'a str> {
+        let flags = instruction.flags.iter().filter(|(own, _)| own == name);
+        flags.filter_map(|(_, value)| value.as_deref()).collect()
+    }
+
+    /// Writes here-documents as files, which are copied like others.
+    fn write_heredocs(&self, instruction: &Instruction) -> Result<Option<PathBuf>, Failure> {
+        if instruction.heredocs.is_empty() {
+            return Ok(None);
+        }
+        let directory = self.builder.create_temp_dir("documents")?;
+        for heredoc in &instruction.heredocs {
+            let content = if heredoc.expand {
+                let text = expand_heredoc(&heredoc.content, &self.scope());
+                text.map_err(|reason| Failure::NoSuchThing(reason.to_owned()))?
+            } else {
+                heredoc.content.clone()
+            };
+            let name = Path::new(&heredoc.name).file_name().unwrap_or_default();
+            fs::write(directory.join(name), content)?;
+        }
+        Ok(Some(directory))
+    }
+
+    /// The stage or the image that files are taken from.
+    pub(super) async fn resolve_from(
+        &self,
+        from: &str,
+        instruction: &Instruction,
+    ) -> Result<BuiltStage, Failure> {
+        let stage = self.builder.stages.find_before(from, self.index);
+        match stage.and_then(|index| self.done.get(&index)) {
+            Some(built) => Ok(built.clone()),
+            None if from.parse::<usize>().is_ok() => {
+                let reason = format!("there is no stage {from} before this one");
+                Err(BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into())
+            }
+            None => self.builder.image(from, instruction).await,
+        }
+    }
+
+    /// Where files are taken from: those of the build, another stage, or an image.
+    pub(super) async fn source_root(
+        &self,
+        from: Option<&str>,
+        instruction: &Instruction,
+    ) -> Result<Arc<Root>, Failure> {
+        let Some(from) = from else {
+            return Ok(Arc::new(Root::at(&self.builder.context)?));
+        };
+        let is_stage = self.builder.stages.find_before(from, self.index).is_some();
+        if let Some(NamedContext::Folder(directory)) =
+            self.builder.request.context(from).filter(|_| !is_stage)
+        {
+            return Ok(Arc::new(Root::at(&self.builder.context_dir(directory)?)?));
+        }
+        let built = self.resolve_from(from, instruction).await?;
+        let actions = self.builder.engine.actions.clone();
+        let mount_point = self.builder.create_temp_dir("from")?;
+        let mount = move || actions.mount_build_rootfs(&built.draft, &mount_point);
+        Ok(Arc::new(self.builder.engine.actions.blocking(mount).await??))
+    }
+}
+
+fn check_flags(instruction: &Instruction) -> Result<(), String> {
+    let is_add = instruction.keyword == Keyword::Add;
+    for (name, _) in &instruction.flags {
+        let name = name.as_str();
+        let is_known = COMMON_FLAGS.contains(&name)
+            || if is_add {
+                ADD_FLAGS.contains(&name)
+            } else {
+                name == "from"
+            };
+        if !is_known {
+            return Err(format!("unknown flag: --{name}"));
+        }
+    }
+    Ok(())
+}
+
+/// A flag that is set or not; without a value it is.
+fn bool_flag(instruction: &Instruction, name: &str) -> Option<bool> {
+    let value = instruction.flag(name)?;
+    Some(!["false", "0", "f", "False", "FALSE"].contains(&value))
+}
+
+/// A path of the image as an instruction means it.
+fn resolve_target(directory: &str, path: &str) -> String {
+    let absolute = clean(&Path::new("/").join(directory).join(path));
+    let absolute = absolute.to_string_lossy().into_owned();
+    let is_directory = path.ends_with('/') || path.ends_with("/.") || path == "." || path == "..";
+    if is_directory && absolute != "/" {
+        format!("{absolute}/")
+    } else {
+        absolute
+    }
+}
+
+impl CopyPlan {
+    /// A digest of all that has a meaning for the image.
+    pub(super) fn digest(&self) -> &str {
+        &self.digest
+    }
+
+    fn find_sources(&mut self, root: &Arc<Root>, patterns: &[String]) -> Result<(), Failure> {
+        for pattern in patterns {
+            let found = if self.keeps_parents {
+                find_with_parents(root, pattern)?.into_iter().collect()
+            } else {
+                find(root, pattern)?
+            };
+            // What may be there or not is written as a pattern.
+            if found.is_empty() && !is_pattern(pattern) {
+                let prefix = if self.keeps_owners {
+                    ""
+                } else {
+                    "file not found in build context or excluded by .dockerignore: "
+                };
+                return Err(Failure::NoSuchThing(format!(
+                    "{prefix}stat {pattern}: file does not exist"
+                )));
+            }
+            for mut found in found {
+                if let Some(excludes) = &self.excludes
+                    && !found.apply_excludes(excludes)?
+                {
+                    continue;
+                }
+                self.sources.push(found);
+            }
+        }
+        Ok(())
+    }
+
+    /// Here-documents are neither left out nor unpacked.
+    fn find_heredocs(&mut self, heredocs: &Path) -> Result<(), Failure> {
+        for mut found in find(&Arc::new(Root::at(heredocs)?), "*")? {
+            found.never_unpack = true;
+            self.sources.push(found);
+        }
+        Ok(())
+    }
+
+    fn compute_digest(&mut self) -> Result<(), Failure> {
+        let mut parts = vec![self.target.clone(), format!("{:?}{:?}", self.owner, self.mode)];
+        for found in &self.sources {
+            parts.push(found.path.to_string_lossy().into_owned());
+            parts.push(found.source.digest()?);
+        }
+        self.digest = digest_of(&serde_json::to_vec(&parts)?);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_is_resolved_against_working_directory() {
+        for (directory, path, expected) in [
+            ("", "a", "/a"),
+            ("/app", "a/", "/app/a/"),
+            ("/app", ".", "/app/"),
+            ("/app", "..", "/"),
+            ("/app", "/x/../y", "/y"),
+            ("app", "./a/.", "/app/a/"),
+        ] {
+            assert_eq!(resolve_target(directory, path), expected, "{directory} {path}");
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! `ADD` of files that are on other hosts.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_exec::Root;
+use berth_images::{DigestWriter, SPACE_CHECK_INTERVAL_BYTES, check_free_space};
+use berth_registry::WebFile;
+use rustix::fs::{Mode, Timespec, Timestamps};
+use time::PrimitiveDateTime;
+use time::macros::format_description;
+use tokio::time::timeout;
+
+use super::Builder;
+use super::sources::ResolvedSource;
+use crate::model::error::Failure;
+
+/// The longest file that is fetched, in bytes.
+const MAX_DOWNLOAD_BYTES: u64 = 64 << 30;
+
+/// The longest that one may take.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
+
+/// What only its owner may read: a server does not say who else may.
+const MODE: u32 = 0o600;
+
+/// What a file is called that has no name.
+const UNNAMED: &str = "__unnamed__";
+
+/// Whether a source is a file on another host.
+pub(super) fn is_url(source: &str) -> bool {
+    source.starts_with("http://") || source.starts_with("https://")
+}
+
+/// Whether a source is a repository of git, which nobody here reads.
+pub(super) fn is_repository(source: &str) -> bool {
+    let path = source.split(['#', '?']).next().unwrap_or_default();
+    let schemes = ["git://", "ssh://", "git@"];
+    schemes.iter().any(|scheme| source.starts_with(scheme)) || is_url(source) && path.ends_with(".git")
+}
+
+impl Builder {
+    /// Fetches a file. Without a name it cannot go into a directory.
+    pub(super) async fn download(
+        &self,
+        url: &str,
+        checksum: Option<&str>,
+        into_directory: bool,
+    ) -> Result<ResolvedSource, Failure> {
+        let failed = |reason: String| Failure::NoSuchThing(reason);
+        if let Some(checksum) = checksum.filter(|checksum| !checksum.starts_with("sha256:")) {
+            return Err(failed(format!(
+                "--checksum={checksum}: only sha256: is understood"
+            )));
+        }
+        let fetching = async {
+            let file = self.engine.registries().download(url, MAX_DOWNLOAD_BYTES).await;
+            let file = file.map_err(|error| failed(error.to_string()))?;
+            let name = file.name.clone();
+            if name.is_none() && into_directory {
+                return Err(failed(format!("cannot determine filename from url: {url}")));
+            }
+            let path = self
+                .create_temp_dir("fetched")?
+                .join(name.as_deref().unwrap_or(UNNAMED));
+            let digest = self.save_download(url, file, &path).await?;
+            Ok((path, digest))
+        };
+        let fetched = timeout(DOWNLOAD_TIMEOUT, fetching).await;
+        let (path, digest) = fetched.map_err(|_| failed(format!("{url}: it takes too long")))??;
+        if let Some(expected) = checksum.filter(|checksum| *checksum != digest) {
+            return Err(failed(format!("{url}: digest mismatch {digest}: {expected}")));
+        }
+        let directory = path.parent().unwrap_or(&path);
+        let name = Path::new("/").join(path.file_name().unwrap_or_default());
+        let found = ResolvedSource::open(&Arc::new(Root::at(directory)?), &name)?;
+        found.ok_or_else(|| failed(format!("{url}: it has gone")))
+    }
+
+    /// Writes a file as it comes, and gives its digest.
+    async fn save_download(&self, url: &str, file: WebFile, path: &Path) -> Result<String, Failure> {
+        let modified = file.modified.as_deref().and_then(parse_http_date);
+        let (reader, path) = (file.into_reader(), path.to_owned());
+        let written = self
+            .engine
+            .actions
+            .blocking(move || write(reader, &path, modified));
+        written
+            .await?
+            .map_err(|error| Failure::NoSuchThing(format!("{url}: {error}")))
+    }
+}
+
+fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Result<String> {
+    let mut writer = DigestWriter::new(File::create(path)?);
+    loop {
+        check_free_space(File::open(path)?)?;
+        if io::copy(&mut (&mut reader).take(SPACE_CHECK_INTERVAL_BYTES), &mut writer)?
+            < SPACE_CHECK_INTERVAL_BYTES
+        {
+            break;
+        }
+    }
+    let (digest, _, file) = writer.finish();
+    rustix::fs::fchmod(&file, Mode::from_raw_mode(MODE))?;
+    let time = Timespec {
+        tv_sec: modified.unwrap_or_default(),
+        tv_nsec: 0,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    rustix::fs::futimens(&file, &times)?;
+    Ok(digest)
+}
+
+/// Seconds since 1970 of `Tue, 05 Mar 2024 10:00:00 GMT`.
+fn parse_http_date(text: &str) -> Option<i64> {
+    let format = format_description!(
+        "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
+    );
+    let time = PrimitiveDateTime::parse(text, &format).ok()?;
+    Some(time.assume_utc().unix_timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn classifies_sources_and_parses_http_dates() {
+        for (source, url, repository) in [
+            ("https://example.org/a.tar.gz", true, false),
+            ("https://example.org/a.git#main", true, true),
+            ("git@example.org:a", false, true),
+            ("a.git", false, false),
+            ("http", false, false),
+        ] {
+            assert_eq!(
+                (is_url(source), is_repository(source)),
+                (url, repository),
+                "{source}"
+            );
+        }
+        assert_eq!(
+            parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"),
+            Some(1_709_632_800)
+        );
+        assert_eq!(parse_http_date("yesterday"), None);
+    }
+}

@@ -1,0 +1,342 @@
+//! `RUN`: a container of what the image is so far; what it has written is the layer.
+
+use berth_images::{BuiltLayer, HereDocument, Instruction, digest_of};
+use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig, Words};
+
+use super::caches::CacheGuard;
+use super::mounts::Mounts;
+use super::stage::StageBuild;
+use super::{BuildEvent, EngineHandle};
+use crate::host::logs::LogOptions;
+use crate::model::build::{BuildFailure, STEP_LABEL};
+use crate::model::error::Failure;
+use crate::model::inputs::Change;
+use crate::service::engine_handle::Condition;
+
+/// The log that output is read from, whatever containers have otherwise.
+const LOG_DRIVER: &str = "json-file";
+
+/// Where a script is found that is written into the Dockerfile. Nothing in `/dev` becomes a part of the image.
+const SCRIPT_PATH: &str = "/dev/build-script";
+
+/// A command and what it needs.
+#[derive(Debug)]
+pub(super) struct Command {
+    args: Vec<String>,
+    environment: Vec<String>,
+    network: String,
+    mounts: Mounts,
+    created_by: String,
+    key: String,
+    /// What the file is that is run.
+    script: Option<String>,
+}
+
+impl Command {
+    /// As the history of the image shows it.
+    pub(super) fn created_by(&self) -> &str {
+        &self.created_by
+    }
+
+    /// What else its result depends on.
+    pub(super) fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Counts in what it sees besides the image.
+    pub(super) fn add_to_key(&mut self, digests: &[String]) {
+        self.key = digest_of(
+            [digests, std::slice::from_ref(&self.key)]
+                .concat()
+                .join(" ")
+                .as_bytes(),
+        );
+    }
+
+    pub(super) fn mounts(&self) -> &Mounts {
+        &self.mounts
+    }
+}
+
+/// A container that goes when the build does.
+struct StepContainer {
+    engine: EngineHandle,
+    id: String,
+    /// The image that it was made of.
+    temp_image: String,
+    /// What is mounted in it and must not go meanwhile.
+    _caches: Vec<CacheGuard>,
+    is_removed: bool,
+}
+
+const REMOVAL: Change = Change::Remove {
+    force: true,
+    volumes: true,
+};
+
+impl StepContainer {
+    async fn remove(mut self) -> Result<(), Failure> {
+        self.is_removed = true;
+        let removed = self.engine.containers().change(&self.id, REMOVAL).await;
+        self.engine
+            .actions
+            .shared
+            .images
+            .unregister_temporary_image(&self.temp_image);
+        removed.map(drop)
+    }
+}
+
+impl Drop for StepContainer {
+    fn drop(&mut self) {
+        if self.is_removed {
+            return;
+        }
+        let (engine, id, temp_image) = (self.engine.clone(), self.id.clone(), self.temp_image.clone());
+        tokio::spawn(async move {
+            if let Err(error) = engine.containers().change(&id, REMOVAL).await {
+                tracing::warn!(container = id, %error, "a container of a build was not removed");
+            }
+            engine
+                .actions
+                .shared
+                .images
+                .unregister_temporary_image(&temp_image);
+        });
+    }
+}
+
+impl StageBuild<'_> {
+    /// Finds out what an instruction runs.
+    pub(super) fn command(&self, instruction: &Instruction) -> Result<Command, Failure> {
+        let failed = |reason: String| -> Failure {
+            BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
+        };
+        for (name, value) in &instruction.flags {
+            match (name.as_str(), value.as_deref()) {
+                ("mount", _)
+                | ("network", Some("default" | "none" | "host"))
+                | ("security", Some("sandbox")) => {}
+                ("network" | "security", value) => {
+                    let value = value.unwrap_or_default();
+                    return Err(failed(format!("--{name}={value} is not supported")));
+                }
+                _ => return Err(failed(format!("unknown flag: --{name}"))),
+            }
+        }
+        let (args, script) = match (instruction.json_arguments(), instruction.heredocs.as_slice()) {
+            (Some(args), _) => (args, None),
+            (None, [document]) if is_bare_heredoc(&instruction.arguments) => {
+                if document.content.starts_with("#!") {
+                    (vec![SCRIPT_PATH.to_owned()], Some(document.content.clone()))
+                } else {
+                    (self.shell(&document.content), None)
+                }
+            }
+            (None, documents) => (
+                self.shell(&with_heredocs(&instruction.arguments, documents)),
+                None,
+            ),
+        };
+        let image_config = self.built.draft.config();
+        let (defined, silent) = self.variables.run_environment(&image_config.env);
+        let mut created_by = args.join(" ");
+        if !defined.is_empty() {
+            created_by = format!("|{} {} {created_by}", defined.len(), defined.join(" "));
+        }
+        let mounts = Mounts::parse(
+            instruction,
+            &self.scope(),
+            self.builder.stages.escape,
+            &image_config.working_dir,
+        )
+        .map_err(failed)?;
+        let network = instruction.flag("network").unwrap_or_default();
+        let parts = [
+            &format!("{:?}", instruction.flags),
+            &format!("{script:?}"),
+            &args.join("\0"),
+        ];
+        Ok(Command {
+            key: digest_of(&serde_json::to_vec(&parts)?),
+            args,
+            environment: [defined, silent].concat(),
+            network: Some(network)
+                .filter(|name| *name != "default")
+                .unwrap_or_default()
+                .to_owned(),
+            mounts,
+            created_by,
+            script,
+        })
+    }
+
+    /// Runs a command, and makes a layer of what it has written.
+    pub(super) async fn run(
+        &self,
+        instruction: &Instruction,
+        command: Command,
+    ) -> Result<Option<BuiltLayer>, Failure> {
+        let failed = |error: Failure| -> Failure {
+            BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, error).into()
+        };
+        let engine = &self.builder.engine;
+        let container = self.container(instruction, &command).await.map_err(failed)?;
+        let id = container.id.clone();
+        self.builder.emit(BuildEvent::Running(id.clone())).await?;
+        let containers = engine.containers();
+        let volumes: Vec<String> = self.built.draft.config().volumes.keys().cloned().collect();
+        if !volumes.is_empty() {
+            // Commands find their places, as they would in a container.
+            containers
+                .files(&id)
+                .await?
+                .create_directories(volumes)
+                .await
+                .map_err(failed)?;
+        }
+        let exit = containers.wait(&id, Condition::NextExit).await?;
+        containers.start(&id).await.map_err(failed)?;
+        let options = LogOptions {
+            stdout: true,
+            stderr: true,
+            since: None,
+            until: None,
+            tail: None,
+            timestamps: false,
+            details: None,
+            follow: true,
+            raw: true,
+        };
+        let mut output = containers.logs(&containers.find(&id).await?, options);
+        while let Some(chunk) = output.recv().await {
+            self.builder.emit(BuildEvent::Output(chunk?.to_vec())).await?;
+        }
+        let code = exit.finished().await.ok_or(Failure::Stopping)?;
+        if code != 0 {
+            let failure = BuildFailure::Command {
+                file: self.builder.dockerfile_name().to_owned(),
+                line: instruction.line,
+                command: first_line(&command.args.join(" ")),
+                code,
+            };
+            container.remove().await?;
+            return Err(failure.into());
+        }
+        // Nobody starts or removes it meanwhile.
+        let files = containers.files(&id).await?;
+        let (upper, ids) = (
+            engine.actions.directory(&id).join("upper"),
+            engine.actions.ids_of(files.container()),
+        );
+        let targets = command.mounts.targets();
+        let taken = engine.actions.with_images(move |images| {
+            let dropped = berth_images::drop_mount_points(&upper, &targets);
+            dropped.map_err(berth_images::ImageError::io("taking away the places of mounts"))?;
+            images.commit_upper_dir(&upper, ids)
+        });
+        let layer = taken.await?;
+        drop(files);
+        container.remove().await?;
+        self.builder.emit(BuildEvent::Removed(id)).await?;
+        Ok(layer)
+    }
+
+    async fn container(
+        &self,
+        instruction: &Instruction,
+        command: &Command,
+    ) -> Result<StepContainer, Failure> {
+        let engine = &self.builder.engine;
+        let image_config = self.built.draft.config();
+        // No ports: it is no service, and nobody is to find it.
+        let config = ImageConfig {
+            user: image_config.user.clone(),
+            env: image_config.env.clone(),
+            working_dir: image_config.working_dir.clone(),
+            ..ImageConfig::default()
+        };
+        let (mounts, caches) = self.mounts(instruction, &command.mounts).await?;
+        let mut host_config = HostConfig {
+            mounts: Some(mounts),
+            ..self.builder.request.host_config.clone()
+        };
+        host_config.log_config.driver = LOG_DRIVER.to_owned();
+        host_config.tmpfs.extend(command.mounts.tmpfs());
+        if !command.network.is_empty() {
+            host_config.network_mode.clone_from(&command.network);
+        }
+        if let Some(script) = &command.script {
+            let mount = self.script(script)?;
+            host_config.mounts.get_or_insert_default().push(mount);
+        }
+        let draft = self.built.draft.clone();
+        let temp_image = engine
+            .actions
+            .with_images(move |images| Ok(images.register_temporary_image(&draft, config)))
+            .await?;
+        let request = CreateRequest {
+            config: ContainerConfig {
+                image: temp_image.clone(),
+                cmd: Some(Words(command.args.clone())),
+                env: [
+                    command.environment.clone(),
+                    self.secret_variables(&command.mounts)?,
+                ]
+                .concat(),
+                labels: [(STEP_LABEL.to_owned(), String::new())].into(),
+                ..ContainerConfig::default()
+            },
+            host_config,
+            ..CreateRequest::default()
+        };
+        match engine.containers().create(None, request).await {
+            Ok(created) => Ok(StepContainer {
+                engine: engine.clone(),
+                id: created.id,
+                temp_image,
+                _caches: caches,
+                is_removed: false,
+            }),
+            Err(error) => {
+                engine
+                    .actions
+                    .shared
+                    .images
+                    .unregister_temporary_image(&temp_image);
+                Err(error)
+            }
+        }
+    }
+
+    /// A script as a file that the container sees.
+    fn script(&self, text: &str) -> Result<berth_wire::docker::Mount, Failure> {
+        use std::os::unix::fs::PermissionsExt;
+        let path = self.builder.create_temp_dir("script")?.join("run");
+        std::fs::write(&path, text)?;
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
+        Ok(super::mounts::bind_mount(&path, SCRIPT_PATH, true))
+    }
+}
+
+/// Whether a command is nothing but a here-document.
+fn is_bare_heredoc(arguments: &str) -> bool {
+    arguments.starts_with("<<")
+        && !arguments.trim_end().contains(char::is_whitespace)
+        && !arguments.contains([';', '&', '|', '>'])
+}
+
+/// What a message says of a command: a script may have many lines.
+fn first_line(command: &str) -> String {
+    match command.trim_end().split_once('\n') {
+        Some((first, _)) => format!("{first} …"),
+        None => command.trim_end().to_owned(),
+    }
+}
+
+/// A command with its here-documents, as a shell reads them.
+fn with_heredocs(arguments: &str, documents: &[HereDocument]) -> String {
+    let end = if documents.is_empty() { "" } else { "\n" };
+    let documents: String = documents.iter().map(HereDocument::to_string).collect();
+    format!("{arguments}{documents}{end}")
+}

@@ -1,0 +1,88 @@
+//! Waiting after a start: whoever has asked for it looks for the container next, and is to find it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Actions;
+use crate::model::container::RunState;
+use crate::model::inputs::Reply;
+use crate::model::lifecycle::Outcome;
+use crate::model::registration::{Confirmed, Registration};
+
+/// Longest wait for the announcer. A store that hangs costs one start so much, and those after it nothing.
+const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Whether others find a container as it is now, or nobody can say when they will.
+fn is_settled(announced: &Confirmed, container: &Registration) -> bool {
+    let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
+    announced.as_ref().is_none_or(|announced| {
+        let is_stalled = announced.store_unavailable || announced.wait_timed_out.load(Ordering::Relaxed);
+        let all = &announced.registrations;
+        let index = all.binary_search_by_key(&&container.container_id, |entry| &entry.container_id);
+        is_stalled || index.is_ok_and(|index| is_current(&all[index]))
+    })
+}
+
+impl Actions {
+    /// Answers when others find a container, when it has ended, or when that takes too long.
+    pub(crate) fn reply_when_registered(
+        &self,
+        container: Registration,
+        mut run: watch::Receiver<RunState>,
+        mut confirmed: watch::Receiver<Confirmed>,
+        reply: Reply<Outcome>,
+    ) {
+        if is_settled(&confirmed.borrow(), &container) {
+            return drop(reply.send(Ok(Outcome::Done)));
+        }
+        self.shared.runtime.spawn(async move {
+            let registered = async {
+                tokio::select! {
+                    _ = confirmed.wait_for(|announced| is_settled(announced, &container)) => {}
+                    _ = run.wait_for(|run| !run.running) => {}
+                }
+            };
+            if timeout(REGISTER_TIMEOUT, registered).await.is_err()
+                && let Some(announced) = &*confirmed.borrow()
+            {
+                announced.wait_timed_out.store(true, Ordering::Relaxed);
+            }
+            drop(reply.send(Ok(Outcome::Done)));
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::model::registration::AnnounceResult;
+
+    #[test]
+    fn start_does_not_wait_again_after_a_timeout() {
+        let container = |name: &str| Registration {
+            container_id: name.to_owned(),
+            ..Registration::default()
+        };
+        let announced = |names: &[&str], is_unavailable| {
+            Some(AnnounceResult {
+                registrations: Arc::new(names.iter().map(|name| Arc::new(container(name))).collect()),
+                store_unavailable: is_unavailable,
+                ..AnnounceResult::default()
+            })
+        };
+        let web = container("web");
+        assert!(is_settled(&None, &web) && is_settled(&announced(&["a", "web"], false), &web));
+        assert!(is_settled(&announced(&[], true), &web), "the store is away");
+        let before = announced(&["a"], false);
+        assert!(!is_settled(&before, &web));
+        before
+            .iter()
+            .for_each(|announced| announced.wait_timed_out.store(true, Ordering::Relaxed));
+        assert!(is_settled(&before, &web));
+    }
+}

@@ -1,0 +1,89 @@
+//! What running containers use and what runs in them, and other limits for them.
+
+use std::sync::Arc;
+
+use berth_exec::Usage;
+use berth_plan::HostStep;
+use berth_wire::docker::HostConfig;
+
+use super::Actions;
+use crate::host::proc;
+use crate::host::stats::{self, Sample};
+use crate::model::container::Container;
+use crate::model::error::{Failure, InvalidRequest};
+use crate::model::inputs::{Input, Reply};
+use crate::model::processes::Process;
+use crate::model::update::merged;
+
+impl Actions {
+    /// What has to be written for these options. Pure and quick: the event loop calls it itself.
+    pub(crate) fn limit_changes(
+        &self,
+        container: &Container,
+        changes: &HostConfig,
+    ) -> Result<Vec<HostStep>, Failure> {
+        let shared = &self.shared;
+        let host = merged(&container.host_config, changes).map_err(|reason| InvalidRequest::Update {
+            id: container.id.clone(),
+            reason,
+        })?;
+        let limits = berth_plan::resolve_update(&host, &shared.facts)?;
+        let spec = &container.spec;
+        Ok(berth_plan::update(
+            spec,
+            &limits,
+            &shared.facts,
+            &shared.cgroup_parent,
+        )?)
+    }
+
+    /// Changes the limits of a container that runs; `LimitsChanged` comes back.
+    pub(crate) fn change_limits(
+        &self,
+        id: &str,
+        steps: Vec<HostStep>,
+        changes: Box<HostConfig>,
+        reply: Reply<()>,
+    ) {
+        let id = id.to_owned();
+        self.spawn(move |actions| Input::LimitsChanged {
+            result: actions.shared.launcher.set_limits(&steps),
+            id,
+            changes,
+            reply,
+        });
+    }
+
+    /// What a running container has used so far.
+    pub(crate) async fn usage(&self, container: &Container) -> Result<Usage, Failure> {
+        let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
+        Ok(self.blocking(move || shared.launcher.usage(&group)).await??)
+    }
+
+    /// One look at what a running container uses.
+    pub(crate) async fn sample(&self, container: &Arc<Container>) -> Result<Sample, Failure> {
+        let (actions, container) = (self.clone(), Arc::clone(container));
+        self.blocking(move || {
+            let group = actions.cgroup(&container);
+            let usage = actions.shared.launcher.usage(&group)?;
+            let sample = stats::sample(usage, &container);
+            // The counters of its interfaces were taken by the number of its process.
+            Ok(match actions.check_running(&container.id) {
+                Ok(()) => sample,
+                Err(_) => sample.without_networks(),
+            })
+        })
+        .await?
+    }
+
+    /// What runs in a container, in the order of its numbers.
+    pub(crate) async fn processes(&self, container: &Container) -> Result<Vec<Process>, Failure> {
+        let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
+        self.blocking(move || {
+            let mut pids = shared.launcher.processes(&group)?;
+            pids.sort_unstable();
+            Ok(pids.into_iter().filter_map(proc::read).collect())
+        })
+        .await?
+    }
+}

@@ -1,0 +1,255 @@
+//! A question in, an answer out, or the word that somebody else has to be asked. Pure.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use berth_dns::{address_of, encode_within_limit, max_response_size, response};
+use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_resolver::proto::rr::rdata::{A, AAAA, PTR};
+use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
+
+use super::round_robin::RoundRobin;
+use super::table::NameTable;
+
+/// Seconds that an answer may be kept: Docker's number. Addresses change.
+const TTL: u32 = 600;
+
+/// What becomes of a question.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// This is the answer.
+    Answer(Vec<u8>),
+    /// Nobody here knows.
+    Ask,
+    /// It is no question.
+    Ignore,
+}
+
+/// Answers a question of a container. `stream` when the answer may be of any length.
+pub(super) fn resolve_local(
+    (table, round_robin): (&NameTable, &RoundRobin),
+    container: &str,
+    request: &[u8],
+    is_tcp: bool,
+) -> Outcome {
+    let Ok(request) = Message::from_vec(request) else {
+        return Outcome::Ignore;
+    };
+    if request.metadata.message_type != MessageType::Query {
+        return Outcome::Ignore;
+    }
+    if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
+        return reply(&request, ResponseCode::BADVERS, Vec::new(), is_tcp);
+    }
+    let [query] = request.queries.as_slice() else {
+        return reply(&request, ResponseCode::FormErr, Vec::new(), is_tcp);
+    };
+    if request.metadata.op_code != OpCode::Query || query.query_class != DNSClass::IN {
+        return Outcome::Ask;
+    }
+    if query.query_type == RecordType::PTR {
+        return reverse_lookup(table, container, &request, query, is_tcp);
+    }
+    match table.find(container, &query.name.to_utf8()) {
+        Some(addresses) => {
+            let mut records = records(query, &addresses);
+            round_robin.rotate(query, &mut records);
+            reply(&request, ResponseCode::NoError, records, is_tcp)
+        }
+        None => Outcome::Ask,
+    }
+}
+
+/// What an address is called.
+fn reverse_lookup(
+    table: &NameTable,
+    container: &str,
+    request: &Message,
+    query: &Query,
+    is_tcp: bool,
+) -> Outcome {
+    let name = address_of(query).and_then(|address| table.name_of(container, address));
+    match name.and_then(|name| Name::from_ascii(name).ok()) {
+        Some(name) => {
+            let record = Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
+            reply(request, ResponseCode::NoError, vec![record], is_tcp)
+        }
+        None => Outcome::Ask,
+    }
+}
+
+/// The records of the kind that was asked for: a name that has none of it is known all the same.
+fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
+    let record = |address: &IpAddr| {
+        let data = match (address, query.query_type) {
+            (IpAddr::V4(address), RecordType::A) => RData::A(A(*address)),
+            (IpAddr::V6(address), RecordType::AAAA) => RData::AAAA(AAAA(*address)),
+            _ => return None,
+        };
+        Some(Record::from_rdata(query.name.clone(), TTL, data))
+    };
+    addresses.iter().filter_map(record).collect()
+}
+
+fn reply(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> Outcome {
+    let mut message = response(request, code);
+    message.add_answers(records);
+    encode_within_limit(message, max_response_size(request, is_tcp), is_tcp)
+        .map_or(Outcome::Ignore, Outcome::Answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::table::DnsView;
+    use hickory_resolver::proto::op::Edns;
+
+    use super::*;
+
+    fn table() -> NameTable {
+        let mut table = NameTable::default();
+        for last in 1..=60 {
+            table.add("n", "many", IpAddr::from([10, 0, 0, last]));
+        }
+        table.add("n", "web", IpAddr::from([10, 0, 0, 2]));
+        let view = DnsView {
+            networks: vec![("n".to_owned(), "net".to_owned())],
+            ..DnsView::default()
+        };
+        table.views.insert("c".to_owned(), view);
+        let names = [(IpAddr::from([10, 0, 0, 2]), "web".to_owned())];
+        table.addresses.insert("n".to_owned(), names.into());
+        table
+    }
+
+    fn encode_query(name: &str, kind: RecordType) -> Vec<u8> {
+        let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+        message.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+        message.to_vec().expect("bytes")
+    }
+
+    fn check(name: &str, kind: RecordType, is_tcp: bool) -> String {
+        match resolve_local(
+            (&table(), &RoundRobin::default()),
+            "c",
+            &encode_query(name, kind),
+            is_tcp,
+        ) {
+            Outcome::Answer(bytes) => {
+                let message = Message::from_vec(&bytes).expect("an answer");
+                let data = message.answers.iter().map(|record| record.data.to_string());
+                let data: Vec<String> = data.collect();
+                format!(
+                    "{} {} {}",
+                    message.metadata.truncation,
+                    data.len(),
+                    data.first().map_or("", |first| first.as_str())
+                )
+            }
+            other @ (Outcome::Ask | Outcome::Ignore) => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn resolves_local_names_and_forwards_others() {
+        assert_eq!(check("WEB.", RecordType::A, false), "false 1 10.0.0.2");
+        assert_eq!(check("web.", RecordType::AAAA, false), "false 0 ");
+        assert_eq!(check("example.org.", RecordType::A, false), "Ask");
+        assert_eq!(
+            check("2.0.0.10.in-addr.arpa.", RecordType::PTR, false),
+            "false 1 web.net."
+        );
+        assert_eq!(check("3.0.0.10.in-addr.arpa.", RecordType::PTR, false), "Ask");
+        assert_eq!(check("many.", RecordType::A, true), "false 60 10.0.0.1");
+        assert_eq!(check("many.", RecordType::A, false), "true 30 10.0.0.1");
+    }
+
+    #[test]
+    fn response_respects_edns_size_and_version() {
+        let mut cases = Vec::new();
+        for payload in [None, Some(100), Some(800), Some(4096), Some(65_535)] {
+            let mut request = Message::from_vec(&encode_query("many.", RecordType::A)).expect("a question");
+            request.edns = payload.map(|payload| {
+                let mut edns = Edns::new();
+                edns.set_max_payload(payload);
+                edns
+            });
+            let bytes = request.to_vec().expect("bytes");
+            let Outcome::Answer(bytes) =
+                resolve_local((&table(), &RoundRobin::default()), "c", &bytes, false)
+            else {
+                panic!("no answer")
+            };
+            assert!(bytes.len() <= max_response_size(&request, false));
+            let message = Message::from_vec(&bytes).expect("an answer");
+            assert_eq!(message.edns.is_some(), payload.is_some());
+            cases.push((message.metadata.truncation, message.answers.len()));
+        }
+        let whole = (false, 60);
+        assert_eq!(cases, [(true, 30), (true, 29), (true, 47), whole, whole]);
+        let mut future = Message::from_vec(&encode_query("web.", RecordType::A)).expect("a question");
+        let mut edns = Edns::new();
+        edns.set_version(1);
+        future.edns = Some(edns);
+        let future = future.to_vec().expect("bytes");
+        let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &future, false)
+        else {
+            panic!("no answer")
+        };
+        let message = Message::from_vec(&bytes).expect("an answer");
+        // The number has two names.
+        let code = u16::from(message.metadata.response_code);
+        assert_eq!(code, u16::from(ResponseCode::BADVERS));
+    }
+
+    #[test]
+    fn shared_name_resolves_round_robin() {
+        let (table, round_robin) = (table(), RoundRobin::default());
+        let first = |name: &str, kind| match resolve_local(
+            (&table, &round_robin),
+            "c",
+            &encode_query(name, kind),
+            false,
+        ) {
+            Outcome::Answer(bytes) => {
+                let message = Message::from_vec(&bytes).expect("an answer");
+                message.answers.first().map(|record| record.data.to_string())
+            }
+            Outcome::Ask | Outcome::Ignore => None,
+        };
+        for last in 1..=3 {
+            assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
+            // Clients ask for both kinds, and for other names.
+            assert_eq!(first("many.", RecordType::AAAA), None);
+            assert_eq!(first("web.", RecordType::A).as_deref(), Some("10.0.0.2"));
+        }
+    }
+
+    /// Whatever a container sends, nothing panics, and what is answered is an answer.
+    #[test]
+    fn fuzzed_queries_are_handled() {
+        let (table, round_robin) = (table(), RoundRobin::default());
+        let seeds = [
+            encode_query("web.", RecordType::A),
+            encode_query("2.0.0.10.in-addr.arpa.", RecordType::PTR),
+            encode_query("many.", RecordType::ANY),
+            Vec::new(),
+            vec![0xff; 64],
+            vec![0xc0; 40],
+        ];
+        let mut random = fastrand::Rng::with_seed(1);
+        for round in 0..20_000 {
+            let mut bytes = seeds[round % seeds.len()].clone();
+            for _ in 0..round % 5 {
+                if let Some(byte) = bytes.get_mut(random.usize(..256)) {
+                    *byte = random.u8(..);
+                }
+                if random.u8(..16) == 0 {
+                    bytes.truncate(random.usize(..16));
+                }
+            }
+            if let Outcome::Answer(encoded) = resolve_local((&table, &round_robin), "c", &bytes, false) {
+                Message::from_vec(&encoded).expect("an answer");
+            }
+        }
+    }
+}

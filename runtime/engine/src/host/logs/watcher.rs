@@ -1,0 +1,107 @@
+//! Tells when a log grows, and when it goes on in another file.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
+use rustix::io::Errno;
+use tokio::io::unix::AsyncFd;
+use tokio::time::sleep;
+
+/// Between two looks at a log where the host has no watches left (`fs.inotify.max_user_instances`).
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Another file takes the place of the newest.
+const ROTATION_EVENTS: WatchFlags = WatchFlags::CREATE.union(WatchFlags::MOVED_TO);
+
+/// Changes in the directory of a log.
+#[derive(Debug)]
+pub(super) struct LogWatcher {
+    directory: PathBuf,
+    /// None where the host has no more.
+    watch: Option<AsyncFd<OwnedFd>>,
+}
+
+impl LogWatcher {
+    /// None when there is no directory for the file.
+    pub(super) fn new(path: &Path) -> io::Result<Option<Self>> {
+        let directory = path.parent().unwrap_or(path).to_owned();
+        let watch = match watch(&directory) {
+            Ok(watch) => Some(register(watch)?),
+            Err(Errno::NOENT) => return Ok(None),
+            Err(Errno::MFILE | Errno::NOSPC) => None,
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Some(Self { directory, watch }))
+    }
+
+    /// Tells of all changes from now on, or only of other files: whoever cannot read needs no news of each line.
+    pub(super) fn watch_writes(&self, enabled: bool) -> io::Result<()> {
+        let Some(watch) = &self.watch else { return Ok(()) };
+        let flags = if enabled {
+            ROTATION_EVENTS | WatchFlags::MODIFY
+        } else {
+            ROTATION_EVENTS
+        };
+        match inotify::add_watch(watch.get_ref(), &self.directory, flags) {
+            // The container is removed.
+            Ok(_) | Err(Errno::NOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns when something has changed. True if there may be another file.
+    pub(super) async fn next(&self) -> io::Result<bool> {
+        let Some(watch) = &self.watch else {
+            sleep(POLL_INTERVAL).await;
+            return Ok(true);
+        };
+        loop {
+            let mut guard = watch.readable().await?;
+            match read(watch.get_ref()) {
+                Err(Errno::AGAIN) => guard.clear_ready(),
+                result => return Ok(result?),
+            }
+        }
+    }
+}
+
+impl Drop for LogWatcher {
+    /// The kernel takes milliseconds to close it, in which nobody who reads the log shall wait.
+    fn drop(&mut self) {
+        let watch = self.watch.take().map(AsyncFd::into_inner);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || drop(watch));
+        }
+    }
+}
+
+fn watch(directory: &Path) -> Result<OwnedFd, Errno> {
+    let watch = inotify::init(inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC)?;
+    inotify::add_watch(&watch, directory, ROTATION_EVENTS | WatchFlags::MODIFY)?;
+    Ok(watch)
+}
+
+/// Takes some of the events. True if one is more than a line of the same file.
+fn read(watch: &OwnedFd) -> Result<bool, Errno> {
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut events = inotify::Reader::new(watch, &mut buffer);
+    let mut other = false;
+    loop {
+        other |= events.next()?.events() != ReadFlags::MODIFY;
+        if events.is_buffer_empty() {
+            return Ok(other);
+        }
+    }
+}
+
+#[allow(
+    deprecated,
+    reason = "the safe constructor is unsound only for types that change their descriptor; an OwnedFd does not"
+)]
+fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::new(fd)
+}

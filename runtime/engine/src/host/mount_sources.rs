@@ -1,0 +1,41 @@
+//! What is mounted in a container that does not run: where the files of a mount come from.
+
+use std::path::{Path, PathBuf};
+
+use berth_exec::Root;
+use berth_plan::{MountSource, UserMount};
+
+use crate::host::random::new_id;
+use crate::host::volumes::Volumes;
+use crate::model::container::Container;
+use crate::model::error::Failure;
+
+/// The mount that a path is in.
+pub(crate) fn containing_mount<'a>(container: &'a Container, path: &Path) -> Option<&'a UserMount> {
+    let mounts = container.spec.mounts.iter();
+    let holding = mounts.filter(|mount| path.starts_with(&mount.target));
+    holding.max_by_key(|mount| mount.target.components().count())
+}
+
+/// What a mount shows while its container does not run, and the rest of a path below it.
+pub(crate) fn open_mount_source(
+    volumes: &Volumes,
+    mount: &UserMount,
+    path: &Path,
+) -> Result<Option<(Root, PathBuf)>, Failure> {
+    let rest = path.strip_prefix(&mount.target).unwrap_or(path);
+    let rest = Path::new("/").join(rest);
+    let root = match &mount.source {
+        MountSource::Host { path, .. } if path.is_dir() => Root::at(path)?,
+        MountSource::Volume(volume) if volumes.data(&volume.name).is_dir() => {
+            // Open is enough: what is unmounted then stays there for whoever has it.
+            let holder = new_id();
+            volumes.acquire(&volume.name, &holder)?;
+            let root = Root::at(&volumes.data(&volume.name));
+            volumes.release(&holder);
+            root?
+        }
+        MountSource::Host { .. } | MountSource::Volume(_) | MountSource::Tmpfs { .. } => return Ok(None),
+    };
+    Ok(Some((root, rest)))
+}

@@ -1,0 +1,52 @@
+//! A look now and then at what the engine has on its host: whatever somebody has taken away is made anew.
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use berth_exec::NetworkRepairState;
+use berth_wire::failure::chain;
+
+use crate::host::actions::Shared;
+use crate::host::claims::Claims;
+
+/// Between two looks.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Looks on a thread of its own, as long as the engine is there.
+pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<Claims>) -> io::Result<()> {
+    let (shared, claims) = (Arc::downgrade(shared), Arc::downgrade(claims));
+    thread::Builder::new()
+        .name("upkeep".to_owned())
+        .spawn(move || reconcile_loop(&shared, &claims))
+        .map(drop)
+}
+
+fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<Claims>) {
+    let mut last = NetworkRepairState::default();
+    let mut last_error = String::new();
+    while let Some(shared) = shared.upgrade() {
+        shared.launcher.reconcile_networks(&mut last);
+        drop(shared);
+        if let Some(claims) = claims.upgrade() {
+            renew(&claims, &mut last_error);
+        }
+        thread::park_timeout(RECONCILE_INTERVAL);
+    }
+}
+
+/// What cannot be done is told once.
+fn renew(claims: &Claims, last_error: &mut String) {
+    match claims.renew() {
+        Ok(true) => tracing::warn!("directories of the engine were deleted and are made again"),
+        Ok(false) => last_error.clear(),
+        Err(error) => {
+            let error = chain(&error);
+            if *last_error != error {
+                tracing::error!(error, "deleted directories of the engine cannot be made again");
+                *last_error = error;
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Starts of containers, and work that makes way for them.
+
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use berth_images::UnpackThrottle;
+
+/// The most and the least that work pauses at a time.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+/// How much longer than it has worked it may pause: however many containers start one after the other, it takes three times its
+/// time at most.
+const PAUSE_RATIO: u32 = 2;
+
+/// How long after a call the next one is expected: a container is made, then started.
+const LINGER: Duration = Duration::from_millis(2);
+
+/// The starts that are under way, and for how long others make way for them.
+#[derive(Debug)]
+pub(crate) struct StartTracker {
+    state: Mutex<State>,
+    finished: Condvar,
+}
+
+#[derive(Debug)]
+struct State {
+    in_progress: usize,
+    /// Until when the next one is expected.
+    linger_until: Instant,
+    is_paused: bool,
+    /// How long work may still pause, as of `since`. It grows while there is no pause.
+    credit: Duration,
+    since: Instant,
+}
+
+/// A start, as long as it is held.
+#[derive(Debug)]
+pub(crate) struct StartGuard<'a>(&'a StartTracker);
+
+impl Default for StartTracker {
+    fn default() -> Self {
+        let now = Instant::now();
+        let state = State {
+            in_progress: 0,
+            linger_until: now,
+            is_paused: false,
+            credit: MAX_PAUSE,
+            since: now,
+        };
+        Self {
+            state: Mutex::new(state),
+            finished: Condvar::new(),
+        }
+    }
+}
+
+impl State {
+    /// Takes account of the time until `now`, and finds out whether there is a pause from then on.
+    fn advance(&mut self, now: Instant) {
+        let end = match (self.is_paused, self.in_progress) {
+            (false, _) => self.since,
+            (true, 0) => now.min(self.linger_until).max(self.since),
+            (true, _) => now,
+        };
+        let (paused, worked) = (end - self.since, now - end);
+        self.credit = MAX_PAUSE.min(self.credit.saturating_sub(paused) + worked * PAUSE_RATIO);
+        self.since = now;
+        let enough = if self.is_paused { Duration::ZERO } else { MIN_PAUSE };
+        let is_wanted = self.in_progress > 0 || now < self.linger_until;
+        self.is_paused = is_wanted && self.credit > enough;
+    }
+
+    /// How long the pause lasts at most.
+    fn remaining(&self) -> Duration {
+        match self.in_progress {
+            0 => self.credit.min(self.linger_until - self.since),
+            _ => self.credit,
+        }
+    }
+}
+
+impl StartTracker {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn begin(&self) -> StartGuard<'_> {
+        let mut state = self.state();
+        let now = Instant::now();
+        state.advance(now);
+        state.in_progress += 1;
+        state.advance(now);
+        StartGuard(self)
+    }
+}
+
+impl Drop for StartGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        let now = Instant::now();
+        state.advance(now);
+        state.in_progress -= 1;
+        state.linger_until = now + LINGER;
+        state.advance(now);
+        if state.in_progress == 0 {
+            self.0.finished.notify_all();
+        }
+    }
+}
+
+impl UnpackThrottle for StartTracker {
+    fn pause(&self) {
+        let mut state = self.state();
+        while state.in_progress > 0 || state.is_paused {
+            state.advance(Instant::now());
+            if !state.is_paused {
+                return;
+            }
+            let remaining = state.remaining();
+            let waited = self.finished.wait_timeout(state, remaining);
+            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn work_progresses_during_a_hung_start() {
+        /// Beyond what may be paused at first.
+        const STEPS: u32 = 50;
+        const STEP: Duration = Duration::from_millis(2);
+        let starts = StartTracker::default();
+        let _unfinished = starts.begin();
+        let started = Instant::now();
+        for _ in 0..STEPS {
+            starts.pause();
+            thread::sleep(STEP);
+        }
+        assert!(started.elapsed() > STEP * STEPS * 2, "it did not make way");
+    }
+
+    #[test]
+    fn work_resumes_when_last_start_finishes() {
+        let starts = StartTracker::default();
+        let in_progress = [starts.begin(), starts.begin()];
+        let started = Instant::now();
+        let (sender, receiver) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                starts.pause();
+                sender.send(()).unwrap();
+            });
+            let [first, last] = in_progress;
+            drop(first);
+            let early = receiver.recv_timeout(MAX_PAUSE / 2);
+            // On a busy machine the pause may have been used up.
+            assert!(
+                early.is_err() || started.elapsed() > MAX_PAUSE,
+                "it did not pause"
+            );
+            drop(last);
+            if early.is_err() {
+                receiver.recv().unwrap();
+            }
+        });
+    }
+}

@@ -1,0 +1,237 @@
+//! Filling an empty volume with what an image has in its place: by one start at a time, and whole or not at all.
+//!
+//! The files are gathered in `_filling`, which becomes `_filled` when they are complete and on disk; from there they are
+//! moved into the data. Whoever finds `_filled` finishes that, whoever finds `_filling` begins anew. What a container has
+//! written meanwhile stays as it is.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::fs::{
+    CWD, Gid, RenameFlags, Timespec, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fsetxattr,
+    renameat_with,
+};
+use rustix::io::Errno;
+
+use super::{DATA_DIR, DATA_MODE, create_dir_with_mode};
+
+const STAGING_DIR: &str = "_filling";
+const STAGED_DIR: &str = "_filled";
+
+/// Bytes of the names and of one value of extended attributes of a volume's root; the same as for archives.
+const ATTRIBUTE_LIMIT: usize = 64 * 1024;
+
+/// The volumes that are being filled just now.
+#[derive(Debug, Default)]
+pub(super) struct VolumeLocks(Mutex<BTreeMap<String, Arc<Mutex<()>>>>);
+
+impl VolumeLocks {
+    /// Does it while nobody else does for the same volume.
+    pub(super) fn with_lock<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
+        let lock = {
+            // Only whole entries come and go.
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(all.entry(name.to_owned()).or_default())
+        };
+        // A panic in the middle is like an end in the middle: the next one sees what is there.
+        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        work()
+    }
+}
+
+/// Brings to its end what the end of an engine has interrupted. What cannot be done now is done by the next start.
+pub(super) fn recover(volume: &Path) {
+    let recovered = berth_images::erase(&volume.join(STAGING_DIR)).and_then(|()| finish(volume));
+    if let Err(error) = recovered {
+        tracing::error!(?volume, %error, "a volume that was being filled is not complete");
+    }
+}
+
+/// Fills a volume that is empty.
+pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
+    finish(volume)?;
+    if fs::read_dir(volume.join(DATA_DIR))?.next().is_some() {
+        return Ok(());
+    }
+    let staging = volume.join(STAGING_DIR);
+    berth_images::erase(&staging)?;
+    create_dir_with_mode(&staging, DATA_MODE)?;
+    let copied = File::open(&staging).and_then(|directory| copy(directory.into()));
+    if !matches!(copied, Ok(true)) {
+        berth_images::erase(&staging)?;
+        return copied.map(drop);
+    }
+    if fs::read_dir(&staging)?.next().is_some() {
+        // The name says that all of it is there, also after a crash of the host.
+        rustix::fs::syncfs(File::open(&staging)?)?;
+    }
+    fs::rename(&staging, volume.join(STAGED_DIR))?;
+    File::open(volume)?.sync_all()?;
+    finish(volume)
+}
+
+/// The same for a volume that comes from elsewhere: there is no place beside its data from which files could be moved.
+pub(super) fn populate_mounted(
+    data: &Path,
+    copy: impl FnOnce(OwnedFd) -> io::Result<bool>,
+) -> io::Result<()> {
+    if fs::read_dir(data)?.next().is_some() {
+        return Ok(());
+    }
+    copy(File::open(data)?.into()).map(drop)
+}
+
+/// Moves what has been gathered into the data, if there is something gathered.
+fn finish(volume: &Path) -> io::Result<()> {
+    let (filled, data) = (volume.join(STAGED_DIR), volume.join(DATA_DIR));
+    let entries = match fs::read_dir(&filled) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let target = data.join(entry.file_name());
+        match renameat_with(CWD, entry.path(), CWD, target, RenameFlags::NOREPLACE) {
+            // Somebody was quicker, and has written what is to stay.
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    copy_metadata(&File::open(&filled)?, &File::open(&data)?)?;
+    File::open(&data)?.sync_all()?;
+    berth_images::erase(&filled)
+}
+
+/// Gives a directory the owner, mode, times and attributes of another one.
+fn copy_metadata(from: &File, to: &File) -> io::Result<()> {
+    let stat = rustix::fs::fstat(from)?;
+    rustix::fs::fchown(
+        to,
+        Some(Uid::from_raw(stat.st_uid)),
+        Some(Gid::from_raw(stat.st_gid)),
+    )?;
+    rustix::fs::fchmod(to, stat.st_mode.into())?;
+    let mut names = vec![0; ATTRIBUTE_LIMIT];
+    let length = flistxattr(from, &mut names[..]).unwrap_or_default();
+    let mut value = vec![0; ATTRIBUTE_LIMIT];
+    for name in names[..length]
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty())
+    {
+        let Ok(size) = fgetxattr(from, name, &mut value[..]) else {
+            continue;
+        };
+        fsetxattr(to, name, &value[..size], XattrFlags::empty())?;
+    }
+    let time = |seconds, nanos: u64| Timespec {
+        tv_sec: seconds,
+        tv_nsec: nanos.try_into().unwrap_or_default(),
+    };
+    let times = Timestamps {
+        last_access: time(stat.st_atime, stat.st_atime_nsec),
+        last_modification: time(stat.st_mtime, stat.st_mtime_nsec),
+    };
+    Ok(rustix::fs::futimens(to, &times)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+    use std::sync::Barrier;
+
+    use super::super::Volumes;
+    use super::*;
+
+    fn volume() -> (tempfile::TempDir, Volumes) {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(temp_dir.path()).unwrap();
+        volumes
+            .ensure("v", (&BTreeMap::new(), &BTreeMap::new()), false)
+            .unwrap();
+        (temp_dir, volumes)
+    }
+
+    /// A copy of so many files.
+    fn files(to: OwnedFd, count: u32) -> io::Result<bool> {
+        for number in 0..count {
+            let flags = rustix::fs::OFlags::CREATE | rustix::fs::OFlags::WRONLY;
+            rustix::fs::openat(&to, number.to_string(), flags, 0o600.into())?;
+        }
+        rustix::fs::fchmod(&to, 0o711.into())?;
+        Ok(true)
+    }
+
+    fn names(volumes: &Volumes) -> Vec<String> {
+        let entries = fs::read_dir(volumes.data("v")).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<String> = names.collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn concurrent_starts_populate_once() {
+        const STARTS: usize = 8;
+        let (_temp_dir, volumes) = volume();
+        let (barrier, copies) = (Barrier::new(STARTS), Mutex::new(0));
+        std::thread::scope(|scope| {
+            for _ in 0..STARTS {
+                scope.spawn(|| {
+                    barrier.wait();
+                    let copy = |to| {
+                        *copies.lock().unwrap() += 1;
+                        files(to, 100)
+                    };
+                    volumes.populate("v", copy).unwrap();
+                    assert_eq!(names(&volumes).len(), 100, "nobody goes on with half of it");
+                });
+            }
+        });
+        assert_eq!(*copies.lock().unwrap(), 1);
+        let mode = fs::metadata(volumes.data("v")).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o711);
+    }
+
+    #[test]
+    fn partial_copy_is_discarded() {
+        let (temp_dir, volumes) = volume();
+        let failed = volumes.populate("v", |to| {
+            files(to, 1)?;
+            Err(Errno::NOSPC.into())
+        });
+        assert_eq!(
+            failed.unwrap_err().raw_os_error(),
+            Some(Errno::NOSPC.raw_os_error())
+        );
+        assert!(names(&volumes).is_empty());
+        // An engine that ended in the middle of the copy.
+        let half = temp_dir.path().join("v").join(STAGING_DIR);
+        fs::create_dir(&half).unwrap();
+        fs::write(half.join("half"), "").unwrap();
+        drop(volumes);
+        let volumes = Volumes::open(temp_dir.path()).unwrap();
+        assert!(names(&volumes).is_empty() && !half.exists());
+        volumes.populate("v", |to| files(to, 2)).unwrap();
+        assert_eq!(names(&volumes), ["0", "1"]);
+    }
+
+    #[test]
+    fn staged_files_are_moved_after_restart() {
+        let (temp_dir, volumes) = volume();
+        let filled = temp_dir.path().join("v").join(STAGED_DIR);
+        fs::create_dir(&filled).unwrap();
+        fs::write(filled.join("a"), "image").unwrap();
+        fs::write(filled.join("b"), "image").unwrap();
+        fs::write(volumes.data("v").join("b"), "own").unwrap();
+        drop(volumes);
+        let volumes = Volumes::open(temp_dir.path()).unwrap();
+        assert_eq!(names(&volumes), ["a", "b"]);
+        assert_eq!(fs::read_to_string(volumes.data("v").join("b")).unwrap(), "own");
+        assert!(!filled.exists());
+    }
+}

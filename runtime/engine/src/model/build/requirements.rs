@@ -1,0 +1,176 @@
+//! What a build needs besides its files, found before it begins: whoever asks for it is asked for these.
+
+use std::collections::BTreeSet;
+
+use berth_images::{Dockerfile, Instruction, Keyword, expand, shell_split};
+
+use super::stages::instruction_sources;
+use super::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
+
+/// What the stages name that a target needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BuildRequirements {
+    /// Images that are taken from.
+    pub images: BTreeSet<String>,
+    /// Secrets that commands see, by their ids.
+    pub secrets: BTreeSet<String>,
+    /// Files and directories of the build, as patterns below its root; none if all may be needed. What triggers of images need
+    /// is not among them.
+    pub files: Option<BTreeSet<String>>,
+}
+
+impl BuildRequest {
+    /// Finds out what the request's own text needs. Names that depend on arguments of a stage are not found.
+    ///
+    /// # Errors
+    /// When it is no Dockerfile, or has no such target.
+    pub fn requirements(&self) -> Result<BuildRequirements, BuildFailure> {
+        let dockerfile = Dockerfile::parse(self.text.as_deref().unwrap_or_default());
+        let dockerfile =
+            dockerfile.map_err(|error| BuildFailure::Dockerfile(self.dockerfile.clone(), error))?;
+        let stages = Stages::new(&dockerfile, self)?;
+        let mut requirements = BuildRequirements {
+            files: Some(BTreeSet::new()),
+            ..BuildRequirements::default()
+        };
+        for index in &stages.needed {
+            let stage = &stages.all[*index];
+            if let Base::Image(name) = &stage.base {
+                requirements.images.extend(self.image_of(name));
+            }
+            for instruction in &stage.instructions {
+                let sources = instruction_sources(instruction).into_iter();
+                let images = sources.filter(|from| stages.find_before(from, *index).is_none());
+                requirements
+                    .images
+                    .extend(images.filter_map(|name| self.image_of(name)));
+                let files = files(instruction, dockerfile.escape);
+                requirements.files = requirements.files.zip(files).map(|(mut all, files)| {
+                    all.extend(files);
+                    all
+                });
+                let global = stages.variables.global();
+                requirements
+                    .secrets
+                    .extend(secrets(instruction, &global, dockerfile.escape));
+            }
+        }
+        Ok(requirements)
+    }
+
+    /// The image that a name means; none if it is a folder.
+    fn image_of(&self, name: &str) -> Option<String> {
+        match self.context(name) {
+            Some(NamedContext::Image(image)) => Some(image.clone()),
+            Some(NamedContext::Folder(_)) => None,
+            None => Some(name.to_owned()),
+        }
+    }
+}
+
+/// The values of `--mount` of one instruction.
+fn mounts(instruction: &Instruction) -> impl Iterator<Item = &str> {
+    let mounts = instruction.flags.iter().filter(|(name, _)| name == "mount");
+    mounts.filter_map(|(_, value)| value.as_deref())
+}
+
+/// What one of them says under one of some names.
+fn option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
+    let mut options = mount.split(',').filter_map(|part| part.split_once('='));
+    let found = options.find(|(name, _)| keys.contains(&name.trim().to_ascii_lowercase().as_str()));
+    found.map(|(_, value)| value)
+}
+
+/// The secrets of one instruction.
+fn secrets(instruction: &Instruction, scope: &[String], escape: char) -> Vec<String> {
+    let mounts = mounts(instruction).filter_map(|mount| expand(mount, scope, escape).ok());
+    let mounts = mounts.filter(|mount| option(mount, &["type"]) == Some("secret"));
+    let ids = mounts.filter_map(|mount| option(&mount, &["id", "source", "src"]).map(ToOwned::to_owned));
+    ids.collect()
+}
+
+/// What one instruction takes of the files of the build; none if that is all of them, or cannot be told.
+fn files(instruction: &Instruction, escape: char) -> Option<Vec<String>> {
+    let others = ["cache", "secret", "tmpfs"];
+    let mounts = mounts(instruction).filter(|mount| {
+        let is_bind = option(mount, &["type"]).is_none_or(|kind| !others.contains(&kind));
+        is_bind && option(mount, &["from"]).is_none()
+    });
+    let mut sources: Vec<String> = mounts
+        .map(|mount| option(mount, &["source", "src"]).unwrap_or_default().to_owned())
+        .collect();
+    let copies = [Keyword::Copy, Keyword::Add].contains(&instruction.keyword);
+    if copies && instruction.flag("from").is_none() {
+        let list = instruction.json_arguments();
+        let list = list.or_else(|| shell_split(&instruction.arguments, &[], escape).ok());
+        sources = list.filter(|_| !instruction.arguments.contains('$'))?;
+        sources.pop();
+        sources.retain(|source| !source.starts_with("<<"));
+    }
+    // Later stages carry it out.
+    if instruction.keyword == Keyword::OnBuild {
+        return None;
+    }
+    sources.iter().map(|source| normalize_pattern(source)).collect()
+}
+
+/// A path without points; none if it is the root, or has patterns or variables that clients do not know.
+fn normalize_pattern(path: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    let path = parts.join("/");
+    (!path.is_empty() && !path.contains("**") && !path.contains('$')).then_some(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_stages_are_ignored() {
+        let text = "ARG ID=key\nFROM a AS one\nRUN --mount=type=secret,id=$ID,target=/k true\nFROM b AS two\n\
+                    RUN --mount=type=secret,id=other true\nFROM scratch\nCOPY --from=one /x /\nCOPY --from=c:1 /x /y\n\
+                    RUN --mount=type=bind,from=d,target=/d --mount=type=secret,source=more true";
+        let request = BuildRequest {
+            text: Some(text.to_owned()),
+            ..BuildRequest::default()
+        };
+        let requirements = request.requirements().expect("needs");
+        assert_eq!(Vec::from_iter(requirements.images), ["a", "c:1", "d"]);
+        assert_eq!(Vec::from_iter(requirements.secrets), ["key", "more"]);
+        assert_eq!(requirements.files, Some(BTreeSet::new()));
+    }
+
+    #[test]
+    fn finds_referenced_context_files() {
+        for (text, files) in [
+            ("COPY a ./b/../c*/ /x", Some("a c*")),
+            ("COPY [\"a b\", \"/x\"]", Some("a b")),
+            ("COPY --from=other a /x", Some("")),
+            ("COPY <<END /x\ntext\nEND", Some("")),
+            ("COPY . /x", None),
+            ("ADD $A /x", None),
+            ("ADD a/** /x", None),
+            ("ONBUILD COPY a /x", None),
+            (
+                "RUN --mount=source=s,target=/s --mount=type=cache,target=/c true",
+                Some("s"),
+            ),
+            ("RUN --mount=type=bind,target=/s true", None),
+        ] {
+            let request = BuildRequest {
+                text: Some(format!("FROM a\n{text}")),
+                ..BuildRequest::default()
+            };
+            let found = request.requirements().expect(text).files;
+            let found = found.map(|files| Vec::from_iter(files).join(" "));
+            assert_eq!(found.as_deref(), files, "{text}");
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Whether a container is to be found, where, and what is checked for that.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use berth_plan::Network;
+
+use super::{Container, Status};
+use crate::model::checks::LabelChecks;
+use crate::model::clock;
+use crate::model::error::InvalidRequest;
+use crate::model::health::{Check, HealthStatus};
+use crate::model::registration::{InstanceState, RegisteredPort, Registration};
+
+/// How the names of variables begin that say how a container is to be found.
+const SERVICE_VARIABLE_PREFIX: &str = "SERVICE_";
+
+/// Ports of one container that are told of, in their order: each is a key in the store. Nobody looks up the others, which are those
+/// of a long range.
+const MAX_REGISTERED_PORTS: usize = 4096;
+
+impl Container {
+    /// Its health check, if it has one.
+    pub(crate) fn health_check(&self) -> Option<Check> {
+        // What cannot be read has been refused, or told, when it was made.
+        let labels = LabelChecks::from_labels(&self.config.labels, self.config.shell.as_deref());
+        let mut checks = labels.unwrap_or_default();
+        if checks.probes.is_empty() {
+            let (from_settings, _) = self.service_checks();
+            checks.probes = from_settings.probes;
+            checks.interval = checks.interval.or(from_settings.interval);
+            checks.timeout = checks.timeout.or(from_settings.timeout);
+        }
+        Check::resolve(
+            self.config.healthcheck.as_ref(),
+            self.config.shell.as_deref(),
+            checks,
+        )
+    }
+
+    /// The checks of registrator's settings, and what of them cannot be read.
+    pub(crate) fn service_checks(&self) -> (LabelChecks, Vec<InvalidRequest>) {
+        let labels = self.config.labels.iter();
+        let labels = labels.filter(|(name, _)| name.starts_with(SERVICE_VARIABLE_PREFIX));
+        let mut settings: BTreeMap<String, String> = labels
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        settings.extend(self.service_variables());
+        let ports = self.ports().into_iter();
+        let first = ports
+            .filter(|(_, protocol)| protocol == "tcp")
+            .map(|(port, _)| port)
+            .min();
+        LabelChecks::from_service_settings(&settings, first, self.config.shell.as_deref())
+    }
+
+    /// Where the ports of its network answer on this host: its own address, or the host's own if it has the host's network.
+    pub(crate) fn probe_address(&self) -> Option<IpAddr> {
+        if self.host_config.network_mode == "host" {
+            return Some(Ipv4Addr::LOCALHOST.into());
+        }
+        self.address().map(|endpoint| endpoint.address.into())
+    }
+
+    /// What the announcer is to know; none without a port, or when it neither runs nor is started again, or when it cannot be
+    /// reached from elsewhere. `owner` is the container whose network it has: itself, unless it has joined another one. There is
+    /// none when that network has ended.
+    pub(crate) fn registration(&self, owner: Option<&Self>) -> Option<Registration> {
+        let endpoint = owner.and_then(Self::address);
+        let address = endpoint
+            .filter(|_| self.run.damped.is_none())
+            .map(|endpoint| endpoint.address);
+        let has_lost_network = owner.is_none();
+        let reachable = match self.run.status {
+            Status::Running => {
+                has_lost_network
+                    || endpoint.is_some()
+                    || owner.is_some_and(|owner| owner.spec.network == Network::Host)
+            }
+            Status::Restarting => owner.is_none_or(|owner| match owner.spec.network {
+                Network::Bridge => !owner.attachments.is_empty(),
+                Network::Host => true,
+                Network::None | Network::Joined => false,
+            }),
+            Status::Created | Status::Exited | Status::Removing | Status::Dead => false,
+        };
+        if !reachable {
+            return None;
+        }
+        let ports = self.ports();
+        if ports.is_empty() {
+            return None;
+        }
+        let endpoints = ports
+            .into_iter()
+            .take(MAX_REGISTERED_PORTS)
+            .map(|(port, protocol)| {
+                let published = owner.map(|owner| owner.published(port, &protocol));
+                let published = published.unwrap_or_default();
+                let published = published
+                    .first()
+                    .map(|endpoint| SocketAddr::new(endpoint.host_ip, endpoint.host_port).to_string());
+                RegisteredPort {
+                    port,
+                    protocol,
+                    address: address.map(|address| format!("{address}:{port}")),
+                    published,
+                }
+            });
+        let (state, reason) = if has_lost_network && self.run.status == Status::Running {
+            let reason = "the container whose network it has has ended: restart this one, too";
+            (InstanceState::Unhealthy, reason.to_owned())
+        } else {
+            self.instance_state()
+        };
+        Some(Registration {
+            container_id: self.id.clone(),
+            name: self.name.clone(),
+            image: self.image.clone(),
+            service_variables: self.service_variables(),
+            labels: self.config.labels.clone(),
+            endpoints: endpoints.collect(),
+            state,
+            reason,
+            since: clock::render(self.state_since()),
+        })
+    }
+
+    /// Whether it is to be found, or why not.
+    fn instance_state(&self) -> (InstanceState, String) {
+        let run = &self.run;
+        let health = run.health.as_ref();
+        if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
+            return (InstanceState::Unhealthy, damped.reason.clone());
+        }
+        if run.status == Status::Restarting {
+            let reason = format!("it ended with exit code {} and is started again", run.exit_code);
+            return (InstanceState::Starting, reason);
+        }
+        if run.draining {
+            return (InstanceState::Draining, "it is being stopped".to_owned());
+        }
+        if run.paused {
+            return (InstanceState::Paused, "its processes stand still".to_owned());
+        }
+        match health.map(|health| (health.status, health.last_failure())) {
+            None | Some((HealthStatus::Healthy, _)) => (InstanceState::Healthy, String::new()),
+            Some((HealthStatus::Starting, None)) => (
+                InstanceState::Starting,
+                "its first health check is not over".to_owned(),
+            ),
+            Some((HealthStatus::Starting, Some(failure))) => {
+                let reason = format!("no health check has succeeded yet: {failure}");
+                (InstanceState::Starting, reason)
+            }
+            Some((HealthStatus::Unhealthy, failure)) => {
+                let failure = failure.unwrap_or_default();
+                (
+                    InstanceState::Unhealthy,
+                    format!("its health check fails: {failure}"),
+                )
+            }
+        }
+    }
+
+    fn state_since(&self) -> i64 {
+        let run = &self.run;
+        // Whatever becomes of it meanwhile is no news.
+        if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
+            return damped.since;
+        }
+        let began = if run.status == Status::Restarting {
+            run.finished_at
+        } else {
+            run.started_at
+        };
+        run.state_since.max(began)
+    }
+
+    /// The variables that say how it is to be found.
+    fn service_variables(&self) -> BTreeMap<String, String> {
+        let variables = self.spec.env.iter();
+        variables
+            .filter(|variable| variable.starts_with(SERVICE_VARIABLE_PREFIX))
+            .filter_map(|variable| variable.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    }
+}

@@ -1,0 +1,168 @@
+//! Places of containers in networks: chosen for a start, added and taken away while they run.
+
+use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_steps};
+
+use crate::model::attachments::Attachment;
+use crate::model::container::{Address, Container, NetworkState, PortMapping};
+use crate::model::network_failure::NetworkFailure;
+use crate::model::networks::Networks;
+
+impl Networks {
+    /// Reserves the addresses for a start, in the order of the interfaces: one that leads somewhere goes first. After a failure
+    /// none is reserved. `new_id` names each endpoint.
+    pub(crate) fn allocate_endpoints(
+        &mut self,
+        container: &Container,
+        new_id: impl Fn() -> String,
+    ) -> Result<Vec<Address>, NetworkFailure> {
+        let mut attachments = container.attachments.clone();
+        for attachment in &mut attachments {
+            if self.get(&attachment.network).is_none() {
+                attachment.network.clone_from(&self.find(&attachment.name)?.id);
+            }
+        }
+        let is_routable = |attachment: &Attachment| {
+            let network = self.get(&attachment.network);
+            network.is_some_and(|network| !network.internal)
+        };
+        attachments.sort_by_key(|attachment| !is_routable(attachment));
+        let routed = attachments.first().is_some_and(is_routable);
+        let mut addresses: Vec<Address> = Vec::new();
+        for (number, attachment) in attachments.iter().enumerate() {
+            match self.allocate_endpoint(attachment, &container.id, format!("eth{number}"), new_id()) {
+                Ok(address) => addresses.push(address),
+                Err(failure) => {
+                    for address in &addresses {
+                        self.release(address);
+                    }
+                    return Err(failure);
+                }
+            }
+        }
+        if let Some(endpoint) = addresses
+            .first_mut()
+            .and_then(|address| address.endpoint.as_mut())
+        {
+            endpoint.routed = routed;
+        }
+        Ok(addresses)
+    }
+}
+
+impl Container {
+    /// What it wishes of a network that it is in.
+    pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
+        self.attachments
+            .iter()
+            .find(|attachment| attachment.network == network)
+    }
+
+    pub(crate) fn interfaces(&self) -> impl Iterator<Item = &str> {
+        let addresses = self.run.place.iter().flat_map(NetworkState::addresses);
+        addresses.filter_map(|address| Some(address.endpoint.as_ref()?.interface.as_str()))
+    }
+
+    /// One of its places leads everything that has no better route.
+    pub(crate) fn is_routed(&self) -> bool {
+        let mut endpoints = self.run.place.iter().flat_map(NetworkState::endpoints);
+        endpoints.any(|endpoint| endpoint.routed)
+    }
+
+    /// A running container has one more place; its end takes it back. The one that leads is the first.
+    pub(crate) fn add_endpoint(&mut self, address: Address) {
+        if let (Some(plan), Some(endpoint)) = (&mut self.run.plan, &address.endpoint) {
+            plan.host.push(HostStep::Join {
+                endpoint: endpoint.clone(),
+            });
+        }
+        if let Some(state) = &mut self.run.place {
+            let is_routable = address.endpoint.as_ref().is_some_and(|endpoint| endpoint.routed);
+            if state.endpoint.is_some() && !is_routable {
+                state.more.push(address);
+            } else if let Some(second) = state.endpoint.replace(address) {
+                state.more.insert(0, second);
+            }
+        }
+    }
+
+    /// A running container has a place less. If that was the first, the first of the others that leads somewhere takes its
+    /// place, and no port leads to the container until it is led there.
+    pub(crate) fn remove_endpoint(&mut self, removed: &Address, is_routable: impl Fn(&str) -> bool) {
+        let pair = removed.endpoint.as_ref().map(|endpoint| &endpoint.host_interface);
+        let same = |endpoint: &Endpoint| pair == Some(&endpoint.host_interface);
+        let first = self.run.place.as_ref().and_then(|state| state.endpoint.as_ref());
+        let was_first = first.is_some_and(|first| first.endpoint_id == removed.endpoint_id);
+        if let Some(plan) = &mut self.run.plan {
+            plan.host.retain(|step| match step {
+                HostStep::Network { endpoint } | HostStep::Join { endpoint } => !same(endpoint),
+                HostStep::Publish { address, .. } => removed.all().all(|removed_ip| *address != removed_ip),
+                HostStep::ReservePort { .. } => !was_first,
+                HostStep::WriteFile { .. }
+                | HostStep::Relabel { .. }
+                | HostStep::MakeCgroup { .. }
+                | HostStep::InheritCpuset { .. }
+                | HostStep::WriteCgroup { .. }
+                | HostStep::DeviceRules { .. }
+                | HostStep::Users { .. }
+                | HostStep::LonelyNetwork
+                | HostStep::Services { .. }
+                | HostStep::Names => true,
+            });
+        }
+        let Some(state) = &mut self.run.place else { return };
+        if !was_first {
+            state
+                .more
+                .retain(|address| address.endpoint_id != removed.endpoint_id);
+            return;
+        }
+        state.endpoint = None;
+        state.ports.clear();
+        let next = state
+            .more
+            .iter()
+            .position(|address| is_routable(&address.network));
+        if !state.more.is_empty() {
+            let mut first = state.more.remove(next.unwrap_or(0));
+            if let Some(endpoint) = &mut first.endpoint {
+                endpoint.routed = next.is_some();
+            }
+            state.endpoint = Some(first);
+        }
+    }
+
+    /// Ports lead to the first place of a running container from now on; false when this is not its first place.
+    pub(crate) fn add_ports(&mut self, endpoint_id: &str, ports: &[PortMapping]) -> bool {
+        let run = &mut self.run;
+        let (Some(plan), Some(state)) = (&mut run.plan, &mut run.place) else {
+            return false;
+        };
+        let first = state.endpoint.as_ref();
+        let Some(first) = first.filter(|first| first.endpoint_id == endpoint_id) else {
+            return false;
+        };
+        let Some(endpoint) = &first.endpoint else {
+            return false;
+        };
+        plan.host.extend(port_steps(&published(ports), endpoint));
+        state.ports = ports.to_vec();
+        true
+    }
+}
+
+/// The ports as a plan has them.
+pub(crate) fn published(ports: &[PortMapping]) -> Vec<PublishedPort> {
+    let one = |port: &PortMapping| PublishedPort {
+        container_port: port.container_port,
+        protocol: if port.protocol == "udp" {
+            Protocol::Udp
+        } else {
+            Protocol::Tcp
+        },
+        host_ip: port.host_ip,
+        host_port: port.host_port,
+        last_port: 0,
+        more: port.more,
+    };
+    ports.iter().map(one).collect()
+}

@@ -1,0 +1,75 @@
+//! An end that does not come: the kernel holds a killed process as long as it waits for storage that does not answer.
+
+use super::{Effect, Lifecycle, Outcome, Phase, complete_all};
+
+impl Lifecycle {
+    /// Whoever waits for the end hears that it does not come. A restart is carried out when it does.
+    pub(super) fn stuck(&mut self, effects: &mut Vec<Effect>) {
+        if self.phase != Phase::Running {
+            return;
+        }
+        self.restart_after_exit |= !self.pending_restarts.is_empty();
+        for waiting in [
+            &mut self.pending_stops,
+            &mut self.pending_restarts,
+            &mut self.pending_removals,
+            &mut self.pending_kills,
+        ] {
+            complete_all(waiting, Outcome::Stuck, effects);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Grace, Input};
+    use super::*;
+
+    const SIGTERM: i32 = 15;
+
+    fn restart(ticket: u64) -> Input {
+        Input::Restart {
+            ticket,
+            signal: SIGTERM,
+            grace: Grace::Endless,
+        }
+    }
+
+    fn stop(ticket: u64) -> Input {
+        Input::Stop {
+            ticket,
+            signal: SIGTERM,
+            grace: Grace::Endless,
+        }
+    }
+
+    #[test]
+    fn stuck_fails_pending_requests_and_defers_restart() {
+        let mut lifecycle = Lifecycle::running(false);
+        lifecycle.step(stop(1));
+        lifecycle.step(restart(2));
+        lifecycle.step(Input::Remove {
+            ticket: 3,
+            force: true,
+        });
+        let stuck = |ticket| Effect::Outcome(ticket, Outcome::Stuck);
+        assert_eq!(lifecycle.step(Input::Stuck), [stuck(1), stuck(2), stuck(3)]);
+        assert_eq!(lifecycle.step(Input::Stuck), []);
+        assert!(lifecycle.will_restart());
+        assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
+        assert_eq!(lifecycle.step(Input::Cleaned), [Effect::Launch]);
+    }
+
+    #[test]
+    fn later_stop_cancels_deferred_restart() {
+        let mut lifecycle = Lifecycle::running(false);
+        lifecycle.step(restart(1));
+        lifecycle.step(Input::Stuck);
+        lifecycle.step(stop(2));
+        lifecycle.step(Input::Stuck);
+        lifecycle.step(Input::Exited);
+        assert_eq!(lifecycle.step(Input::Cleaned), []);
+        assert_eq!(lifecycle.phase(), Phase::Idle);
+        assert_eq!(lifecycle.step(Input::Stuck), [], "that is over");
+    }
+}

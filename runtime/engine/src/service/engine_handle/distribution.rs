@@ -1,0 +1,40 @@
+//! What a registry has under a name, without pulling it.
+
+use berth_images::Reference;
+use berth_registry::Credentials;
+use berth_wire::oci::{Descriptor, Index, Manifest, Platform};
+
+use super::Images;
+use super::pull::pull_error;
+use crate::model::error::Failure;
+
+impl Images<'_> {
+    /// Asks the registry for what a name means there, and for which platforms it is.
+    ///
+    /// # Errors
+    /// When the registry has it not, not for this user, or does not answer.
+    pub async fn describe(
+        self,
+        reference: &str,
+        credentials: Option<Credentials>,
+    ) -> Result<(Descriptor, Vec<Platform>), Failure> {
+        let name = Reference::parse(reference).map_err(berth_images::ImageError::from)?;
+        let registries = self.0.registries();
+        let repository = registries.repository(name.registry(), name.repository(), credentials);
+        let fetched = repository.manifest(name.version()).await;
+        let fetched = fetched.map_err(|error| pull_error(&name, &error))?;
+        let index: Index = serde_json::from_slice(&fetched.bytes).unwrap_or_default();
+        let mut platforms: Vec<Platform> = index
+            .manifests
+            .into_iter()
+            .filter_map(|manifest| manifest.platform)
+            .collect();
+        let manifest: Manifest = serde_json::from_slice(&fetched.bytes).unwrap_or_default();
+        if !manifest.config.digest.is_empty() {
+            let config = repository.fetch_small_blob(&manifest.config).await;
+            let config = config.map_err(|error| pull_error(&name, &error))?;
+            platforms.push(serde_json::from_slice(&config)?);
+        }
+        Ok((fetched.descriptor, platforms))
+    }
+}

@@ -1,0 +1,71 @@
+//! The engine's own id: random, and the same for the life of its data directory.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use crate::host::atomic_write::write_atomically;
+use crate::host::random::random_bytes;
+
+/// Where it is kept, in the data directory.
+const FILE: &str = "engine-id";
+
+/// The id, in the form of a UUID. Where it cannot be kept, on a full disk for example, it counts until the engine ends.
+pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
+    let path = data_dir.join(FILE);
+    match fs::read_to_string(&path) {
+        Ok(stored) if is_id(stored.trim()) => return stored.trim().to_owned(),
+        Ok(_) => tracing::warn!(path = %path.display(), "this file held no id: the engine takes a new one"),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "the engine's id cannot be read: it takes another one until it ends");
+            return new_id();
+        }
+    }
+    let id = new_id();
+    if let Err(error) = write_atomically(&path, format!("{id}\n").as_bytes()) {
+        tracing::warn!(path = %path.display(), %error, "the engine's id cannot be kept: it takes another one at its next start");
+    }
+    id
+}
+
+fn is_id(text: &str) -> bool {
+    text.len() == 36
+        && text
+            .chars()
+            .all(|letter| letter == '-' || letter.is_ascii_hexdigit())
+}
+
+/// A random UUID, version 4.
+fn new_id() -> String {
+    let mut bytes = random_bytes();
+    bytes[6] = bytes[6] & 0x0f | 0x40;
+    bytes[8] = bytes[8] & 0x3f | 0x80;
+    let mut id = String::with_capacity(36);
+    for (index, byte) in bytes.iter().take(16).enumerate() {
+        if [4, 6, 8, 10].contains(&index) {
+            id.push('-');
+        }
+        id.push_str(&format!("{byte:02x}"));
+    }
+    id
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_is_stable_and_unique() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let other = tempfile::tempdir().expect("a directory");
+        let id = load_or_create_id(temp_dir.path());
+        assert!(is_id(&id) && id.as_bytes()[14] == b'4', "{id}");
+        assert_eq!(load_or_create_id(temp_dir.path()), id);
+        assert_ne!(load_or_create_id(other.path()), id);
+        fs::write(temp_dir.path().join(FILE), "").expect("emptied");
+        let new = load_or_create_id(temp_dir.path());
+        assert_ne!(new, id);
+        assert_eq!(load_or_create_id(temp_dir.path()), new);
+    }
+}

@@ -1,0 +1,231 @@
+//! Which names containers may know, and where they reach each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use super::{Entries, EventLoop};
+use crate::host::dns::{ContainerEndpoints, DnsView, Entry, NameTable};
+use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
+use crate::model::lifecycle::Phase;
+use crate::model::names::{Names, SHORT_ID_LEN};
+use crate::model::networks::{Network, Networks};
+
+/// What the resolvers were told. Only changes reach them: a table made anew would cost each start of a thousand containers more
+/// than its own work.
+#[derive(Debug, Default)]
+pub(crate) struct DnsState {
+    /// A container may ask.
+    is_enabled: bool,
+    /// The state of the networks that it was made from.
+    networks: u64,
+    /// By the ids of containers.
+    published: BTreeMap<String, PublishedNames>,
+    /// Containers with links: what their targets do counts for them, too.
+    linked: BTreeSet<String>,
+}
+
+/// The entry of a container, and what it was made from: as long as the pointer leads there, nothing in the container has changed.
+#[derive(Debug)]
+struct PublishedNames {
+    source: Weak<Container>,
+    entry: Entry,
+}
+
+/// What names are made from.
+#[derive(Debug, Clone, Copy)]
+struct Sources<'a> {
+    containers: &'a Entries,
+    networks: &'a Networks,
+    names: &'a Names,
+}
+
+/// What has to change in the resolvers' table.
+#[derive(Debug, Default)]
+struct Changes {
+    networks: bool,
+    removed: Vec<Entry>,
+    added: Vec<Entry>,
+}
+
+impl EventLoop {
+    /// Has all resolvers answer by what is true now.
+    pub(super) fn publish_names(&mut self) {
+        let shared = &self.actions.shared;
+        // Where there is nobody to ask, starts are not to pay for it.
+        let is_enabled = self.networks.has_user_defined() || shared.resolvers.has_service_names();
+        let dirty = self.containers.take_for_names();
+        let sources = Sources {
+            containers: &self.containers,
+            networks: &self.networks,
+            names: &self.names,
+        };
+        let changes = self.dns_state.update(sources, dirty, is_enabled);
+        if changes.networks || !changes.removed.is_empty() || !changes.added.is_empty() {
+            shared.resolvers.update(|table| {
+                if changes.networks {
+                    table.host = Some(shared.host.into());
+                    set_subnets(table, self.networks.ready().into_iter().filter(|_| is_enabled));
+                }
+                changes.removed.iter().for_each(|entry| table.remove(entry));
+                changes.added.iter().for_each(|entry| table.insert(entry));
+            });
+        }
+    }
+}
+
+impl DnsState {
+    /// Takes note of the present state; `touched` has the containers that may have changed or gone since the last call.
+    fn update(&mut self, sources: Sources<'_>, mut dirty: BTreeSet<String>, is_enabled: bool) -> Changes {
+        let mut changes = Changes {
+            networks: self.is_enabled != is_enabled || self.networks != sources.networks.changes(),
+            ..Changes::default()
+        };
+        (self.is_enabled, self.networks) = (is_enabled, sources.networks.changes());
+        dirty.extend(self.linked.iter().cloned());
+        if changes.networks {
+            dirty.extend(sources.containers.keys().cloned());
+        }
+        for id in dirty {
+            let present = sources
+                .containers
+                .get(&id)
+                .filter(|entry| is_enabled && is_resolvable(entry));
+            let placed =
+                present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
+            let Some((container, network_state)) = placed else {
+                self.linked.remove(&id);
+                changes
+                    .removed
+                    .extend(self.published.remove(&id).map(|previous| previous.entry));
+                continue;
+            };
+            if !changes.networks
+                && self
+                    .published
+                    .get(&id)
+                    .is_some_and(|previous| previous.is_current(container))
+            {
+                continue;
+            }
+            if has_links(container) {
+                self.linked.insert(id.clone());
+            }
+            let entry = sources.dns_names(container, network_state);
+            let now = PublishedNames {
+                source: Arc::downgrade(container),
+                entry: entry.clone(),
+            };
+            let previous = self.published.insert(id, now).map(|previous| previous.entry);
+            if previous.as_ref() != Some(&entry) {
+                changes.removed.extend(previous);
+                changes.added.push(entry);
+            }
+        }
+        changes
+    }
+}
+
+impl PublishedNames {
+    /// Links lead to others, which may have changed.
+    fn is_current(&self, container: &Arc<Container>) -> bool {
+        std::ptr::eq(self.source.as_ptr(), Arc::as_ptr(container)) && !has_links(container)
+    }
+}
+
+impl Sources<'_> {
+    /// What a container that is at `place` adds to the table.
+    fn dns_names(&self, container: &Container, network_state: &NetworkState) -> Entry {
+        let mut view = DnsView::default();
+        let mut named = Vec::new();
+        for address in network_state.addresses() {
+            let Some(network) = self.networks.get(&address.network) else {
+                continue;
+            };
+            if !network.internal {
+                view.servers = Some(container.spec.dns.servers.clone());
+            }
+            view.networks.push((network.id.clone(), network.name.clone()));
+            if network.is_default_bridge() {
+                continue;
+            }
+            named.push((network.id.clone(), names(container, &network.id)));
+            self.add_links(&mut view, container, &network.id);
+        }
+        Entry {
+            endpoints: Arc::new(endpoints_of(container, network_state)),
+            names: named,
+            ptr_name: container.name.clone(),
+            view: Some(view).filter(|view| !view.networks.is_empty()),
+        }
+    }
+
+    fn add_links(&self, view: &mut DnsView, container: &Container, network: &str) {
+        let links = container.attachment(network).into_iter();
+        for link in links.flat_map(|attachment| &attachment.links) {
+            let id = self.names.holder(&link.target).unwrap_or(&link.target);
+            let target = self.containers.get(id);
+            let endpoints = target.and_then(|entry| entry.container.run.place.as_ref());
+            let addresses = endpoints.into_iter().flat_map(NetworkState::addresses);
+            let mut target_ips: BTreeSet<IpAddr> = addresses
+                .filter(|address| address.network == network)
+                .flat_map(Address::all)
+                .collect();
+            // A container that has come since goes before the service.
+            if target_ips.is_empty() {
+                let service = link.service.iter();
+                target_ips.extend(service.map(|service| IpAddr::V4(service.address)));
+            }
+            if !target_ips.is_empty() {
+                view.aliases.insert(link.alias.to_lowercase(), target_ips);
+            }
+        }
+    }
+}
+
+fn set_subnets<'a>(table: &mut NameTable, networks: impl Iterator<Item = &'a Network>) {
+    (table.subnets, table.subnets6) = (Vec::new(), Vec::new());
+    for network in networks {
+        table.subnets.push(network.subnet);
+        let subnet6 = network.ipv6.as_ref().map(|ipv6| ipv6.subnet);
+        table.subnets6.extend(subnet6);
+    }
+}
+
+fn has_links(container: &Container) -> bool {
+    container
+        .attachments
+        .iter()
+        .any(|attachment| !attachment.links.is_empty())
+}
+
+/// Whether others may find it where it is.
+fn is_resolvable(entry: &super::Entry) -> bool {
+    match entry.lifecycle.phase() {
+        Phase::Starting => true,
+        Phase::Running => entry.container.run.status == Status::Running,
+        Phase::Idle | Phase::Cleaning | Phase::Waiting | Phase::Erasing | Phase::Gone => false,
+    }
+}
+
+/// What a container is called in a network of users.
+fn names(container: &Container, network: &str) -> BTreeSet<String> {
+    let short = container.id.chars().take(SHORT_ID_LEN).collect();
+    let own = [container.name.clone(), short, container.spec.hostname.clone()];
+    let aliases = container.attachment(network).into_iter();
+    let aliases = aliases.flat_map(|attachment| attachment.aliases.iter().cloned());
+    own.into_iter().chain(aliases).collect()
+}
+
+fn endpoints_of(container: &Container, state: &NetworkState) -> ContainerEndpoints {
+    let addresses = state.addresses().flat_map(|address| {
+        let network = &address.network;
+        address.all().map(move |ip| (network.clone(), ip))
+    });
+    let published = state.ports.iter().filter(|port| !port.host_ip.is_loopback());
+    ContainerEndpoints {
+        container: container.id.clone(),
+        addresses: addresses.collect(),
+        published: published.flat_map(PortMapping::each).collect(),
+    }
+}

@@ -1,0 +1,68 @@
+//! Puts the places of a container together for its start, and has its ports on record.
+
+use std::sync::mpsc::SyncSender;
+
+use super::EventLoop;
+use crate::host::random::new_id;
+use crate::model::container::{Container, NetworkState, PortMapping};
+use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
+use crate::model::lifecycle::Phase;
+use crate::model::network_failure::NetworkFailure;
+
+impl EventLoop {
+    /// The addresses and the links that a container starts with.
+    pub(super) fn prepare_network_state(
+        &mut self,
+        container: &Container,
+    ) -> Result<NetworkState, LaunchFailure> {
+        let linked = self.link_targets().linked(container)?;
+        let mut endpoints = Vec::new();
+        if self.actions.wants_address(&container.spec) {
+            endpoints = self
+                .networks
+                .allocate_endpoints(container, new_id)
+                .map_err(launch_failure)?;
+        }
+        let mut endpoints = endpoints.into_iter();
+        Ok(NetworkState {
+            endpoint: endpoints.next(),
+            more: endpoints.collect(),
+            ports: Vec::new(),
+            links: linked.hosts,
+            services: linked.services,
+            link_env: linked.variables,
+        })
+    }
+
+    /// Has it on record that ports lead to a place, before they do.
+    pub(super) fn ports_chosen(
+        &mut self,
+        id: &str,
+        endpoint_id: &str,
+        ports: &[PortMapping],
+        recorded: &SyncSender<Result<(), Failure>>,
+    ) {
+        let runs = self
+            .containers
+            .get(id)
+            .is_some_and(|entry| entry.lifecycle.phase() == Phase::Running);
+        let mut is_primary = false;
+        let saved = self.try_update(id, |container| {
+            is_primary = runs && container.add_ports(endpoint_id, ports);
+        });
+        self.publish_registrations();
+        // Nobody waits any more when the engine ends.
+        drop(recorded.send(match saved {
+            Ok(()) if is_primary => Ok(()),
+            Ok(()) => Err(NetworkFailure::Busy.into()),
+            Err(error) => Err(error.into()),
+        }));
+    }
+}
+
+fn launch_failure(failure: NetworkFailure) -> LaunchFailure {
+    LaunchFailure {
+        message: failure.to_string(),
+        kind: LaunchFailureKind::Host,
+    }
+}

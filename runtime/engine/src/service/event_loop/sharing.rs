@@ -1,0 +1,185 @@
+//! What a container has of other containers, and of volumes.
+
+use berth_plan::{Ipc, MountSource, NamespaceMode, ResolveContext, Spec, UserMount};
+use berth_wire::docker::{CreateRequest, HostConfig};
+
+use super::EventLoop;
+use crate::host::random::new_id;
+use crate::host::volumes::check_options;
+use crate::model::container::Container;
+use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
+
+impl EventLoop {
+    /// What a request names of other containers.
+    pub(super) fn references(&self, request: &CreateRequest) -> Result<ResolveContext, Failure> {
+        let mut given = ResolveContext::default();
+        if request.host_config.network_mode == "container:" {
+            let message = "Invalid network mode: invalid container format container:<name|id>";
+            return Err(berth_plan::PlanError::Limit(message).into());
+        }
+        for reference in berth_plan::referenced_containers(request) {
+            let other = self.referenced_container(reference)?;
+            if other.spec.host_users {
+                given.host_users.push(other.id.clone());
+            }
+            let id = other.id.clone();
+            given.ids.insert(reference.to_owned(), id);
+        }
+        if let Some(reference) = request.host_config.network_mode.strip_prefix("container:") {
+            given.hostname = Some(self.referenced_container(reference)?.spec.hostname.clone());
+        }
+        self.collect_selinux_labels(&mut given);
+        for text in request.host_config.volumes_from.iter().flatten() {
+            let (reference, read_only) = match text.split_once(':') {
+                None | Some((_, "rw" | "z" | "Z")) => (text.split(':').next().unwrap_or_default(), false),
+                Some((reference, "ro")) => (reference, true),
+                Some((_, mode)) => {
+                    return Err(berth_plan::PlanError::VolumeMode(mode.to_owned()).into());
+                }
+            };
+            let mounts = self.referenced_container(reference)?.spec.mounts.iter();
+            given
+                .inherited
+                .extend(mounts.filter_map(|mount| inherited(mount, read_only)));
+        }
+        Ok(given)
+    }
+
+    /// What containers have for SELinux: the others' are theirs alone.
+    fn collect_selinux_labels(&self, given: &mut ResolveContext) {
+        if self.actions.shared.facts.selinux.is_none() {
+            return;
+        }
+        for (id, entry) in self.containers.iter() {
+            if let Some(labels) = &entry.container.spec.labels {
+                given.labels.insert(id.clone(), labels.process.clone());
+                given.levels.extend(berth_plan::level_of(&labels.mount));
+            }
+        }
+    }
+
+    /// A container that another one names: its absence is no reason to look for an image.
+    fn referenced_container(&self, reference: &str) -> Result<&Container, Failure> {
+        let id = self
+            .id_of(reference)
+            .map_err(|_| Failure::NoSuchReferencedContainer(reference.to_owned()))?;
+        Ok(&self.containers[&id].container)
+    }
+
+    /// Modes name containers by their ids from here on: names may change.
+    pub(super) fn pin_modes_to_ids(&self, given: &ResolveContext, host: &mut HostConfig) {
+        for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
+            let id = mode
+                .strip_prefix("container:")
+                .and_then(|reference| given.ids.get(reference));
+            if let Some(id) = id {
+                *mode = format!("container:{id}");
+            }
+        }
+    }
+
+    /// Makes those volumes that are not there.
+    pub(super) fn create_volumes(&self, spec: &Spec) -> Result<(), Failure> {
+        for mount in &spec.mounts {
+            if let MountSource::Volume(volume) = &mount.source {
+                let volumes = &self.actions.shared.volumes;
+                let (created, new) =
+                    volumes.ensure(&volume.name, (&volume.labels, &volume.options), volume.anonymous)?;
+                if new {
+                    let attributes = [("driver".to_owned(), "local".to_owned())].into();
+                    self.events.publish("volume", "create", &created.name, attributes);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the volumes of a container that nobody has named, if no other container has them.
+    pub(super) fn drop_anonymous(&self, container: &Container) {
+        for name in container.anonymous_volumes() {
+            let has =
+                |other: &Container| other.id != container.id && other.volumes().any(|(own, _)| own == name);
+            if self.containers.values().any(|entry| has(&entry.container)) {
+                continue;
+            }
+            match self.actions.shared.volumes.move_aside(&name) {
+                Ok(removed) => {
+                    self.actions.erase_volume(removed);
+                    let attributes = [("driver".to_owned(), "local".to_owned())].into();
+                    self.events.publish("volume", "destroy", &name, attributes);
+                }
+                Err(Failure::NoSuchVolume(_)) => {}
+                Err(error) => tracing::error!(volume = name, %error, "a volume of a removed container stays"),
+            }
+        }
+    }
+
+    /// Makes sure that the containers whose namespaces are to be shared run.
+    pub(super) fn check_joined(&self, container: &Container) -> Result<(), LaunchFailure> {
+        let spec = &container.spec;
+        let conflict = |message: String| LaunchFailure {
+            message,
+            kind: LaunchFailureKind::Conflict,
+        };
+        let runs = |id: &String| {
+            self.containers
+                .get(id)
+                .is_some_and(|entry| entry.container.run.status == crate::model::container::Status::Running)
+        };
+        if let Some(id) = spec.network_of.as_ref().filter(|id| !runs(id)) {
+            return Err(conflict(format!(
+                "cannot join network of a non running container: {id}"
+            )));
+        }
+        if let NamespaceMode::Container(id) = &spec.processes
+            && !runs(id)
+        {
+            return Err(conflict(format!(
+                "failed to join PID namespace: container {id} is not running"
+            )));
+        }
+        if let Ipc::Container(id) = &spec.ipc {
+            if !runs(id) {
+                return Err(conflict(format!(
+                    "failed to join IPC namespace: container {id} is not running"
+                )));
+            }
+            let shareable = self
+                .containers
+                .get(id)
+                .is_some_and(|entry| entry.container.spec.ipc == Ipc::Shareable);
+            if !shareable {
+                return Err(conflict(format!(
+                    "can't join IPC of container {id}: non-shareable IPC (hint: use IpcMode:shareable for the donor container)"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Names the volumes that have no name.
+pub(super) fn name_volumes(spec: &mut Spec) -> Result<(), Failure> {
+    for mount in &mut spec.mounts {
+        if let MountSource::Volume(volume) = &mut mount.source {
+            check_options(&volume.name, &volume.options)?;
+            if volume.name.is_empty() {
+                volume.name = new_id();
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A mount as another container has it; file systems in memory are nobody else's.
+fn inherited(mount: &UserMount, read_only: bool) -> Option<UserMount> {
+    let mut mount = mount.clone();
+    mount.flags.read_only |= read_only;
+    match &mut mount.source {
+        MountSource::Tmpfs { .. } => return None,
+        MountSource::Volume(volume) => volume.copy = false,
+        MountSource::Host { .. } => {}
+    }
+    mount.relabel = None;
+    Some(mount)
+}

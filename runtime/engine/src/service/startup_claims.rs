@@ -1,0 +1,69 @@
+//! What an engine takes of its host when it starts: directories, names and addresses that no other engine has.
+
+use std::path::PathBuf;
+
+use berth_exec::RunningKeeper;
+
+use crate::host::claims::{self, Claims, create_directory};
+use crate::host::locks::{DirectoryLock, StartupLock};
+use crate::host::users;
+use crate::model::config::EngineConfig;
+use crate::model::error::EngineError;
+use crate::model::host_resources::HostResources;
+use crate::model::subnet::Subnet;
+use crate::service::bridge_subnet::bridge_subnet;
+
+/// What an engine has taken before it makes anything.
+pub(crate) struct StartupClaims {
+    pub(crate) claims: Claims,
+    pub(crate) subnet: Subnet,
+    pub(crate) resources: HostResources,
+    /// The keeper of its containers, if somebody has deleted its socket.
+    pub(crate) lost_keeper: Option<RunningKeeper>,
+    pub(crate) keeper_dir: PathBuf,
+    /// Held until everybody can see what this engine has.
+    pub(crate) startup_lock: StartupLock,
+}
+
+impl StartupClaims {
+    /// Takes the directories, and a subnet. What another engine has is refused by name.
+    pub(crate) fn acquire(config: &EngineConfig) -> Result<Self, EngineError> {
+        create_directory(&config.data_dir, 0o710)?;
+        create_directory(&containers_dir(config), 0o710)?;
+        let data = DirectoryLock::take(users::lock_dir(config))?;
+        let startup_lock = StartupLock::acquire()?;
+        let keepers = berth_exec::running_keepers();
+        let requested = config.run_dir.join("keeper");
+        let keeper_dir = claims::keeper_dir(requested, &config.data_dir, &keepers);
+        let claims = Claims::take(data, &config.run_dir, &keeper_dir)?;
+        let mut resources = HostResources {
+            process: std::process::id(),
+            data_dir: config.data_dir.to_string_lossy().into_owned(),
+            bridge: config.bridge.clone(),
+            table: config.table.clone(),
+            cgroup_parent: config.cgroup_parent.clone(),
+            subnet: String::new(),
+        };
+        // Before a subnet is chosen and kept, which may be that of the bridge.
+        claims::check(&resources, &keeper_dir, &keepers)?;
+        let subnet = bridge_subnet(config)?;
+        resources.subnet = subnet.to_string();
+        claims::check(&resources, &keeper_dir, &keepers)?;
+        let lost_keeper = keepers
+            .into_iter()
+            .find(|keeper| keeper.has_deleted_socket_in(&keeper_dir));
+        Ok(Self {
+            claims,
+            subnet,
+            resources,
+            lost_keeper,
+            keeper_dir,
+            startup_lock,
+        })
+    }
+}
+
+/// Where the files of containers are.
+pub(crate) fn containers_dir(config: &EngineConfig) -> PathBuf {
+    config.data_dir.join("containers")
+}

@@ -1,0 +1,196 @@
+//! The keepers of this host. As long as an engine works, or one of its containers runs, its keeper is there: so these tell which
+//! engines there are, and a keeper is found also when somebody has deleted its socket.
+
+use std::fs;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+use rustix::net::SocketAddrUnix;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+
+use crate::keeper;
+use crate::sys;
+
+/// The keeper's socket, in its directory.
+pub(crate) const SOCKET_NAME: &str = "keeper.sock";
+
+/// The keeper's control group, below the engine's. No container has such an id.
+pub(crate) const KEEPER_CGROUP: &str = "keeper";
+
+/// What the kernel writes behind the path of a file without a name.
+const DELETED_SUFFIX: &str = " (deleted)";
+
+/// The bit of `CAP_SYS_ADMIN`, which a keeper has. A container that has it, and sees the host's processes, could as well end the
+/// engine.
+const CAP_SYS_ADMIN: u64 = 1 << 21;
+
+/// A keeper that lives.
+#[derive(Debug)]
+pub struct RunningKeeper {
+    pid: u32,
+    /// Its socket's file, which may have no name any more.
+    socket: OwnedFd,
+    directory: PathBuf,
+}
+
+/// Looks for them among the host's processes. Those that cannot be looked at are left out.
+#[must_use]
+pub fn running_keepers() -> Vec<RunningKeeper> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let named = pids.filter(|pid| {
+        let name = fs::read(format!("/proc/{pid}/comm"));
+        name.is_ok_and(|name| name.trim_ascii_end() == keeper::PROCESS_NAME.to_bytes())
+    });
+    named.filter_map(RunningKeeper::inspect).collect()
+}
+
+impl RunningKeeper {
+    /// What is said of the number is of the process behind the descriptor, or the last step fails.
+    fn inspect(pid: u32) -> Option<Self> {
+        let number = Pid::from_raw(pid.cast_signed())?;
+        let process = pidfd_open(number, PidfdFlags::empty()).ok()?;
+        let proc_dir = PathBuf::from(format!("/proc/{pid}"));
+        let is_peer = ["pid", "user"]
+            .iter()
+            .all(|kind| shares_namespace(&proc_dir, kind))
+            && is_admin(&proc_dir);
+        if !is_peer {
+            return None;
+        }
+        let listener = sockets(&proc_dir).find_map(|number| {
+            let socket = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?;
+            (rustix::net::sockopt::socket_acceptconn(&socket) == Ok(true)).then_some(socket)
+        })?;
+        let socket = sys::socket_file(listener.as_fd()).ok()?;
+        let path = fs::read_link(path_of(&socket)).ok()?;
+        Some(Self {
+            pid,
+            directory: directory_of(&path)?,
+            socket,
+        })
+    }
+
+    /// The number of its process.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// Whether it is still there.
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        // One that has ended and was not asked for its status has no program any more.
+        fs::read_link(format!("/proc/{}/exe", self.pid)).is_ok()
+    }
+
+    /// Where its socket is, or was.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// A path as the keeper sees it, seen from here: its engine may have mounts of its own.
+    #[must_use]
+    pub fn path_in_root(&self, path: &Path) -> PathBuf {
+        let root = PathBuf::from(format!("/proc/{}/root", self.pid));
+        root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    /// Whether its engine's bridges are in the network of this process.
+    #[must_use]
+    pub fn shares_network(&self) -> bool {
+        shares_namespace(&PathBuf::from(format!("/proc/{}", self.pid)), "net")
+    }
+
+    /// The control group of its engine, by its name below the mount points; none where the keeper has no group of its own.
+    #[must_use]
+    pub fn cgroup_parent(&self) -> Option<String> {
+        parent_in(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
+    }
+
+    /// Whether it listened in this directory until somebody deleted its socket. One of the same path may be on another file
+    /// system, which only its own engine sees.
+    #[must_use]
+    pub fn has_deleted_socket_in(&self, directory: &Path) -> bool {
+        let (Ok(socket), Ok(metadata)) = (rustix::fs::fstat(&self.socket), fs::metadata(directory)) else {
+            return false;
+        };
+        self.directory == directory && socket.st_nlink == 0 && socket.st_dev == metadata.dev()
+    }
+
+    /// By which it can be connected to.
+    pub(crate) fn address(&self) -> Result<SocketAddrUnix, Errno> {
+        SocketAddrUnix::new(path_of(&self.socket))
+    }
+}
+
+fn path_of(file: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Whether a process is in the same namespace of a kind as this one.
+fn shares_namespace(process: &Path, kind: &str) -> bool {
+    let number = |process: &Path| fs::metadata(process.join("ns").join(kind)).map(|found| found.ino());
+    matches!((number(process), number(Path::new("/proc/self"))), (Ok(its), Ok(own)) if its == own)
+}
+
+fn is_admin(process: &Path) -> bool {
+    let status = fs::read_to_string(process.join("status")).unwrap_or_default();
+    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let capabilities = capabilities.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+    capabilities.is_some_and(|capabilities| capabilities & CAP_SYS_ADMIN != 0)
+}
+
+/// The sockets that a process has open, the oldest first.
+fn sockets(process: &Path) -> impl Iterator<Item = RawFd> {
+    let entries = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+    let sockets = entries.filter(|entry| {
+        let target = fs::read_link(entry.path());
+        target.is_ok_and(|target| target.to_string_lossy().starts_with("socket:"))
+    });
+    sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// The directory of a keeper's socket, by what the kernel calls that.
+fn directory_of(socket: &Path) -> Option<PathBuf> {
+    let name = socket.file_name()?.to_str()?;
+    (name.strip_suffix(DELETED_SUFFIX).unwrap_or(name) == SOCKET_NAME).then_some(())?;
+    socket.parent().map(Path::to_owned)
+}
+
+/// The parent of the keeper's group in a list like `/proc/self/cgroup`.
+fn parent_in(list: &str) -> Option<String> {
+    let groups = list.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+    let mut parents = groups.filter_map(|group| group.strip_suffix(KEEPER_CGROUP)?.strip_suffix('/'));
+    let parent = parents.find(|parent| !parent.is_empty())?;
+    Some(parent.trim_start_matches('/').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_directory_of_deleted_socket() {
+        let directory = |path: &str| directory_of(Path::new(path));
+        let own = Some(PathBuf::from("/run/berth/keeper"));
+        assert_eq!(directory("/run/berth/keeper/keeper.sock"), own);
+        assert_eq!(directory("/run/berth/keeper/keeper.sock (deleted)"), own);
+        for other in ["/run/berth/berth.sock", "/", "socket:[12]"] {
+            assert_eq!(directory(other), None);
+        }
+    }
+
+    #[test]
+    fn finds_parent_of_keeper_cgroup() {
+        let first = "9:name=systemd:/berth/keeper\n8:pids:/user\n0::/\n";
+        assert_eq!(parent_in(first).as_deref(), Some("berth"));
+        assert_eq!(parent_in("0::/a/b/keeper\n").as_deref(), Some("a/b"));
+        for other in ["0::/\n", "0::/keeper\n", "0::/berth/bookkeeper\n", ""] {
+            assert_eq!(parent_in(other), None);
+        }
+    }
+}

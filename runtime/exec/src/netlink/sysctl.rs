@@ -1,0 +1,132 @@
+//! Kernel settings below `/proc/sys`, of the network namespace of the calling thread.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+
+use super::error::NetworkError;
+
+/// Looks by one view before there is a new one.
+const MAX_MOUNT_USES: u32 = 64;
+
+/// A view of `/proc` for new namespaces. In the usual one each look at `sys/net` passes the entries of all namespaces that were looked
+/// at before: with a thousand containers that would cost a start more than anything else.
+#[derive(Debug)]
+struct PrivateProcfs {
+    root: Arc<OwnedFd>,
+    uses_left: u32,
+}
+
+static PRIVATE_PROCFS: Mutex<Option<PrivateProcfs>> = Mutex::new(None);
+
+impl PrivateProcfs {
+    fn new() -> rustix::io::Result<Self> {
+        let context = fsopen("proc", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_create(&context)?;
+        let flags = MountAttrFlags::MOUNT_ATTR_NOSUID
+            | MountAttrFlags::MOUNT_ATTR_NODEV
+            | MountAttrFlags::MOUNT_ATTR_NOEXEC;
+        let root = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
+        Ok(Self {
+            root: Arc::new(root),
+            uses_left: MAX_MOUNT_USES,
+        })
+    }
+
+    /// The present one; none where there can be none.
+    fn take() -> Option<Arc<OwnedFd>> {
+        let mut view = PRIVATE_PROCFS.lock().unwrap_or_else(PoisonError::into_inner);
+        if view.as_ref().is_none_or(|view| view.uses_left == 0) {
+            *view = PrivateProcfs::new().ok();
+        }
+        let view = view.as_mut()?;
+        view.uses_left -= 1;
+        Some(Arc::clone(&view.root))
+    }
+}
+
+/// Where settings are looked for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sysctls(Option<Arc<OwnedFd>>);
+
+impl Sysctls {
+    /// Those of a new namespace, in which the calling thread is.
+    pub(crate) fn for_new_namespace() -> Self {
+        Self(PrivateProcfs::take())
+    }
+
+    fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::CLOEXEC;
+        let found = match &self.0 {
+            Some(root) => openat(root, Path::new("sys").join(path), flags, Mode::empty()),
+            None => rustix::fs::open(Path::new("/proc/sys").join(path), flags, Mode::empty()),
+        };
+        Ok(found?.into())
+    }
+
+    fn put(&self, path: &str, value: &str) -> io::Result<()> {
+        self.open(path, OFlags::WRONLY)?.write_all(value.as_bytes())
+    }
+
+    /// Writes a setting; one that has the value already is left alone.
+    pub(crate) fn set(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        if self.get(path)?.as_deref() == Some(value) {
+            return Ok(());
+        }
+        self.put(path, value).map_err(failure(path))
+    }
+
+    /// Like [`Sysctls::set`] for a setting that a kernel without IPv6 does not have.
+    pub(crate) fn set_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        match self.get(path)? {
+            Some(now) if now != value => self.put(path, value).map_err(failure(path)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Writes a setting without a look at what it is; a kernel that does not have it is no error.
+    pub(crate) fn write_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        match self.put(path, value) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(path)(error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Reads a setting; `None` when the kernel does not have it.
+    pub(crate) fn get(&self, path: &str) -> Result<Option<String>, NetworkError> {
+        let mut value = String::new();
+        let read = self
+            .open(path, OFlags::RDONLY)
+            .and_then(|mut file| file.read_to_string(&mut value));
+        match read {
+            Ok(_) => Ok(Some(value.trim_end().to_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failure(path)(error)),
+        }
+    }
+}
+
+/// [`Sysctls::set`] of the host.
+pub(crate) fn set(path: &str, value: &str) -> Result<(), NetworkError> {
+    Sysctls::default().set(path, value)
+}
+
+/// [`Sysctls::set_if_exists`] of the host.
+pub(crate) fn set_if_exists(path: &str, value: &str) -> Result<(), NetworkError> {
+    Sysctls::default().set_if_exists(path, value)
+}
+
+/// [`Sysctls::get`] of the host.
+pub(crate) fn get(path: &str) -> Result<Option<String>, NetworkError> {
+    Sysctls::default().get(path)
+}
+
+fn failure(path: &str) -> impl FnOnce(io::Error) -> NetworkError {
+    let path = path.to_owned();
+    move |source| NetworkError::Setting { path, source }
+}

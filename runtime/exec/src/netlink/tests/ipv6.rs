@@ -1,0 +1,207 @@
+//! Ports that are published on IPv6 addresses of the host, for containers that have one.
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::thread;
+
+use super::super::{
+    BridgeConfig, Endpoint, Endpoint6, Protocol, add_ipv6, ensure_bridge, flush_flows, sysctl,
+};
+use super::{
+    TABLE, TIMEOUT, UNREACHABLE_TIMEOUT, bridge, connect, endpoint, in_host_netns, inside, published,
+};
+use crate::nft::{self, NetworkConfig, PortForward};
+
+const SUBNET: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xbe, 0, 0, 0, 0, 0, 0);
+const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
+
+fn address_in(subnet: Ipv6Addr, last: u16) -> Ipv6Addr {
+    let mut parts = subnet.segments();
+    parts[7] = last;
+    parts.into()
+}
+
+pub(super) fn with_ipv6(bridge: &BridgeConfig, subnet: Ipv6Addr, last: u8) -> Endpoint {
+    Endpoint {
+        ipv6: Some(Endpoint6 {
+            address: address_in(subnet, last.into()),
+            prefix_len: 64,
+            gateway: address_in(subnet, 1),
+        }),
+        ..endpoint(bridge, last)
+    }
+}
+
+/// Answers every connection with the address it comes from.
+fn serve(namespace: &OwnedFd, port: u16) {
+    let listener = inside(namespace, || {
+        TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap()
+    });
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            let peer = stream.peer_addr().unwrap().ip();
+            let _ = write!(stream, "{peer}");
+        }
+    });
+}
+
+fn observed_source(address: Ipv6Addr, port: u16) -> String {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), TIMEOUT).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+fn is_unreachable(address: Ipv6Addr, port: u16) -> bool {
+    TcpStream::connect_timeout(&SocketAddr::from((address, port)), UNREACHABLE_TIMEOUT).is_err()
+}
+
+fn network(bridge: &BridgeConfig, subnet: Ipv6Addr) -> NetworkConfig {
+    ensure_bridge(bridge).unwrap();
+    add_ipv6(&bridge.name, address_in(subnet, 1), 64).unwrap();
+    NetworkConfig {
+        ipv6: Some((address_in(subnet, 1), 64)),
+        ..NetworkConfig::new(bridge.clone())
+    }
+}
+
+#[test]
+fn ipv6_port_is_reachable_except_via_loopback() {
+    for bridged_packets_pass_netfilter in ["0", "1"] {
+        in_host_netns(|| {
+            sysctl::set("net/ipv6/conf/all/forwarding", "0").unwrap();
+            let name = "net/bridge/bridge-nf-call-ip6tables";
+            sysctl::set_if_exists(name, bridged_packets_pass_netfilter).unwrap();
+            let bridge = bridge();
+            let network = network(&bridge, SUBNET);
+            nft::ensure_networks(TABLE, &[network]).unwrap();
+            let web = with_ipv6(&bridge, SUBNET, 2);
+            let namespace = connect(&web).unwrap();
+            let other = connect(&with_ipv6(&bridge, SUBNET, 3)).unwrap();
+            serve(&namespace, 80);
+            let (own, gateway) = (address_in(SUBNET, 2), address_in(SUBNET, 1));
+            let port = published(Ipv6Addr::UNSPECIFIED, 8000, own, 80);
+            nft::publish(TABLE, &[port]).unwrap();
+            assert_eq!(nft::list_published(TABLE).unwrap(), [port]);
+
+            assert_eq!(observed_source(own, 80), gateway.to_string(), "host to container");
+            assert_eq!(
+                observed_source(gateway, 8000),
+                gateway.to_string(),
+                "host by its address"
+            );
+            assert_eq!(
+                inside(&other, || observed_source(own, 80)),
+                address_in(SUBNET, 3).to_string()
+            );
+            inside(&other, || observed_source(gateway, 8000));
+            inside(&namespace, || observed_source(gateway, 8000));
+            // Whoever listens on ::1 gets what is sent there.
+            let local = TcpListener::bind((Ipv6Addr::LOCALHOST, 8000)).unwrap();
+            TcpStream::connect_timeout(&local.local_addr().unwrap(), TIMEOUT).unwrap();
+            // IPv4 is another matter.
+            TcpStream::connect_timeout(
+                &SocketAddr::from((Ipv4Addr::LOCALHOST, 8000)),
+                UNREACHABLE_TIMEOUT,
+            )
+            .unwrap_err();
+
+            nft::unpublish_addresses(TABLE, &[IpAddr::V6(own)]).unwrap();
+            assert_eq!(nft::list_published(TABLE).unwrap(), []);
+            assert!(is_unreachable(gateway, 8000));
+            nft::remove_table(TABLE).unwrap();
+            let forwards = sysctl::get("net/ipv6/conf/all/forwarding").unwrap();
+            assert_eq!(forwards.as_deref(), Some("1"), "others may rely on it by now");
+        });
+    }
+}
+
+#[test]
+fn external_host_reaches_only_published_address_and_port() {
+    in_host_netns(|| {
+        sysctl::set("net/ipv6/conf/all/forwarding", "0").unwrap();
+        let bridge = bridge();
+        let uplink = BridgeConfig {
+            name: "uplink0".to_owned(),
+            address: Ipv4Addr::new(198, 51, 100, 1),
+            prefix_len: 24,
+            mtu: None,
+        };
+        let network = network(&bridge, SUBNET);
+        ensure_bridge(&uplink).unwrap();
+        add_ipv6(&uplink.name, address_in(OUTSIDE, 1), 64).unwrap();
+        nft::ensure_networks(TABLE, &[network]).unwrap();
+        let outside = connect(&with_ipv6(&uplink, OUTSIDE, 2)).unwrap();
+        let namespace = connect(&with_ipv6(&bridge, SUBNET, 2)).unwrap();
+        serve(&namespace, 80);
+        serve(&outside, 80);
+        let (own, host) = (address_in(SUBNET, 2), address_in(OUTSIDE, 1));
+        nft::publish(TABLE, &[published(host, 8000, own, 80)]).unwrap();
+        let seen = inside(&outside, || observed_source(host, 8000));
+        assert_eq!(seen, address_in(OUTSIDE, 2).to_string(), "the source is kept");
+        assert!(inside(&outside, || is_unreachable(own, 80)));
+        assert!(
+            is_unreachable(address_in(SUBNET, 1), 8000),
+            "another address of the host"
+        );
+        let seen = inside(&namespace, || observed_source(address_in(OUTSIDE, 2), 80));
+        assert_eq!(seen, host.to_string(), "the container hides behind the host");
+        let conflicting = published(host, 8000, address_in(SUBNET, 9), 80);
+        assert_eq!(
+            nft::publish(TABLE, &[conflicting]).unwrap_err().to_string(),
+            format!("Bind for [{host}]:8000 failed: port is already allocated")
+        );
+    });
+}
+
+/// Without one the kernel asks for no neighbour on behalf of others, so that their first packets are lost.
+#[test]
+fn a_bridge_has_a_link_local_address_before_its_first_container() {
+    const TENTATIVE: u8 = 0x40;
+    in_host_netns(|| {
+        let bridge = bridge();
+        network(&bridge, SUBNET);
+        let addresses = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap();
+        let ready = addresses.lines().any(|line| {
+            let [address, _, _, _, flags, name] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+                panic!("{line:?}");
+            };
+            name == bridge.name
+                && address.starts_with("fe80")
+                && u8::from_str_radix(flags, 16).unwrap() & TENTATIVE == 0
+        });
+        assert!(ready, "{addresses}");
+    });
+}
+
+#[test]
+fn ipv6_udp_port_moves_after_conntrack_flush() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        let network = network(&bridge, SUBNET);
+        nft::ensure_networks(TABLE, &[network]).unwrap();
+        let (first, second) = (with_ipv6(&bridge, SUBNET, 2), with_ipv6(&bridge, SUBNET, 3));
+        let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
+        let client = UdpSocket::bind((address_in(SUBNET, 1), 0)).unwrap();
+        let mut buffer = [0; 16];
+        for (last, namespace) in [2, 3].into_iter().zip(&namespaces) {
+            let receiver = inside(namespace, || {
+                UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 53)).unwrap()
+            });
+            receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
+            let port = PortForward {
+                protocol: Protocol::Udp,
+                ..published(Ipv6Addr::UNSPECIFIED, 5300, address_in(SUBNET, last), 53)
+            };
+            nft::publish(TABLE, &[port]).unwrap();
+            client.send_to(b"hello", (address_in(SUBNET, 1), 5300)).unwrap();
+            assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
+            nft::unpublish(TABLE, &[port]).unwrap();
+            // Without this the second round's datagram follows the first round's flow.
+            flush_flows(address_in(SUBNET, last).into()).unwrap();
+        }
+    });
+}

@@ -1,0 +1,227 @@
+//! What is in the network of a container, and how it comes there.
+
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::thread;
+
+use berth_plan::HostStep;
+
+use super::super::{Endpoint, Family, Socket, add_port, index, join, route, set_default_route, sysctl};
+use super::{bridge, connect, endpoint, in_host_netns, inside, interfaces, loopback_only_namespace};
+use crate::published_ports::PublishedPorts;
+use crate::{PendingNetwork, host, rollback};
+
+/// Enough to keep the kernel's lock busy.
+const CONCURRENT_NAMESPACES: u8 = 40;
+
+/// No step here publishes anything.
+fn no_ports() -> PublishedPorts {
+    PublishedPorts::new("none")
+}
+
+fn ipv6_is_off(namespace: &OwnedFd, on: &str) -> bool {
+    let path = format!("net/ipv6/conf/{on}/disable_ipv6");
+    inside(namespace, || sysctl::get(&path).unwrap()).is_none_or(|value| value == "1")
+}
+
+/// The IPv6 addresses, as the kernel lists them.
+fn addresses6(namespace: &OwnedFd) -> String {
+    inside(namespace, || {
+        std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default()
+    })
+}
+
+fn addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
+    inside(namespace, || {
+        let mut socket = Socket::open(Family::Route).unwrap();
+        let found = route::addresses(&mut socket).unwrap();
+        found.into_iter().map(|found| found.address).collect()
+    })
+}
+
+#[test]
+fn ipv6_is_enabled_only_where_requested() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        let loopback_only = loopback_only_namespace().unwrap();
+        let container = connect(&endpoint(&bridge, 2)).unwrap();
+        for namespace in [&loopback_only, &container] {
+            assert_eq!(addresses6(namespace), "");
+            assert!(
+                ["all", "default", "lo"]
+                    .iter()
+                    .all(|on| ipv6_is_off(namespace, on))
+            );
+        }
+        assert!(ipv6_is_off(&container, "eth0"));
+        // Only an address that may have had another hardware address is news for its neighbours.
+        let mut moved = endpoint(&bridge, 9);
+        moved.mac = [2, 0, 0, 0, 0, 9];
+        let moved = connect(&moved).unwrap();
+        for (namespace, wanted) in [(&container, "0"), (&moved, "1")] {
+            let notify = inside(namespace, || {
+                sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap()
+            });
+            assert_eq!(notify.as_deref(), Some(wanted));
+        }
+        if sysctl::get("net/ipv6/conf/all/disable_ipv6").unwrap().is_none() {
+            return;
+        }
+        let subnet = "fd00:be::".parse().unwrap();
+        super::super::add_ipv6(&bridge.name, "fd00:be::1".parse().unwrap(), 64).unwrap();
+        let with = super::ipv6::with_ipv6(&bridge, subnet, 3);
+        let six = connect(&with).unwrap();
+        let seen = addresses6(&six);
+        assert!(seen.contains("fd0000be000000000000000000000003"), "{seen}");
+        assert!(seen.contains("00000000000000000000000000000001"), "{seen}");
+        // One more interface, without: what the others have stays.
+        let mut more = endpoint(&bridge, 4);
+        "eth1".clone_into(&mut more.interface);
+        more.routed = false;
+        join(six.as_fd(), &more).unwrap();
+        assert!(ipv6_is_off(&six, "eth1") && !ipv6_is_off(&six, "eth0"));
+        let all = [Ipv4Addr::LOCALHOST, with.address, more.address];
+        assert_eq!(addresses(&six), all);
+        set_default_route(six.as_fd(), &more).unwrap();
+    });
+}
+
+#[test]
+fn kernel_echoes_veth_indices() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        let loopback_only = loopback_only_namespace().unwrap();
+        let mut host = Socket::open(Family::Route).unwrap();
+        let master = super::super::link_by_name(&mut host, &bridge.name).unwrap();
+        let endpoint = endpoint(&bridge, 2);
+        let indexes = add_port(&mut host, &endpoint, &master, loopback_only.as_fd()).unwrap();
+        let outer = index(&mut host, &endpoint.host_interface).unwrap();
+        let inner = inside(&loopback_only, || {
+            index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
+        });
+        // Kernels before 6.2 do not.
+        assert!(
+            indexes.is_none_or(|indexes| indexes == (outer, inner)),
+            "{indexes:?}"
+        );
+    });
+}
+
+#[test]
+fn batch_reports_index_of_first_failure() {
+    in_host_netns(|| {
+        let mut socket = Socket::open(Family::Route).unwrap();
+        let (existing, missing) = (route::LOOPBACK, 77);
+        let address = |index, last| route::add_address_message(index, Ipv4Addr::new(192, 0, 2, last), 32);
+        let requests = vec![
+            address(existing, 1),
+            address(missing, 2),
+            address(existing, 1),
+            address(existing, 3),
+        ];
+        let (failed_index, error) = socket.requests(requests).unwrap_err();
+        assert_eq!((failed_index, error.raw_os_error()), (1, Some(libc::ENODEV)));
+        // No answer is left over for the next.
+        socket.requests(vec![address(existing, 4)]).unwrap();
+        assert_eq!(route::addresses(&mut socket).unwrap().len(), 4, "127.0.0.1 too");
+    });
+}
+
+#[test]
+fn failed_setup_leaves_no_interfaces() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        let endpoint = endpoint(&bridge, 2);
+        // A step before it fails: the network is made meanwhile, and is to be undone. And it fails itself, as the step that
+        // it is.
+        let lost = HostStep::WriteFile {
+            owner: None,
+            path: "/nowhere/file".into(),
+            mode: 0o600,
+            content: String::new(),
+        };
+        let network = |endpoint: &Endpoint| HostStep::Network {
+            endpoint: endpoint.clone(),
+        };
+        let steps = [lost, network(&endpoint)];
+        let failed = host::run_steps(&steps, &no_ports(), None).unwrap_err();
+        assert_eq!((failed.index, failed.started), (0, 2));
+        assert_eq!(failed.source.to_string(), "writing /nowhere/file");
+        rollback::disconnect_all(&steps).unwrap();
+        let mut without_bridge = endpoint.clone();
+        "nowhere0".clone_into(&mut without_bridge.bridge);
+        let failed = host::run_steps(&[network(&without_bridge)], &no_ports(), None).unwrap_err();
+        assert_eq!((failed.index, failed.started), (0, 1));
+        assert_eq!(failed.source.to_string(), "no interface \"nowhere0\"");
+        assert_eq!(interfaces(), [bridge.name.as_str()]);
+        // A gateway that no address leads to: the pair was there already.
+        let mut bad_gateway = endpoint;
+        bad_gateway.gateway = Ipv4Addr::new(203, 0, 113, 1);
+        let error = connect(&bad_gateway).unwrap_err();
+        assert!(
+            error.to_string().starts_with("changing the default route"),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn unused_pending_network_is_torn_down() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        drop(PendingNetwork::start(Some(endpoint(&bridge, 2)), None));
+        assert_eq!(interfaces(), [bridge.name.as_str()]);
+        let other = PendingNetwork::start(Some(endpoint(&bridge, 3)), None);
+        let wanted = HostStep::Network {
+            endpoint: endpoint(&bridge, 4),
+        };
+        let created = host::run_steps(std::slice::from_ref(&wanted), &no_ports(), Some(other)).unwrap();
+        let mut network = created.network.unwrap();
+        network.finish().unwrap();
+        assert_eq!(interfaces().len(), 2, "the bridge and one port");
+        rollback::disconnect_all(&[wanted]).unwrap();
+    });
+}
+
+#[test]
+fn creates_namespaces_concurrently() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        let bridge = &bridge;
+        let created: Vec<OwnedFd> = thread::scope(|scope| {
+            let workers: Vec<_> = (0..CONCURRENT_NAMESPACES)
+                .map(|number| scope.spawn(move || connect(&endpoint(bridge, number + 2)).unwrap()))
+                .collect();
+            workers.into_iter().map(|worker| worker.join().unwrap()).collect()
+        });
+        for (number, namespace) in (0..CONCURRENT_NAMESPACES).zip(&created) {
+            let own = endpoint(bridge, number + 2).address;
+            assert_eq!(addresses(namespace), [Ipv4Addr::LOCALHOST, own]);
+            assert!(ipv6_is_off(namespace, "lo") && ipv6_is_off(namespace, "eth0"));
+        }
+    });
+}
+
+/// The port of the last owner is still there when the next one has its address, and says nothing.
+#[test]
+fn reused_address_reaches_new_container() {
+    in_host_netns(|| {
+        let bridge = bridge();
+        super::ensure_bridge(&bridge).unwrap();
+        let neighbour = connect(&endpoint(&bridge, 3)).unwrap();
+        let first = endpoint(&bridge, 2);
+        let last = connect(&first).unwrap();
+        super::serve(&last, 80);
+        inside(&neighbour, || super::observed_source(first.address, 80)).unwrap();
+        let mut second = endpoint(&bridge, 2);
+        second.host_interface = "vtnext".to_owned();
+        let next = connect(&second).unwrap();
+        super::serve(&next, 81);
+        inside(&neighbour, || super::observed_source(second.address, 81)).unwrap();
+    });
+}

@@ -1,0 +1,87 @@
+//! What is plugged into what on the host, as it is now, and how containers come back to a bridge that was made anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::container_netns::configure_port;
+use super::error::NetworkError;
+use super::route::{self, Link, LinkAddress};
+use super::socket::{Family, Socket};
+use super::{BridgeConfig, Endpoint, bridge_netfilter_enabled};
+
+/// Some of the host's interfaces at one moment.
+pub(crate) struct LinkSnapshot {
+    host: Socket,
+    links: BTreeMap<String, Link>,
+    addresses: Vec<LinkAddress>,
+}
+
+/// Where the host's end of a container's pair is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortState {
+    /// In its bridge, or there is no such bridge.
+    Attached,
+    /// In no bridge, or in another one.
+    Detached(u32),
+    /// Nowhere.
+    Missing,
+}
+
+impl LinkSnapshot {
+    /// Reads those of these names.
+    pub(crate) fn read(names: &BTreeSet<&str>) -> Result<Self, NetworkError> {
+        let failed = || NetworkError::kernel("listing the interfaces of the host");
+        let mut host = Socket::open(Family::Route).map_err(failed())?;
+        let ports = route::bridge_ports(&mut host).map_err(failed())?;
+        let mut links: BTreeMap<_, _> = ports.into_iter().map(|link| (link.name.clone(), link)).collect();
+        for name in names {
+            if !links.contains_key(*name)
+                && let Some(link) = route::link(&mut host, name).map_err(failed())?
+            {
+                links.insert(link.name.clone(), link);
+            }
+        }
+        Ok(Self {
+            links,
+            addresses: route::addresses(&mut host).map_err(failed())?,
+            host,
+        })
+    }
+
+    /// Whether there is an interface of this name.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.links.contains_key(name)
+    }
+
+    /// Whether a bridge is there, is up and has its address.
+    pub(crate) fn is_bridge_ready(&self, bridge: &BridgeConfig) -> bool {
+        let link = self.links.get(&bridge.name).filter(|link| link.is_up);
+        link.is_some_and(|link| {
+            let mut own = self.addresses.iter().filter(|found| found.index == link.index);
+            own.any(|found| found.address == bridge.address)
+        })
+    }
+
+    /// Where a container's place is.
+    pub(crate) fn port(&self, endpoint: &Endpoint) -> PortState {
+        let Some(bridge) = self.links.get(&endpoint.bridge) else {
+            return PortState::Attached;
+        };
+        match self.links.get(&endpoint.host_interface) {
+            None => PortState::Missing,
+            Some(port) if port.master == Some(bridge.index) => PortState::Attached,
+            Some(port) => PortState::Detached(port.index),
+        }
+    }
+
+    /// Makes an interface a port of its bridge again. What is in the container has stayed as it was.
+    pub(crate) fn reattach(&mut self, port: u32, endpoint: &Endpoint) -> Result<(), NetworkError> {
+        let name = &endpoint.host_interface;
+        let failed = || NetworkError::kernel(format!("plugging {name:?} into its bridge"));
+        let Some(bridge) = self.links.get(&endpoint.bridge) else {
+            return Ok(());
+        };
+        route::enslave(&mut self.host, port, bridge.index).map_err(failed())?;
+        let hairpin = bridge_netfilter_enabled()?;
+        configure_port(&mut self.host, port, endpoint, hairpin)
+    }
+}

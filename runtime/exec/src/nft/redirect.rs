@@ -1,0 +1,50 @@
+//! In the network namespace of a container: what is sent to the resolver's address, or to a linked service, goes to the sockets
+//! of the engine.
+
+use std::net::Ipv4Addr;
+
+use super::OUTPUT;
+use super::expression::Expression::{DnatByAddress, Ipv4};
+use super::published::{ADDRESS_MAP, PortForward};
+use super::transaction::{Transaction, open};
+use crate::netlink::{NetworkError, Protocol};
+
+/// The tables. A container that may change its own network may change these too.
+const DNS_TABLE: &str = "berth_names";
+const SERVICES_TABLE: &str = "berth_services";
+
+/// The port of name servers.
+const DNS_PORT: u16 = 53;
+
+/// Leads port 53 of `address` to these ports of it, in the network namespace of the calling thread. What led there
+/// before does so no more.
+pub(crate) fn redirect_dns(address: Ipv4Addr, udp_port: u16, tcp_port: u16) -> Result<(), NetworkError> {
+    let ports = [(Protocol::Udp, udp_port), (Protocol::Tcp, tcp_port)].map(|(protocol, port)| PortForward {
+        protocol,
+        host_address: address.into(),
+        host_port: DNS_PORT,
+        address: address.into(),
+        port,
+    });
+    replace_redirects(DNS_TABLE, &ports, "leading the container to its resolver")
+}
+
+/// Leads ports of linked services, in the network namespace of the calling thread, and no others any more.
+pub(crate) fn redirect_services(ports: &[PortForward]) -> Result<(), NetworkError> {
+    replace_redirects(SERVICES_TABLE, ports, "leading the container to linked services")
+}
+
+fn replace_redirects(table: &str, ports: &[PortForward], doing: &'static str) -> Result<(), NetworkError> {
+    let mut socket = open()?;
+    let mut transaction = Transaction::new(table);
+    transaction.table();
+    transaction.delete_table();
+    transaction.table();
+    transaction.map(&ADDRESS_MAP);
+    transaction.chain("outgoing", OUTPUT, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
+    let elements: Vec<_> = ports.iter().map(PortForward::element).collect();
+    transaction.add(&ADDRESS_MAP, &elements);
+    transaction
+        .commit(&mut socket)
+        .map_err(NetworkError::kernel(doing))
+}

@@ -1,0 +1,218 @@
+//! User namespaces: made by a process that lives only for that, since no process of several threads can take one.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+
+use berth_plan::{IdMap, IdRange};
+use rustix::io::Errno;
+use rustix::mount::{OpenTreeFlags, open_tree};
+use rustix::process::Pid;
+
+use crate::error::ExecError;
+use crate::netlink::NetworkError;
+use crate::root::{Root, RootLayers};
+use crate::sys::{self, Namespaces};
+
+const CREATE_OPERATION: &str = "making a user namespace";
+
+/// Where it is found out whether layers can be shown with other ids; gone when that is known.
+const PROBE_DIR: &str = "users-probe";
+
+/// The users of an engine's containers, and what shows layers with them.
+#[derive(Debug)]
+pub struct UserRemap {
+    map: IdMap,
+    /// Nothing runs in it.
+    namespace: OwnedFd,
+}
+
+/// Namespaces of a container that is to be.
+#[derive(Debug)]
+pub(crate) struct UserAndNetNamespaces {
+    pub(crate) users: OwnedFd,
+    /// It belongs to the user namespace, and has nothing but a `lo` that is down.
+    pub(crate) network: OwnedFd,
+}
+
+impl UserRemap {
+    /// Finds out whether containers whose layers are below this directory can have these users.
+    ///
+    /// # Errors
+    /// When the kernel or the file system cannot do it.
+    pub fn open(map: IdMap, directory: &Path) -> Result<Self, ExecError> {
+        let namespace = create(map, Namespaces::USERS)
+            .map_err(ExecError::io(CREATE_OPERATION))?
+            .0;
+        let users = Self { map, namespace };
+        let dir = directory.join(PROBE_DIR);
+        let tried = users.probe(&dir);
+        let removed = match fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        };
+        let doing = || {
+            format!(
+                "showing files of {} with other ids, which containers with users of their own need (Linux 5.19, and a file system that can do it)",
+                directory.display()
+            )
+        };
+        tried.map_err(|source| ExecError::Io {
+            doing: doing(),
+            source: io::Error::other(source),
+        })?;
+        removed.map_err(ExecError::path("removing", &dir))?;
+        Ok(users)
+    }
+
+    fn probe(&self, dir: &Path) -> Result<(), ExecError> {
+        let path = |name: &str| dir.join(name);
+        for name in ["lower", "upper", "work"] {
+            fs::create_dir_all(path(name)).map_err(ExecError::path("making", &path(name)))?;
+        }
+        let layers = RootLayers {
+            lower: vec![path("lower")],
+            upper: path("upper"),
+            work: path("work"),
+            volatile: true,
+            label: None,
+        };
+        Root::mount_idmapped(&layers, self).map(drop)
+    }
+
+    /// Users and groups.
+    #[must_use]
+    pub fn map(&self) -> IdMap {
+        self.map
+    }
+
+    /// A detached copy of a mount that shows the ids of these users for the lowest ones.
+    pub(crate) fn idmapped_mount(&self, path: &Path) -> Result<OwnedFd, Errno> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        let mount = open_tree(rustix::fs::CWD, path, flags)?;
+        sys::idmap_mount(mount.as_fd(), self.namespace.as_fd())?;
+        Ok(mount)
+    }
+}
+
+/// Makes a user namespace with these users, and a network namespace that belongs to it.
+///
+/// # Errors
+/// When the kernel refuses.
+pub(crate) fn create_with_network(map: IdMap) -> Result<UserAndNetNamespaces, NetworkError> {
+    let failed = || NetworkError::kernel(CREATE_OPERATION);
+    let (users, network) = create(map, Namespaces::USERS_AND_NETWORK).map_err(failed())?;
+    let missing = || failed()(Errno::NOENT.into());
+    Ok(UserAndNetNamespaces {
+        users,
+        network: network.ok_or_else(missing)?,
+    })
+}
+
+fn create(map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
+    let holder = sys::NamespaceHolder::new(namespaces)?;
+    map_and_open(holder.pid, map, namespaces)
+}
+
+/// Each map in one write: the kernel takes no second one.
+fn map_and_open(pid: Pid, map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
+    let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
+    let line = |range: IdRange| format!("0 {} {}\n", range.first, range.count);
+    fs::write(file("uid_map"), line(map.users))?;
+    fs::write(file("gid_map"), line(map.groups))?;
+    let users = File::open(file("ns/user"))?.into();
+    let network = namespaces
+        .has_network()
+        .then(|| File::open(file("ns/net")).map(OwnedFd::from));
+    Ok((users, network.transpose()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::root::{chown_upper, mount_by_options};
+
+    fn map() -> IdMap {
+        let range = IdRange::new(231_072, 65_536).unwrap();
+        IdMap {
+            users: range,
+            groups: range,
+        }
+    }
+
+    #[test]
+    fn layer_is_idmapped_without_changing_it() {
+        check_layer(|layers, users| Root::mount_idmapped(layers, users).unwrap());
+    }
+
+    #[test]
+    fn layer_is_idmapped_with_legacy_mount_api() {
+        check_layer(|layers, users| {
+            chown_upper(layers, users).unwrap();
+            Root::from_fd(mount_by_options(layers, Some(users)).unwrap())
+        });
+    }
+
+    fn check_layer(mount: impl FnOnce(&RootLayers, &UserRemap) -> Root) {
+        let dir = tempfile::tempdir().unwrap();
+        let users = UserRemap::open(map(), dir.path()).unwrap();
+        assert!(
+            fs::read_dir(dir.path()).unwrap().next().is_none(),
+            "nothing is left"
+        );
+        let path = |name: &str| dir.path().join(name);
+        for name in ["lower", "upper", "work"] {
+            fs::create_dir(path(name)).unwrap();
+        }
+        fs::write(path("lower/file"), "").unwrap();
+        std::os::unix::fs::chown(path("lower/file"), Some(7), Some(8)).unwrap();
+        let layers = RootLayers {
+            lower: vec![path("lower")],
+            upper: path("upper"),
+            work: path("work"),
+            volatile: true,
+            label: None,
+        };
+        let root = mount(&layers, &users);
+        let seen = rustix::fs::statat(root.as_fd(), "file", rustix::fs::AtFlags::empty()).unwrap();
+        assert_eq!((seen.st_uid, seen.st_gid), (231_079, 231_080));
+        let kept = fs::metadata(path("lower/file")).unwrap();
+        assert_eq!((kept.uid(), kept.gid()), (7, 8));
+        let top = fs::metadata(path("upper")).unwrap();
+        assert_eq!((top.uid(), top.gid()), (231_072, 231_072));
+    }
+
+    #[test]
+    fn creates_user_namespaces_concurrently() {
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| {
+                    let spaces: Vec<_> = (0..10).map(|_| create_with_network(map()).unwrap()).collect();
+                    let mut all: Vec<_> = spaces
+                        .iter()
+                        .map(|created| rustix::fs::fstat(&created.users).unwrap().st_ino)
+                        .collect();
+                    all.dedup();
+                    assert_eq!(all.len(), spaces.len());
+                });
+            }
+        });
+        let mut holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
+        let pid = holder.pid;
+        holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
+        assert!(rustix::process::test_kill_process(pid).is_err(), "it has ended");
+        drop(holder);
+    }
+
+    #[test]
+    fn network_namespace_is_owned_by_user_namespace() {
+        let created = create_with_network(map()).unwrap();
+        let owner = rustix::fs::fstat(&created.users).unwrap();
+        let owner_of = sys::owner_of_namespace(created.network.as_fd()).unwrap();
+        let found = rustix::fs::fstat(&owner_of).unwrap();
+        assert_eq!((owner.st_dev, owner.st_ino), (found.st_dev, found.st_ino));
+    }
+}

@@ -1,0 +1,289 @@
+//! Terminals, and processes that are added to containers.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use berth_exec::{AttachStreams, ExecError, LaunchError};
+use berth_plan::{
+    Credentials, MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, StageStep, Stdin, TerminalSize,
+};
+
+use crate::fixture::{CAPABILITIES, LaunchFixture, TIMEOUT, exec, wait_for};
+
+/// Reads until the text is there.
+fn read_until(client: &mut UnixStream, wanted: &str) -> String {
+    let mut text = String::new();
+    let mut buffer = [0; 1024];
+    while !text.contains(wanted) {
+        let count = client.read(&mut buffer).expect("more output");
+        assert_ne!(count, 0, "{wanted:?} is missing in {text:?}");
+        text.push_str(&String::from_utf8_lossy(&buffer[..count]));
+    }
+    text
+}
+
+fn attach_raw(world: &LaunchFixture, id: &str) -> UnixStream {
+    let attach = AttachStreams {
+        stdin: true,
+        stdout: true,
+        stderr: false,
+        raw: true,
+    };
+    let socket = world.with(|launcher| launcher.attach(id, attach)).unwrap();
+    let socket = UnixStream::from(socket.socket);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
+/// Gives a plan a devpts and a terminal.
+fn with_terminal(mut plan: Plan) -> Plan {
+    let position = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
+    let pivot = position(|step| *step == StageStep::PivotRoot).unwrap();
+    let null = position(|step| *step == StageStep::NullInput).unwrap();
+    plan.stage[null] = terminal(true);
+    let pts = NewMount {
+        kind: "devpts".to_owned(),
+        source: "devpts".to_owned(),
+        target: "/dev/pts".into(),
+        strict: true,
+        flags: MountFlags::default(),
+        options: vec![
+            MountOption::flag("newinstance"),
+            MountOption::new("ptmxmode", "0666"),
+        ],
+    };
+    plan.stage.insert(pivot, StageStep::Mount(pts));
+    plan.stdin = Stdin::Open;
+    plan
+}
+
+fn terminal(console: bool) -> StageStep {
+    StageStep::Terminal {
+        size: TerminalSize {
+            rows: 20,
+            columns: 30,
+        },
+        console,
+    }
+}
+
+/// A process in the container `inside`.
+pub(crate) fn exec_plan(world: &LaunchFixture, id: &str, inside: &str, command: &[&str]) -> Plan {
+    let tasks = |mount: &std::path::Path| mount.join(&world.tag).join(inside).join("tasks");
+    let joins = world
+        .trees
+        .iter()
+        .map(|(_, mount)| StageStep::JoinCgroup { tasks: tasks(mount) });
+    let mut stage: Vec<StageStep> = joins.collect();
+    stage.extend([
+        StageStep::OomScoreAdj { value: 9 },
+        StageStep::EnterContainer {
+            id: inside.to_owned(),
+            root: None,
+        },
+        StageStep::NullInput,
+        StageStep::SessionKeyring {
+            name: inside.to_owned(),
+        },
+        StageStep::Umask { mode: 0o22 },
+        StageStep::WorkingDirectory {
+            path: "/home/here".into(),
+            existing: true,
+        },
+        StageStep::DropBounding { keep: CAPABILITIES },
+        StageStep::Credentials(Credentials {
+            uid: 0,
+            gid: 0,
+            groups: vec![0],
+        }),
+        StageStep::Capabilities {
+            permitted: CAPABILITIES,
+            effective: CAPABILITIES,
+        },
+        StageStep::BeBorn,
+        exec(command),
+    ]);
+    Plan {
+        version: PLAN_VERSION,
+        id: id.to_owned(),
+        log_path: None,
+        log_limit: None,
+        stdin: Stdin::Null,
+        born_in: None,
+        oom_counter: None,
+        host: Vec::new(),
+        stage,
+    }
+}
+
+pub(crate) fn terminals(world: &LaunchFixture) {
+    let mut client = attach_raw(world, "tty");
+    let plan = with_terminal(world.plan("tty", &["sh"]));
+    world.start(&plan).unwrap();
+    client.write_all(b"busybox stty size; echo 1$((1+1))3\n").unwrap();
+    let text = read_until(&mut client, "\r\n123\r\n");
+    assert!(text.contains("20 30\r\n"), "{text}");
+    world.with(|launcher| launcher.resize("tty", 5, 6)).unwrap();
+    client
+        .write_all(b"busybox stty size; busybox tty; ls -l /dev/console; exit 4\n")
+        .unwrap();
+    let text = read_until(&mut client, "console\r\n");
+    assert!(text.contains("5 6\r\n") && text.contains("/dev/pts/0"), "{text}");
+    assert_eq!(world.exit_of("tty").code, 4);
+    assert!(world.log("tty").contains("20 30\r\n"));
+    world.finish(&plan);
+    let none = world.with(|launcher| launcher.resize("tty", 1, 1)).unwrap_err();
+    assert!(matches!(none, ExecError::NotRunning { .. }), "{none}");
+}
+
+pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
+    let plan = world.plan("base", &["sleep", "100"]);
+    world.start(&plan).unwrap();
+    let script = "for n in mnt pid uts ipc net cgroup; do test $(readlink /proc/1/ns/$n) = $(readlink /proc/self/ns/$n) \
+        || echo differs $n; done; cat /proc/1/cgroup > /tmp/1; cat /proc/self/cgroup > /tmp/2; busybox cmp /tmp/1 /tmp/2; \
+        cat /proc/self/oom_score_adj; pwd; ls /proc/$$/fd; grep CapBnd /proc/self/status; exit 6";
+    let mut client = world.attach("more", false);
+    let more = exec_plan(world, "more", "base", &["sh", "-c", script]);
+    let started = world.with(|launcher| launcher.exec(&more)).unwrap();
+    assert!(started.pid > 1);
+    let mut bytes = Vec::new();
+    client.read_to_end(&mut bytes).unwrap();
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    assert!(!text.contains("differs"), "{text}");
+    for expected in ["9\n", "/home/here\n", "CapBnd:\t00000000a80425fb\n"] {
+        assert!(text.contains(expected), "{expected:?} in {text:?}");
+    }
+    assert_eq!(world.exit_of("more").code, 6);
+    world.with(|launcher| launcher.forget("more")).unwrap();
+    let missing = exec_plan(world, "more", "base", &["nothing"]);
+    let error = world.with(|launcher| launcher.exec(&missing)).unwrap_err();
+    assert!(matches!(error, LaunchError::NotFound(_)), "{error}");
+    let mut elsewhere = exec_plan(world, "more", "base", &["true"]);
+    for step in &mut elsewhere.stage {
+        if let StageStep::WorkingDirectory { path, .. } = step {
+            *path = "/proc/self/fd/4".into();
+        }
+    }
+    let error = world.with(|launcher| launcher.exec(&elsewhere)).unwrap_err();
+    assert!(error.to_string().contains("chdir to cwd"), "{error}");
+    let mut profiled = exec_plan(world, "more", "base", &["true"]);
+    let profile = "no-such-profile".to_owned();
+    profiled.stage.insert(0, StageStep::AppArmorProfile { profile });
+    let error = world.with(|launcher| launcher.exec(&profiled)).unwrap_err();
+    assert!(error.to_string().contains("no-such-profile"), "{error}");
+    let no_container = exec_plan(world, "more", "nobody", &["true"]);
+    world.with(|launcher| launcher.exec(&no_container)).unwrap_err();
+    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    assert_eq!(world.exit_of("base").code, 137);
+    let error = world.with(|launcher| launcher.exec(&missing)).unwrap_err();
+    assert!(
+        matches!(
+            error,
+            LaunchError::Keeper(ExecError::NotRunning { .. }) | LaunchError::Stage { .. }
+        ),
+        "{error}"
+    );
+    world.finish(&plan);
+}
+
+/// Threads that add processes at the same time, and how often each does so.
+const EXEC_THREADS: usize = 8;
+const EXECS_PER_THREAD: usize = 40;
+
+/// A process that ends at once may end before the one that it took over from does: that must not hide what it said.
+pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
+    let plan = world.plan("base", &["sleep", "1000"]);
+    world.start(&plan).unwrap();
+    let plan_for = |id: &str, directory: &str, command: &str| {
+        let mut plan = exec_plan(world, id, "base", &[command]);
+        for step in &mut plan.stage {
+            if let StageStep::WorkingDirectory { path, .. } = step {
+                *path = directory.into();
+            }
+        }
+        plan
+    };
+    let plan_for = &plan_for;
+    world.with(|launcher| {
+        let (sender, outcomes) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            for worker in 0..EXEC_THREADS {
+                let sender = sender.clone();
+                scope.spawn(move || {
+                    for round in 0..EXECS_PER_THREAD {
+                        let id = format!("more{worker}-{round}");
+                        let fails = round % 2 == 0;
+                        let directory = if fails { "/proc/self/fd/9" } else { "/" };
+                        let outcome = launcher.exec(&plan_for(&id, directory, "true"));
+                        sender.send((fails, outcome)).unwrap();
+                    }
+                });
+            }
+            for _ in 0..EXEC_THREADS * EXECS_PER_THREAD {
+                let response = outcomes.recv_timeout(TIMEOUT);
+                let Ok((fails, outcome)) = response else {
+                    // A thread that waits for ever could not be joined.
+                    launcher.shutdown(false).unwrap();
+                    panic!("an addition was not answered");
+                };
+                assert_eq!(outcome.is_err(), fails, "{outcome:?}");
+            }
+        });
+    });
+    for _ in 0..EXEC_THREADS * EXECS_PER_THREAD / 2 {
+        let (id, exit) = world.next_exit();
+        assert_eq!(exit.code, 0, "{id}");
+        world.with(|launcher| launcher.forget(&id)).unwrap();
+    }
+    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    assert_eq!(world.exit_of("base").code, 137);
+    world.finish(&plan);
+}
+
+pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
+    let plan = world.plan("base", &["sleep", "100"]);
+    world.start(&plan).unwrap();
+    let more = exec_plan(world, "more", "base", &["sleep", "100"]);
+    let started = world.with(|launcher| launcher.exec(&more)).unwrap();
+    // The next daemon is told where it belongs.
+    world.crash();
+    let adopted = world.open();
+    let found = adopted.iter().find(|one| one.id == "more").expect("known");
+    assert_eq!(
+        (found.pid, found.parent_container.as_deref()),
+        (started.pid, Some("base"))
+    );
+    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    // A container ends when everything in it has.
+    assert_eq!(world.exit_of("more").code, 137);
+    assert_eq!(world.exit_of("base").code, 137);
+    world.with(|launcher| launcher.forget("more")).unwrap();
+    world.finish(&plan);
+    wait_for("the process to be gone", || {
+        fs::metadata(format!("/proc/{}", started.pid)).is_err()
+    });
+}
+
+/// How long it takes until a process that is added runs, and until its end is known.
+pub(crate) fn measure(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Duration)> {
+    let plan = world.plan("base", &["sleep", "100"]);
+    world.start(&plan).unwrap();
+    let times = (0..rounds).map(|round| {
+        let id = format!("more{round}");
+        let more = exec_plan(world, &id, "base", &["true"]);
+        let start_time = Instant::now();
+        world.with(|launcher| launcher.exec(&more)).unwrap();
+        let started = start_time.elapsed();
+        world.exit_of(&id);
+        let ended = start_time.elapsed();
+        world.with(|launcher| launcher.forget(&id)).unwrap();
+        (started, ended)
+    });
+    let times = times.collect();
+    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    world.exit_of("base");
+    world.finish(&plan);
+    times
+}

@@ -1,0 +1,68 @@
+//! What keeps a start as fast beside many containers as beside none: the gate, and a fork without the others' descriptors.
+
+use std::fs;
+use std::net::Ipv4Addr;
+
+use berth_exec::LaunchError;
+use berth_plan::{HostStep, StageStep};
+
+use crate::fixture::{LaunchFixture, leftovers, wait_for};
+
+/// As soon after its birth as it can, a process looks for its interface.
+pub(crate) fn a_stage_waits_for_its_interface(world: &LaunchFixture) {
+    for last in 2..12 {
+        let command = ["cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"];
+        let mut plan = world.plan(&format!("gated{last}"), &command);
+        world.connect(&mut plan, last, None);
+        for step in &mut plan.stage {
+            if let StageStep::Sysctl { name, value } = step {
+                (*name, *value) = ("net/ipv4/conf/eth0/arp_ignore".to_owned(), "1".to_owned());
+            }
+        }
+        assert_eq!(world.run_plan(&plan).1, "1\n");
+    }
+}
+
+/// The kernel refuses the very last step, the default route, when the keeper has the plan already.
+pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
+    world.run("before", &["true"]);
+    let before = leftovers();
+    let mut plan = world.plan("astray", &["echo", "ran"]);
+    world.connect(&mut plan, 2, None);
+    plan.stage
+        .retain(|step| !matches!(step, StageStep::Sysctl { .. }));
+    for step in &mut plan.host {
+        if let HostStep::Network { endpoint } = step {
+            endpoint.gateway = Ipv4Addr::new(203, 0, 113, 1);
+        }
+    }
+    let error = world.start(&plan).unwrap_err();
+    let LaunchError::Host { source, .. } = &error else {
+        panic!("{error:?}");
+    };
+    assert!(
+        source.to_string().starts_with("changing the default route"),
+        "{source}"
+    );
+    assert_eq!(world.log("astray"), "");
+    wait_for("mounts, cgroups and interfaces to be gone", || {
+        leftovers() == before
+    });
+}
+
+/// A table of descriptors keeps its size, so it tells how many were copied.
+pub(crate) fn fork_does_not_copy_other_containers_fds(world: &LaunchFixture) {
+    let plans: Vec<_> = (0..20)
+        .map(|number| world.plan(&format!("other{number}"), &["sleep", "100"]))
+        .collect();
+    for plan in &plans {
+        let pid = world.start(plan).unwrap().pid;
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        assert!(status.contains("FDSize:\t64\n"), "{status}");
+    }
+    for plan in &plans {
+        world.with(|launcher| launcher.signal(&plan.id, 9)).unwrap();
+        assert_eq!(world.exit_of(&plan.id).code, 137);
+        world.finish(plan);
+    }
+}

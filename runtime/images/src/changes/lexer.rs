@@ -1,0 +1,376 @@
+//! Splitting the arguments of an instruction into words: quotes, backslashes and variables.
+
+use crate::patterns::name_matches;
+
+/// What texts are read with.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ExpansionScope<'a> {
+    /// `NAME=VALUE`; the first of a name counts.
+    pub(crate) variables: &'a [String],
+    /// What takes the meaning from the next letter.
+    pub(crate) escape: char,
+}
+
+impl<'a> ExpansionScope<'a> {
+    fn value(&self, name: &str) -> Option<&'a str> {
+        let mut entries = self.variables.iter();
+        entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+    }
+}
+
+/// A word, with the place of its first `=` outside of quotes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ShellToken {
+    pub(crate) text: String,
+    pub(crate) equals_offset: Option<usize>,
+}
+
+/// Splits at blanks. `$NAME` and `${NAME}` stand for their values, or for nothing.
+pub(crate) fn split(text: &str, scope: ExpansionScope<'_>) -> Result<Vec<ShellToken>, &'static str> {
+    tokenize(text, scope, char::is_whitespace)
+}
+
+/// The same for a text whose blanks belong to it.
+pub(crate) fn single_token(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
+    let mut tokens = tokenize(text, scope, |_| false)?;
+    Ok(tokens.pop().map(|word| word.text).unwrap_or_default())
+}
+
+fn tokenize(
+    text: &str,
+    scope: ExpansionScope<'_>,
+    is_separator: fn(char) -> bool,
+) -> Result<Vec<ShellToken>, &'static str> {
+    let mut tokens = Vec::new();
+    let mut token: Option<ShellToken> = None;
+    let mut quote: Option<char> = None;
+    let mut rest = text.chars();
+    while let Some(char) = rest.next() {
+        if quote.is_none() && is_separator(char) {
+            tokens.extend(token.take());
+            continue;
+        }
+        let token = token.get_or_insert_with(|| ShellToken {
+            text: String::new(),
+            equals_offset: None,
+        });
+        match (char, quote) {
+            (quoting, Some(open)) if quoting == open => quote = None,
+            ('"' | '\'', None) => quote = Some(char),
+            (escape, Some('"')) if escape == scope.escape => match rest.next() {
+                Some(next @ ('"' | '$')) => token.text.push(next),
+                Some(next) if next == escape => token.text.push(next),
+                Some(next) => token.text.extend([escape, next]),
+                None => return Err("a backslash at the end"),
+            },
+            (escape, None) if escape == scope.escape => {
+                token.text.push(rest.next().ok_or("a backslash at the end")?)
+            }
+            ('$', None | Some('"')) => token
+                .text
+                .push_str(&expand_variable(&mut rest, scope, single_token)?),
+            ('=', None) if token.equals_offset.is_none() => {
+                token.equals_offset = Some(token.text.len());
+                token.text.push('=');
+            }
+            (char, _) => token.text.push(char),
+        }
+    }
+    if quote.is_some() {
+        return Err("a quote that does not end");
+    }
+    tokens.extend(token);
+    Ok(tokens)
+}
+
+/// Names of one letter that only a shell gives a value.
+const SHELL_SPECIAL_PARAMS: [char; 7] = ['@', '*', '#', '?', '-', '$', '!'];
+
+/// Where a name ends that a text begins with.
+fn name_end(text: &str) -> usize {
+    if text.starts_with(SHELL_SPECIAL_PARAMS) {
+        return 1;
+    }
+    let is_number = text.starts_with(|ch: char| ch.is_ascii_digit());
+    let is_part = |ch: char| ch.is_ascii_digit() || !is_number && (ch.is_ascii_alphabetic() || ch == '_');
+    text.find(|ch| !is_part(ch)).unwrap_or(text.len())
+}
+
+/// How a text inside of `${}` is read: as the one around it.
+type ExpandFn = fn(&str, ExpansionScope<'_>) -> Result<String, &'static str>;
+
+/// The value of the variable whose name comes next.
+fn expand_variable(
+    rest: &mut std::str::Chars<'_>,
+    scope: ExpansionScope<'_>,
+    expand_nested: ExpandFn,
+) -> Result<String, &'static str> {
+    let text = rest.as_str();
+    let Some(inner) = text.strip_prefix('{') else {
+        let (name, after) = text.split_at(name_end(text));
+        *rest = after.chars();
+        if name.is_empty() {
+            return Ok("$".to_owned());
+        }
+        return Ok(scope.value(name).unwrap_or_default().to_owned());
+    };
+    let end = find_closing_brace(inner, scope.escape).ok_or("a brace that does not end")?;
+    let (expression, after) = (&inner[..end], &inner[end + 1..]);
+    *rest = after.chars();
+    let (name, operator) = expression.split_at(name_end(expression));
+    if name.is_empty() {
+        return Err("a name is missing in ${}");
+    }
+    apply_modifier(scope.value(name), operator, scope, expand_nested)
+}
+
+/// Where the brace ends that was opened before this text.
+fn find_closing_brace(text: &str, escape: char) -> Option<usize> {
+    let mut depth = 0;
+    let mut chars = text.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match ch {
+            ch if ch == escape => drop(chars.next()),
+            '{' => depth += 1,
+            '}' if depth == 0 => return Some(at),
+            '}' => depth -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// `${NAME:-word}` and what else shells have behind a name.
+fn apply_modifier(
+    value: Option<&str>,
+    operator: &str,
+    scope: ExpansionScope<'_>,
+    expand_nested: ExpandFn,
+) -> Result<String, &'static str> {
+    let value_or_empty = || value.unwrap_or_default().to_owned();
+    let non_empty = value.filter(|value| !value.is_empty());
+    // With a colon an empty value is as good as none.
+    let (value_or_none, plain) = match operator.strip_prefix(':') {
+        Some(plain) => (non_empty, plain),
+        None => (value, operator),
+    };
+    let word = |text: &str| expand_nested(text, scope);
+    let pattern = |text: &str| expand(text, scope).map(|text| escape_brackets(&text));
+    let with_colon = plain.len() < operator.len();
+    match plain.chars().next() {
+        None if !with_colon => Ok(value_or_empty()),
+        Some('-') => value_or_none.map_or_else(|| word(&plain[1..]), |value| Ok(value.to_owned())),
+        Some('+') => value_or_none.map_or_else(|| Ok(String::new()), |_| word(&plain[1..])),
+        Some('?') => value_or_none
+            .map(ToOwned::to_owned)
+            .ok_or("a variable that has to be set is not"),
+        Some(side @ ('#' | '%')) if !with_colon => {
+            let longest = plain[1..].starts_with(side);
+            let pattern = pattern(&plain[1 + usize::from(longest)..])?;
+            Ok(strip_pattern(&value_or_empty(), &pattern, side == '#', longest).to_owned())
+        }
+        Some('/') if !with_colon => {
+            let all = plain[1..].starts_with('/');
+            let (old, new) = split_at_slash(&plain[1 + usize::from(all)..]).ok_or("a / is missing in ${}")?;
+            Ok(replace_pattern(
+                &value_or_empty(),
+                &pattern(old)?,
+                &word(new)?,
+                all,
+            ))
+        }
+        _ => Err("what follows the name in ${} is not understood"),
+    }
+}
+
+/// Splits at the first slash that has no backslash before it.
+fn split_at_slash(text: &str) -> Option<(&str, &str)> {
+    let mut chars = text.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match ch {
+            '\\' => drop(chars.next()),
+            '/' => return Some((&text[..at], &text[at + 1..])),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// A pattern in which brackets are letters: only `*` and `?` have a meaning there.
+fn escape_brackets(pattern: &str) -> String {
+    let mut output = String::new();
+    let mut chars = pattern.chars();
+    while let Some(ch) = chars.next() {
+        if ch == '[' {
+            output.push('\\');
+        }
+        output.push(ch);
+        if ch == '\\' {
+            output.extend(chars.next());
+        }
+    }
+    output
+}
+
+/// A here-document with its variables in place. Quotes are letters there, and a backslash goes before whatever it stands.
+pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
+    let mut output = String::new();
+    let mut rest = text.chars();
+    while let Some(ch) = rest.next() {
+        match ch {
+            ch if ch == scope.escape => output.extend(rest.next()),
+            '$' => output.push_str(&expand_variable(&mut rest, scope, expand_heredoc)?),
+            ch => output.push(ch),
+        }
+    }
+    Ok(output)
+}
+
+/// A text with its variables in place, as inside of double quotes.
+pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
+    let mut output = String::new();
+    let mut rest = text.chars();
+    while let Some(ch) = rest.next() {
+        match ch {
+            ch if ch == scope.escape => match rest.next() {
+                Some('$') => output.push('$'),
+                Some(next) if next == scope.escape => output.push(next),
+                Some(next) => output.extend([ch, next]),
+                None => output.push(ch),
+            },
+            '$' => output.push_str(&expand_variable(&mut rest, scope, expand)?),
+            ch => output.push(ch),
+        }
+    }
+    Ok(output)
+}
+
+/// Leaves out what a pattern matches at the beginning of a text, or else at its end.
+fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
+    let mut ends: Vec<usize> = text
+        .char_indices()
+        .map(|(at, _)| at)
+        .chain([text.len()])
+        .collect();
+    // The shortest match comes first in one direction, the longest in the other.
+    if at_front == longest {
+        ends.reverse();
+    }
+    let cut = ends.into_iter().find(|end| {
+        let part = if at_front { &text[..*end] } else { &text[*end..] };
+        name_matches(pattern, part)
+    });
+    match cut {
+        Some(end) if at_front => &text[end..],
+        Some(end) => &text[..end],
+        None => text,
+    }
+}
+
+/// Puts a word in place of the longest match, or of all.
+fn replace_pattern(text: &str, pattern: &str, new: &str, all: bool) -> String {
+    let mut output = String::new();
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        let ends = rest.char_indices().map(|(at, ch)| at + ch.len_utf8());
+        let longest = ends.rev().find(|end| name_matches(pattern, &rest[..*end]));
+        match longest {
+            Some(end) => {
+                output.push_str(new);
+                rest = &rest[end..];
+                if !all {
+                    break;
+                }
+            }
+            None => {
+                output.push(first);
+                rest = &rest[first.len_utf8()..];
+            }
+        }
+    }
+    output + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ExpansionScope, expand, expand_heredoc, single_token, split};
+
+    #[test]
+    fn splits_like_a_shell() {
+        let env = ["HOME=/root".to_owned(), "EMPTY=".to_owned()];
+        let table: [(&str, &[&str]); 9] = [
+            ("a  b", &["a", "b"]),
+            ("a='b c' \"d e\"", &["a=b c", "d e"]),
+            (r"a\ b \$HOME", &["a b", "$HOME"]),
+            ("$HOME/x ${HOME}y $NONE", &["/root/x", "/rooty", ""]),
+            (r#"'$HOME' "$HOME" "\$HOME""#, &["$HOME", "/root", "$HOME"]),
+            (r#""a\b" "a\"b""#, &[r"a\b", "a\"b"]),
+            ("$ x$", &["$", "x$"]),
+            ("", &[]),
+            ("''", &[""]),
+        ];
+        let scope = ExpansionScope {
+            variables: &env,
+            escape: '\\',
+        };
+        for (text, expected) in table {
+            let words = split(text, scope).unwrap();
+            let texts: Vec<_> = words.iter().map(|word| word.text.as_str()).collect();
+            assert_eq!(texts, expected, "{text}");
+        }
+        for text in ["'a", "\"a", "a\\", "${a", "${a!b}", "${a:}", "${NONE:?}", "${}"] {
+            split(text, scope).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn single_token_keeps_whitespace() {
+        let scope = ExpansionScope {
+            variables: &["A=b c".to_owned()],
+            escape: '\\',
+        };
+        assert_eq!(
+            single_token(r#""quoted  text" and  $A it\'s"#, scope).as_deref(),
+            Ok("quoted  text and  b c it's")
+        );
+        assert_eq!(single_token("", scope).as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn expansion_modifiers_match_the_shell() {
+        let env = [
+            "V=1.2.3".to_owned(),
+            "EMPTY=".to_owned(),
+            "P=/a/b/c.tar.gz".to_owned(),
+        ];
+        let scope = ExpansionScope {
+            variables: &env,
+            escape: '\\',
+        };
+        for (text, expected) in [
+            ("${V:-x}${NONE:-x}${EMPTY:-x}${EMPTY-x}", "1.2.3xx"),
+            ("${NONE:-${V}}-${NONE-a b}", "1.2.3-a b"),
+            ("${V:+yes}${EMPTY:+yes}${EMPTY+set}${NONE+set}", "yesset"),
+            ("${V:?missing}", "1.2.3"),
+            ("${V%.*} ${V%%.*} ${V#*.} ${V##*.}", "1.2 1 2.3 3"),
+            ("${P##*/} ${P%%.*} ${P%.x}", "c.tar.gz /a/b/c /a/b/c.tar.gz"),
+            ("${V/./-} ${V//./-} ${V//?/x}", "1-2.3 1-2-3 xxxxx"),
+            ("\\$V \\\\ $ {V}", "$V \\ $ {V}"),
+            (
+                "${P/\\//-} ${P//\\//-} ${V//[0-9]/x}",
+                "-a/b/c.tar.gz -a-b-c.tar.gz 1.2.3",
+            ),
+            ("a$$b$1c$12d$?", "abcd"),
+        ] {
+            assert_eq!(expand(text, scope).as_deref(), Ok(expected), "{text}");
+        }
+        assert_eq!(
+            single_token("${NONE:-${EMPTY:-\"d e\"}}'$V'", scope).as_deref(),
+            Ok("d e$V")
+        );
+        assert_eq!(
+            expand_heredoc("\"$V\" '${NONE:-\"x\"}' \\$V \\\\ a\\b", scope).as_deref(),
+            Ok("\"1.2.3\" '\"x\"' $V \\ ab")
+        );
+    }
+}

@@ -1,0 +1,228 @@
+//! What a container has changed: a look at its upper layer, and an image made of it.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use berth_wire::docker::ImageConfig;
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, statat};
+use rustix::io::Errno;
+
+use crate::changes;
+use crate::error::ImageError;
+use crate::extraction::pipe_directory;
+use crate::id_map::IdMapping;
+use crate::merged;
+use crate::pack::PackMode;
+use crate::reference::Reference;
+use crate::store::{ConfigDocument, Image, ImageStore};
+
+/// Directories below each other that are looked into; the same as for unpacking.
+const DEPTH_LIMIT: usize = 256;
+
+/// A place for what the engine mounts, never the container's own.
+const INIT_MOUNT_POINT: &[u8] = b"sbin/.berth-init";
+
+/// One change of a container's files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiffEntry {
+    /// Absolute.
+    pub path: String,
+    /// What became of it.
+    pub kind: DiffKind,
+}
+
+/// What became of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiffKind {
+    /// The image has it, but not like this.
+    Changed,
+    /// The image does not have it.
+    Added,
+    /// Only the image has it.
+    Deleted,
+}
+
+/// An image to be made of a container.
+#[derive(Debug)]
+pub struct CommitOptions<'a> {
+    /// The id of the container's image.
+    pub image: &'a str,
+    /// The container's directory.
+    pub container_dir: &'a Path,
+    /// The container's users, if they are not the host's.
+    pub ids: Option<IdMapping>,
+    /// Name of the image.
+    pub reference: Option<&'a str>,
+    /// What its containers take over, before the changes.
+    pub config: ImageConfig,
+    /// Instructions of a Dockerfile that change the configuration.
+    pub changes: &'a [String],
+    /// What is said about it.
+    pub comment: &'a str,
+    /// Who made it.
+    pub author: &'a str,
+    /// The command that made its files.
+    pub created_by: &'a str,
+}
+
+impl ImageStore {
+    /// What a container has changed of its image, by path.
+    ///
+    /// # Errors
+    /// When the image is not there or the disk refuses.
+    pub fn diff(&self, image: &str, container_dir: &Path) -> Result<Vec<DiffEntry>, ImageError> {
+        let layers = self.container_layers(image, container_dir)?;
+        let failed = ImageError::io(format!("reading the changes in {container_dir:?}"));
+        let mut entries = scan_upper_layer(&layers.upper, &layers.lower).map_err(failed)?;
+        entries.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(entries)
+    }
+
+    /// Makes an image of a container: its own image with one more layer.
+    ///
+    /// # Errors
+    /// When the name or a change cannot be understood, or the disk refuses. Nothing is kept then.
+    pub fn commit(&self, commit: CommitOptions<'_>) -> Result<Image, ImageError> {
+        let CommitOptions {
+            image,
+            container_dir,
+            ids,
+            reference,
+            mut config,
+            changes,
+            comment,
+            author,
+            created_by,
+        } = commit;
+        let reference = reference.map(Reference::parse_tag_target).transpose()?;
+        changes::apply(&mut config, changes)?;
+        let upper = self.container_layers(image, container_dir)?.upper;
+        let failed = || ImageError::io(format!("reading {upper:?}"));
+        let directory = fs::File::open(&upper).map_err(failed())?;
+        let temp_dir = self.temp_path();
+        let result = pipe_directory(
+            (directory.into(), PackMode::Layer, &[INIT_MOUNT_POINT], ids),
+            |reader| self.unpack_layer(reader, &temp_dir),
+            |error| failed()(error),
+        );
+        let result = result.and_then(|layer| {
+            let parent = self.document(image)?;
+            let document =
+                ConfigDocument::child_of(&parent, config, (comment, author, created_by), &layer.diff_id);
+            self.add_layer_and_image(&temp_dir, layer, reference, document)
+        });
+        self.remove_temp(&temp_dir);
+        result
+    }
+}
+
+/// Opens a directory below another one by a path without `..`, which may be empty: no link on the way is followed, whoever
+/// puts one there meanwhile.
+///
+/// # Errors
+/// When there is no such directory, or the path is longer than the kernel takes.
+pub fn open_dir_beneath(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    /// How often it is tried again when a rename elsewhere has disturbed it.
+    const MAX_ATTEMPTS: u32 = 16;
+    let path = if path.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        path
+    };
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let mut tries = 1;
+    loop {
+        match openat2(root, path, flags, Mode::empty(), resolve) {
+            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_ATTEMPTS => tries += 1,
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// The container may be at work meanwhile: what goes away is left out, and no link is followed.
+fn scan_upper_layer(upper: &Path, lower: &[PathBuf]) -> io::Result<Vec<DiffEntry>> {
+    let root: OwnedFd = fs::File::open(upper)?.into();
+    let mut entries = Vec::new();
+    let mut pending = vec![(PathBuf::new(), 0)];
+    while let Some((relative, depth)) = pending.pop() {
+        let Ok(directory) = open_dir_beneath(&root, &relative) else {
+            continue;
+        };
+        for entry in Dir::read_from(&directory)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let path = relative.join(OsStr::from_bytes(name.to_bytes()));
+            if [c".", c".."].contains(&name) || path.as_os_str().as_encoded_bytes() == INIT_MOUNT_POINT {
+                continue;
+            }
+            let Ok(stat) = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+                continue;
+            };
+            let file_type = FileType::from_raw_mode(stat.st_mode);
+            let kind = if file_type == FileType::CharacterDevice && stat.st_rdev == 0 {
+                DiffKind::Deleted
+            } else if merged::find(lower, &path).is_some() {
+                DiffKind::Changed
+            } else {
+                DiffKind::Added
+            };
+            entries.push(DiffEntry {
+                path: format!("/{}", path.display()),
+                kind,
+            });
+            if file_type == FileType::Directory && depth < DEPTH_LIMIT {
+                pending.push((path, depth + 1));
+            }
+        }
+    }
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn diff_reports_added_changed_and_deleted_paths() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = |path: &str| fs::create_dir_all(temp_dir.path().join(path)).unwrap();
+        let file = |path: &str| fs::write(temp_dir.path().join(path), "x").unwrap();
+        for path in ["upper/a/new", "top", "low/a/b"] {
+            directory(path);
+        }
+        file("low/a/file");
+        file("low/a/gone");
+        file("upper/a/file");
+        file("upper/a/new/one");
+        rustix::fs::mknodat(
+            rustix::fs::CWD,
+            temp_dir.path().join("upper/a/gone"),
+            rustix::fs::FileType::CharacterDevice,
+            rustix::fs::Mode::empty(),
+            0,
+        )
+        .unwrap();
+        let layers = [temp_dir.path().join("top"), temp_dir.path().join("low")];
+        let mut found = scan_upper_layer(&temp_dir.path().join("upper"), &layers).unwrap();
+        found.sort_by(|one, other| one.path.cmp(&other.path));
+        let shown: Vec<String> = found
+            .iter()
+            .map(|one| format!("{:?} {}", one.kind, one.path))
+            .collect();
+        assert_eq!(
+            shown,
+            [
+                "Changed /a",
+                "Changed /a/file",
+                "Deleted /a/gone",
+                "Added /a/new",
+                "Added /a/new/one"
+            ]
+        );
+    }
+}

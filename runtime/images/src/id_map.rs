@@ -1,0 +1,151 @@
+//! Owners of files in a container whose users are not the host's.
+
+/// The capability attribute of a program.
+pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
+
+/// The first word of a capability attribute: its revision in the highest byte, flags below.
+const REVISION_MASK: u32 = 0xff00_0000;
+const REVISION_2: u32 = 0x0200_0000;
+const REVISION_3: u32 = 0x0300_0000;
+
+/// Bytes of an attribute of revision 2; the next one has four more, which name the root that it is for.
+const REVISION_2_BYTES: usize = 20;
+
+/// What belongs to nobody of the container appears under this id; the kernel's own.
+const OVERFLOW_ID: u32 = 65_534;
+
+/// Which users and groups of the host those of a container are: as many as are said, one after the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IdMapping {
+    /// The host's user that is root in the container.
+    pub first_user: u32,
+    /// How many users it has.
+    pub users: u32,
+    /// The host's group that is root's in the container.
+    pub first_group: u32,
+    /// How many groups it has.
+    pub groups: u32,
+}
+
+impl IdMapping {
+    /// The owner of a file as the container sees it.
+    pub(crate) fn to_container(self, user: u32, group: u32) -> (u32, u32) {
+        let inside = |id: u32, first: u32, count: u32| {
+            let id = id.checked_sub(first).filter(|id| *id < count);
+            id.unwrap_or(OVERFLOW_ID)
+        };
+        (
+            inside(user, self.first_user, self.users),
+            inside(group, self.first_group, self.groups),
+        )
+    }
+
+    /// The owner of a file on disk; none when the container has no such user or group.
+    pub(crate) fn to_host(self, user: u32, group: u32) -> Option<(u32, u32)> {
+        let on_disk = |id: u32, first: u32, count: u32| {
+            let is_mapped = id < count;
+            is_mapped.then(|| first.checked_add(id)).flatten()
+        };
+        on_disk(user, self.first_user, self.users).zip(on_disk(group, self.first_group, self.groups))
+    }
+
+    /// An attribute as the container has it: capabilities that its own root has given are those of root.
+    pub(crate) fn xattr_to_container(self, name: &[u8], value: &mut Vec<u8>) {
+        let root = value.get(REVISION_2_BYTES..).and_then(read_u32_le);
+        if name != CAPABILITY_XATTR || root != Some(self.first_user) {
+            return;
+        }
+        if let Some(magic) = value.first_chunk().copied().map(u32::from_le_bytes)
+            && magic & REVISION_MASK == REVISION_3
+        {
+            value.truncate(REVISION_2_BYTES);
+            value[..4].copy_from_slice(&(magic & !REVISION_MASK | REVISION_2).to_le_bytes());
+        }
+    }
+
+    /// An attribute as it is on disk: capabilities count for the container's root only.
+    pub(crate) fn xattr_to_host(self, name: &[u8], value: &mut Vec<u8>) {
+        if name != CAPABILITY_XATTR || value.len() != REVISION_2_BYTES {
+            return;
+        }
+        if let Some(magic) = value.first_chunk().copied().map(u32::from_le_bytes)
+            && magic & REVISION_MASK == REVISION_2
+        {
+            value[..4].copy_from_slice(&(magic & !REVISION_MASK | REVISION_3).to_le_bytes());
+            value.extend_from_slice(&self.first_user.to_le_bytes());
+        }
+    }
+}
+
+/// The number that a text of four bytes is.
+fn read_u32_le(bytes: &[u8]) -> Option<u32> {
+    bytes.try_into().ok().map(u32::from_le_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IDS: IdMapping = IdMapping {
+        first_user: 100_000,
+        users: 65_536,
+        first_group: 200_000,
+        groups: 70_000,
+    };
+
+    #[test]
+    fn maps_owners_between_host_and_container() {
+        assert_eq!(IDS.to_container(100_000, 200_007), (0, 7));
+        assert_eq!(IDS.to_container(165_535, 269_999), (65_535, 69_999));
+        for (user, group) in [
+            (0, 0),
+            (99_999, 199_999),
+            (165_536, 270_000),
+            (u32::MAX, u32::MAX),
+        ] {
+            assert_eq!(
+                IDS.to_container(user, group),
+                (OVERFLOW_ID, OVERFLOW_ID),
+                "{user}"
+            );
+        }
+        assert_eq!(IDS.to_host(0, 7), Some((100_000, 200_007)));
+        assert_eq!(IDS.to_host(65_536, 0), None);
+        assert_eq!(IDS.to_host(0, 70_000), None);
+        assert_eq!(IDS.to_host(u32::MAX, 0), None);
+    }
+
+    #[test]
+    fn file_capabilities_are_scoped_to_the_user_namespace() {
+        let plain = [&0x0200_0001_u32.to_le_bytes()[..], &[7; 16]].concat();
+        let mut value = plain.clone();
+        IDS.xattr_to_host(CAPABILITY_XATTR, &mut value);
+        let owned = [
+            &0x0300_0001_u32.to_le_bytes()[..],
+            &[7; 16],
+            &100_000_u32.to_le_bytes(),
+        ]
+        .concat();
+        assert_eq!(value, owned);
+        IDS.xattr_to_container(CAPABILITY_XATTR, &mut value);
+        assert_eq!(value, plain);
+        // Those of another root, other attributes, and what is none at all stay as they are.
+        let other = [&owned[..20], &7_u32.to_le_bytes()].concat();
+        for (name, bytes) in [
+            (CAPABILITY_XATTR, other),
+            (&b"user.x"[..], owned),
+            (CAPABILITY_XATTR, vec![]),
+            (CAPABILITY_XATTR, vec![3]),
+            (CAPABILITY_XATTR, vec![0; 24]),
+        ] {
+            let mut value = bytes.clone();
+            IDS.xattr_to_container(name, &mut value);
+            assert_eq!(value, bytes);
+        }
+        for bytes in [vec![], vec![1; 20], vec![0; 20], vec![0; 19]] {
+            let mut value = bytes.clone();
+            IDS.xattr_to_host(CAPABILITY_XATTR, &mut value);
+            assert_eq!(value, bytes);
+        }
+    }
+}

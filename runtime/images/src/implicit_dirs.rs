@@ -1,0 +1,57 @@
+//! Directories that an archive does not describe: they are there because something is in them, and must not change what
+//! the layers below say of them.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Gid, Mode, Timespec, Timestamps, Uid, fchmod, fchown, futimens};
+
+use crate::diff::open_dir_beneath;
+use crate::merged;
+
+/// Gives directories of a layer the owner, the mode and the time that they have in the layers below, the topmost first.
+pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[PathBuf]) -> io::Result<()> {
+    let root: OwnedFd = File::open(layer)?.into();
+    for path in directories {
+        let Some(metadata) = merged::find(lower, path).filter(std::fs::Metadata::is_dir) else {
+            continue;
+        };
+        let directory = match open_dir_beneath(&root, path) {
+            Ok(directory) => directory,
+            // A later entry of the archive took its place.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        fchown(
+            &directory,
+            Some(Uid::from_raw(metadata.uid())),
+            Some(Gid::from_raw(metadata.gid())),
+        )?;
+        fchmod(
+            &directory,
+            Mode::from_raw_mode(metadata.permissions().mode() & 0o7777),
+        )?;
+        let time = Timespec {
+            tv_sec: metadata.mtime(),
+            tv_nsec: metadata.mtime_nsec(),
+        };
+        futimens(
+            &directory,
+            &Timestamps {
+                last_access: time,
+                last_modification: time,
+            },
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,495 @@
+//! Images as files: one archive that is both a layout of OCI and what `docker save` writes. Either is read.
+
+mod legacy_layout;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use berth_wire::oci::{Descriptor, Index, MAX_DOCUMENT, Manifest, OCI_INDEX};
+use serde::{Deserialize, Serialize};
+
+use crate::archive::{Archive, Kind};
+use crate::compression::{decompress, with_read_ahead};
+use crate::disk_space::check_free_space;
+use crate::error::{ArchiveError, ImageError};
+use crate::incoming::IncomingLayer;
+use crate::outgoing::OutgoingImage;
+use crate::pack::{end_archive, file_header, padding};
+use crate::reference::Reference;
+use crate::store::{Image, ImageStore, architecture, hex};
+
+/// Files in an archive of images.
+const MAX_ARCHIVE_ENTRIES: usize = 100_000;
+
+/// By this annotation containerd and docker say the whole name of an image, by the next one all say at least its tag.
+const NAME_ANNOTATION: &str = "io.containerd.image.name";
+const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
+
+/// An image in `manifest.json`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct DockerManifestEntry {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Vec<String>,
+}
+
+/// Images that are ready to be saved.
+#[derive(Debug)]
+pub struct PreparedSave(Vec<(OutgoingImage, BTreeSet<Reference>)>);
+
+/// An image that came out of an archive.
+#[derive(Debug)]
+pub struct LoadedImage {
+    /// The image.
+    pub image: Image,
+    /// The names that the archive gives it.
+    pub names: Vec<Reference>,
+}
+
+/// What is told while images come out of an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LoadedLayer<'a> {
+    /// The layer.
+    pub diff_id: &'a str,
+    /// The length of its archive.
+    pub size: u64,
+}
+
+impl ImageStore {
+    /// Gets images ready to be saved. A name without a tag means all that the repository has.
+    ///
+    /// # Errors
+    /// When one of them is not there, or the disk refuses.
+    pub fn prepare_save(&self, references: &[String]) -> Result<PreparedSave, ImageError> {
+        let mut images: BTreeMap<String, BTreeSet<Reference>> = BTreeMap::new();
+        for text in references {
+            for (id, name) in self.resolve_for_save(text)? {
+                images.entry(id).or_default().extend(name);
+            }
+        }
+        let ready = images
+            .into_iter()
+            .map(|(id, names)| Ok((self.prepare_uncompressed(&id)?, names)));
+        Ok(PreparedSave(ready.collect::<Result<_, ImageError>>()?))
+    }
+
+    /// The images that a text means, and the name that each is saved with.
+    fn resolve_for_save(&self, text: &str) -> Result<Vec<(String, Option<Reference>)>, ImageError> {
+        if is_repository(text)
+            && let Ok(names) = self.tags_in(text)
+        {
+            let images = names
+                .into_iter()
+                .filter_map(|name| Some((self.image_by_name(&name)?.id, Some(name))));
+            return Ok(images.collect());
+        }
+        let found = match self.resolve(text) {
+            // Nobody meant a tag.
+            Err(ImageError::NotFound(_)) if is_repository(text) => Err(ImageError::NotFound(text.to_owned())),
+            found => found,
+        };
+        let id = found?.id;
+        let name = Reference::parse(text)
+            .ok()
+            .filter(|name| name.tag().is_some() && self.image_by_name(name).is_some());
+        Ok(vec![(id, name)])
+    }
+
+    /// Makes images visible that an archive holds; `tell` hears of every layer.
+    ///
+    /// # Errors
+    /// When the archive holds none, one of them is damaged, or the disk refuses. Those before it stay.
+    pub fn load(
+        &self,
+        archive: impl Read + Send,
+        mut on_layer: impl FnMut(LoadedLayer<'_>),
+    ) -> Result<Vec<LoadedImage>, ImageError> {
+        let temp_dir = self.temp_path();
+        let loaded = ExtractedArchive::unpack(self.throttled(archive), &temp_dir).and_then(|members| {
+            let images = list_images(&members)?;
+            images
+                .into_iter()
+                .map(|image| self.load_one(&members, image, &mut on_layer))
+                .collect()
+        });
+        self.remove_temp(&temp_dir);
+        if loaded.is_err() {
+            self.collect_garbage();
+        }
+        loaded
+    }
+
+    fn load_one(
+        &self,
+        members: &ExtractedArchive,
+        found: ArchivedImage,
+        on_layer: &mut impl FnMut(LoadedLayer<'_>),
+    ) -> Result<LoadedImage, ImageError> {
+        let incoming = self.start_ingest(found.config, found.manifest)?;
+        if incoming.layers().len() != found.layers.len() {
+            return Err(ImageError::InvalidImage(format!(
+                "the archive has {} layers for it, its configuration {}",
+                found.layers.len(),
+                incoming.layers().len()
+            )));
+        }
+        for (layer, name) in incoming.layers().iter().zip(&found.layers) {
+            if !self.needs_layer(layer) {
+                continue;
+            }
+            let path = members.path(name)?;
+            let failed = || ImageError::io(format!("reading {name}"));
+            let file = File::open(path).map_err(failed())?;
+            let size = file.metadata().map_err(failed())?.len();
+            on_layer(LoadedLayer {
+                diff_id: &layer.diff_id,
+                size,
+            });
+            self.load_layer(layer, file, path)?;
+        }
+        let image = self.finish_ingest(incoming, found.names.clone())?;
+        Ok(LoadedImage {
+            image,
+            names: found.names,
+        })
+    }
+
+    fn load_layer(&self, layer: &IncomingLayer, file: File, path: &Path) -> Result<(), ImageError> {
+        // Two images of one archive may share the file: it is still there under another name.
+        let link = self.temp_path();
+        fs::hard_link(path, &link).map_err(ImageError::io("reading a layer"))?;
+        let result = self.ingest_layer(layer, file, &link);
+        self.remove_temp(&link);
+        result
+    }
+}
+
+/// A name that means a whole repository: neither an id, nor with a tag or digest.
+fn is_repository(text: &str) -> bool {
+    let last = text.rsplit('/').next().unwrap_or(text);
+    !last.contains([':', '@'])
+}
+
+impl PreparedSave {
+    /// Writes the archive.
+    ///
+    /// # Errors
+    /// When the disk or the writer refuses.
+    pub fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
+        let mut index = Index {
+            schema_version: 2,
+            media_type: OCI_INDEX.to_owned(),
+            manifests: Vec::new(),
+        };
+        let mut saved = Vec::new();
+        for (image, names) in &self.0 {
+            let blob = |digest: &str| format!("blobs/sha256/{}", hex(digest));
+            index
+                .manifests
+                .extend(index_descriptors(&image.descriptor, names));
+            saved.push(DockerManifestEntry {
+                config: blob(&image.config_descriptor.digest),
+                repo_tags: Some(names.iter().map(Reference::familiar).collect()),
+                layers: image
+                    .layers
+                    .iter()
+                    .map(|layer| blob(&layer.archive.digest))
+                    .collect(),
+            });
+        }
+        write_bytes(writer, "manifest.json", &serde_json::to_vec(&saved)?)?;
+        write_bytes(writer, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
+        write_bytes(writer, "index.json", &serde_json::to_vec(&index)?)?;
+        let mut written = BTreeSet::new();
+        for (image, _) in &self.0 {
+            for (descriptor, bytes) in [
+                (&image.descriptor, &image.manifest),
+                (&image.config_descriptor, &image.config),
+            ] {
+                if written.insert(&descriptor.digest) {
+                    write_bytes(
+                        writer,
+                        &format!("blobs/sha256/{}", hex(&descriptor.digest)),
+                        bytes,
+                    )?;
+                }
+            }
+            for layer in &image.layers {
+                if written.insert(&layer.archive.digest) {
+                    let size = layer.archive.size;
+                    writer.write_all(&file_header(
+                        &format!("blobs/sha256/{}", hex(&layer.archive.digest)),
+                        size,
+                    ))?;
+                    layer.write(writer)?;
+                    writer.write_all(padding(size))?;
+                }
+            }
+        }
+        end_archive(writer)
+    }
+}
+
+fn write_bytes(writer: &mut dyn Write, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let size = bytes.len() as u64;
+    writer.write_all(&file_header(name, size))?;
+    writer.write_all(bytes)?;
+    writer.write_all(padding(size))
+}
+
+/// A manifest once for each name, or once without any.
+fn index_descriptors(manifest: &Descriptor, names: &BTreeSet<Reference>) -> Vec<Descriptor> {
+    if names.is_empty() {
+        return vec![manifest.clone()];
+    }
+    let with = |name: &Reference| Descriptor {
+        annotations: BTreeMap::from([
+            (NAME_ANNOTATION.to_owned(), name.to_string()),
+            (TAG_ANNOTATION.to_owned(), name.version().to_owned()),
+        ]),
+        ..manifest.clone()
+    };
+    names.iter().map(with).collect()
+}
+
+/// The files of an archive, under their names there. Nothing of the names reaches the disk.
+struct ExtractedArchive {
+    files: BTreeMap<String, PathBuf>,
+    /// Links to other files, which old versions of docker write for layers that images share.
+    links: BTreeMap<String, String>,
+}
+
+impl ExtractedArchive {
+    fn unpack(archive: impl Read + Send, temp_dir: &Path) -> Result<Self, ImageError> {
+        let failed = || ImageError::io("unpacking an archive of images");
+        fs::create_dir(temp_dir).map_err(failed())?;
+        let (_, plain) = decompress(archive).map_err(ArchiveError::Read)?;
+        with_read_ahead(plain, |reader| {
+            let mut members = Self {
+                files: BTreeMap::new(),
+                links: BTreeMap::new(),
+            };
+            let mut archive = Archive::new(reader);
+            let mut count = 0;
+            while let Some(entry) = archive.next()? {
+                count += 1;
+                if count > MAX_ARCHIVE_ENTRIES {
+                    return Err(ArchiveError::Limit(format!("{MAX_ARCHIVE_ENTRIES} files")).into());
+                }
+                let name = normalize_entry_name(&entry.path, "");
+                match entry.kind {
+                    Kind::File => {
+                        let path = temp_dir.join(count.to_string());
+                        let mut file = File::create_new(&path).map_err(failed())?;
+                        check_free_space(&file).map_err(failed())?;
+                        io::copy(&mut archive.content(), &mut file).map_err(failed())?;
+                        members.files.insert(name, path);
+                    }
+                    Kind::Symlink => {
+                        let directory = name
+                            .rsplit_once('/')
+                            .map_or("", |(directory, _)| directory)
+                            .to_owned();
+                        members
+                            .links
+                            .insert(name, normalize_entry_name(&entry.link, &directory));
+                    }
+                    Kind::HardLink => {
+                        members.links.insert(name, normalize_entry_name(&entry.link, ""));
+                    }
+                    Kind::Directory
+                    | Kind::CharacterDevice
+                    | Kind::BlockDevice
+                    | Kind::Fifo
+                    | Kind::Unknown => {}
+                }
+            }
+            Ok(members)
+        })
+    }
+
+    fn find(&self, name: &str) -> Option<&Path> {
+        let name = normalize_entry_name(name.as_bytes(), "");
+        let name = self.links.get(&name).unwrap_or(&name);
+        self.files.get(name).map(PathBuf::as_path)
+    }
+
+    fn path(&self, name: &str) -> Result<&Path, ImageError> {
+        let missing = || ImageError::InvalidImage(format!("{name:?} is missing in the archive"));
+        self.find(name).ok_or_else(missing)
+    }
+
+    /// A document, if it is there.
+    fn read_document(&self, name: &str) -> Result<Option<Vec<u8>>, ImageError> {
+        let Some(path) = self.find(name) else {
+            return Ok(None);
+        };
+        let failed = || ImageError::io(format!("reading {name}"));
+        let file = File::open(path).map_err(failed())?;
+        if file.metadata().map_err(failed())?.len() > MAX_DOCUMENT as u64 {
+            return Err(ImageError::InvalidImage(format!(
+                "{name:?} has more than {MAX_DOCUMENT} bytes"
+            )));
+        }
+        let mut bytes = Vec::new();
+        file.take(MAX_DOCUMENT as u64)
+            .read_to_end(&mut bytes)
+            .map_err(failed())?;
+        Ok(Some(bytes))
+    }
+
+    fn blob(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+        let name = blob_name(digest);
+        let missing = || ImageError::InvalidImage(format!("{name:?} is missing in the archive"));
+        self.read_document(&name)?.ok_or_else(missing)
+    }
+}
+
+fn blob_name(digest: &str) -> String {
+    format!("blobs/{}", digest.replacen(':', "/", 1))
+}
+
+/// A path within the archive in one form; what leads out of it means nothing there.
+fn normalize_entry_name(path: &[u8], directory: &str) -> String {
+    let path = String::from_utf8_lossy(path);
+    let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => {
+                parts.pop();
+            }
+            part => parts.push(part),
+        }
+    }
+    parts.join("/")
+}
+
+/// An image in an archive: its documents, and the files of its layers.
+struct ArchivedImage {
+    config: Vec<u8>,
+    manifest: Option<Vec<u8>>,
+    layers: Vec<String>,
+    names: Vec<Reference>,
+}
+
+fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageError> {
+    let parse_error = |name: &str, error: serde_json::Error| {
+        ImageError::InvalidImage(format!("{name} cannot be read ({error})"))
+    };
+    let index = members.read_document("index.json")?;
+    let index: Option<Index> = index
+        .map(|bytes| serde_json::from_slice(&bytes))
+        .transpose()
+        .map_err(|error| parse_error("index.json", error))?;
+    let manifests = index
+        .as_ref()
+        .map_or(Ok(Vec::new()), |index| list_manifests(members, index));
+    if let Some(saved) = members.read_document("manifest.json")? {
+        let saved: Vec<DockerManifestEntry> =
+            serde_json::from_slice(&saved).map_err(|error| parse_error("manifest.json", error))?;
+        // The layout beside it only says by which manifest an image came.
+        let manifests = manifests.unwrap_or_default();
+        return saved
+            .into_iter()
+            .map(|saved| read_docker_image(members, saved, &manifests))
+            .collect();
+    }
+    if index.is_none() {
+        let first = legacy_layout::list_images(members)?;
+        if !first.is_empty() {
+            return Ok(first);
+        }
+        return Err(ImageError::InvalidImage(
+            "the archive has neither manifest.json nor index.json; berth import makes an image of plain files".to_owned(),
+        ));
+    }
+    let mut images: Vec<ArchivedImage> = Vec::new();
+    for found in manifests? {
+        let manifest: Manifest = serde_json::from_slice(&found.bytes).unwrap_or_default();
+        let same = images
+            .iter_mut()
+            .find(|image| image.manifest.as_ref() == Some(&found.bytes));
+        if let Some(same) = same {
+            same.names.extend(found.names);
+            continue;
+        }
+        images.push(ArchivedImage {
+            config: members.blob(&manifest.config.digest)?,
+            layers: manifest
+                .layers
+                .iter()
+                .map(|layer| blob_name(&layer.digest))
+                .collect(),
+            manifest: Some(found.bytes),
+            names: found.names,
+        });
+    }
+    Ok(images)
+}
+
+/// An image of `manifest.json`. Its manifest is kept if the archive has it and names the same files.
+fn read_docker_image(
+    members: &ExtractedArchive,
+    saved: DockerManifestEntry,
+    manifests: &[ArchivedManifest],
+) -> Result<ArchivedImage, ImageError> {
+    let missing = || ImageError::InvalidImage(format!("{:?} is missing in the archive", saved.config));
+    let config = members.read_document(&saved.config)?.ok_or_else(missing)?;
+    let id = crate::digest::sha256(&config);
+    let manifest = manifests.iter().find(|found| {
+        let manifest: Manifest = serde_json::from_slice(&found.bytes).unwrap_or_default();
+        let layers = manifest.layers.iter().map(|layer| blob_name(&layer.digest));
+        manifest.config.digest == id && layers.eq(saved.layers.iter().cloned())
+    });
+    let names = saved.repo_tags.unwrap_or_default();
+    Ok(ArchivedImage {
+        config,
+        manifest: manifest.map(|found| found.bytes.clone()),
+        layers: saved.layers,
+        names: names
+            .iter()
+            .map(|name| Reference::parse_tag_target(name))
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+/// A manifest of an image for this machine, and the names that the layout gives it.
+struct ArchivedManifest {
+    bytes: Vec<u8>,
+    names: Vec<Reference>,
+}
+
+/// All images of a layout; of those that are there for several platforms, the one for this machine.
+fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<ArchivedManifest>, ImageError> {
+    let mut found = Vec::new();
+    for descriptor in &index.manifests {
+        let name = descriptor
+            .annotations
+            .get(NAME_ANNOTATION)
+            .or_else(|| descriptor.annotations.get(TAG_ANNOTATION));
+        // A tag alone names nothing.
+        let name = name.filter(|name| name.contains([':', '/']));
+        let names = name
+            .and_then(|name| Reference::parse_tag_target(name).ok())
+            .into_iter()
+            .collect();
+        let bytes = members.blob(&descriptor.digest)?;
+        let inner: Index = serde_json::from_slice(&bytes).unwrap_or_default();
+        if inner.manifests.is_empty() {
+            found.push(ArchivedManifest { bytes, names });
+            continue;
+        }
+        let native = inner.for_platform(architecture()).cloned();
+        let native = native.ok_or_else(|| ImageError::NoMatchingPlatform(architecture().to_owned()))?;
+        let bytes = members.blob(&native.digest)?;
+        found.push(ArchivedManifest { bytes, names });
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests;

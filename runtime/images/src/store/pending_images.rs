@@ -1,0 +1,346 @@
+//! Images that are being built: what their steps have come to so far. Nothing of them is seen until they are finished.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use berth_wire::docker::ImageConfig;
+use rustix::fs::{AtFlags, FileType, statat, unlinkat};
+use rustix::io::Errno;
+
+use super::{
+    ConfigDocument, ContainerLayers, Image, ImageStore, LayerPin, NewImage, PRIVATE_DIR_MODE,
+    create_directory,
+};
+use crate::diff::open_dir_beneath;
+use crate::digest;
+use crate::error::ImageError;
+use crate::extraction::pipe_directory;
+use crate::id_map::IdMapping;
+use crate::pack::{PackMode, canonical_digest};
+use crate::reference::Reference;
+use crate::unpack::UnpackedLayer;
+
+/// An image in the making. Its layers stay as long as it does.
+#[derive(Debug, Clone)]
+pub struct PendingImage {
+    pub(super) document: ConfigDocument,
+    /// Those that a finished image may not have yet.
+    pins: Vec<std::sync::Arc<LayerPin>>,
+}
+
+/// A layer that a step has made. It stays as long as this does.
+#[derive(Debug)]
+pub struct BuiltLayer {
+    diff_id: String,
+    pin: LayerPin,
+}
+
+/// A directory for what is needed while an image is made. It goes with this.
+#[derive(Debug)]
+pub struct BuildTempDir(PathBuf);
+
+impl BuildTempDir {
+    /// Where it is.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for BuildTempDir {
+    fn drop(&mut self) {
+        if let Err(error) = crate::erase(&self.0) {
+            tracing::warn!(path = ?self.0, %error, "files of a build were not removed, the next start does it");
+        }
+    }
+}
+
+impl PendingImage {
+    /// What containers of it would take over.
+    #[must_use]
+    pub fn config(&self) -> &ImageConfig {
+        self.document.config()
+    }
+
+    /// Adds a step: what the configuration is after it, what has made it, and its layer if there is one.
+    pub fn add(&mut self, config: ImageConfig, created_by: &str, layer: Option<BuiltLayer>) {
+        let diff_id = layer.as_ref().map(|layer| layer.diff_id.as_str());
+        self.document.add_step(config, created_by, diff_id);
+        self.pins
+            .extend(layer.map(|layer| std::sync::Arc::new(layer.pin)));
+    }
+
+    /// What images that are made of it have to do first; from here on it is done.
+    pub fn take_triggers(&mut self) -> Vec<String> {
+        let mut config = self.config().clone();
+        let triggers = config.on_build.take().unwrap_or_default();
+        if !triggers.is_empty() {
+            self.document.set_config(config);
+        }
+        triggers
+    }
+
+    /// Has commands found where they usually are, unless it says where.
+    pub fn set_default_path(&mut self) {
+        const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+        let mut config = self.config().clone();
+        if !config.env.iter().any(|entry| entry.starts_with("PATH=")) {
+            config.env.push(DEFAULT_PATH.to_owned());
+            self.document.set_config(config);
+        }
+    }
+
+    /// Says who has made it.
+    pub fn set_author(&mut self, author: &str) {
+        self.document.set_author(author);
+    }
+
+    /// Its layers, lowest first.
+    #[must_use]
+    pub fn layers(&self) -> &[String] {
+        self.document.layers()
+    }
+
+    /// What it is called as it is now.
+    #[must_use]
+    pub fn id(&self) -> String {
+        digest::sha256(&self.document.encode())
+    }
+}
+
+impl ImageStore {
+    /// An empty directory on the disk of the images.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub fn create_build_dir(&self) -> Result<BuildTempDir, ImageError> {
+        let temp_dir = BuildTempDir(self.temp_path());
+        let created = create_directory(temp_dir.path(), PRIVATE_DIR_MODE);
+        created.map_err(ImageError::io("making a directory for a build"))?;
+        Ok(temp_dir)
+    }
+
+    /// Begins with an image that is there, or with nothing.
+    ///
+    /// # Errors
+    /// When there is no such image.
+    pub fn start_image(&self, image: Option<&str>) -> Result<PendingImage, ImageError> {
+        let document = match image {
+            Some(image) => {
+                let image = self.resolve(image)?;
+                self.check_layers(&image)?;
+                self.document(&image.id)?
+            }
+            None => ConfigDocument::empty(),
+        };
+        Ok(self.pending_from_config(document))
+    }
+
+    pub(super) fn pending_from_config(&self, document: ConfigDocument) -> PendingImage {
+        let pin = self.pin(document.layers());
+        PendingImage {
+            document,
+            pins: vec![std::sync::Arc::new(pin)],
+        }
+    }
+
+    /// The layers of a draft with a place for changes in `directory`.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub fn pending_image_layers(
+        &self,
+        pending: &PendingImage,
+        directory: &Path,
+    ) -> Result<ContainerLayers, ImageError> {
+        self.prepare_overlay_dirs(pending.layers(), directory)
+    }
+
+    /// Makes a draft an image that containers can be made of, until it is taken back. Nobody else finds it.
+    #[must_use]
+    pub fn register_temporary_image(&self, pending: &PendingImage, config: ImageConfig) -> String {
+        let mut document = pending.document.clone();
+        // Two builds may be at the same point.
+        document.set_comment(&format!("build step {}", self.temp_path().display()));
+        document.set_config(config);
+        let id = digest::sha256(&document.encode());
+        self.state().images.insert(id.clone(), document);
+        id
+    }
+
+    /// Takes back what was lent.
+    pub fn unregister_temporary_image(&self, id: &str) {
+        self.state().images.remove(id);
+    }
+
+    /// Makes a layer of what was written on top of others; none if nothing was. The directory is gone afterwards. `ids` are
+    /// the users that it was written by, if they are not the host's.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub fn commit_upper_dir(
+        &self,
+        upper: &Path,
+        ids: Option<IdMapping>,
+    ) -> Result<Option<BuiltLayer>, ImageError> {
+        let failed = || ImageError::io(format!("taking the changes in {upper:?}"));
+        if fs::read_dir(upper).map_err(failed())?.next().is_none() {
+            return Ok(None);
+        }
+        let temp_dir = self.temp_path();
+        let unpacked = match ids {
+            Some(ids) => self.copy_changes(upper, &temp_dir, ids),
+            None => move_changes(upper, &temp_dir).map_err(failed()),
+        };
+        let added = unpacked.and_then(|layer| {
+            let pin = self.pin(std::slice::from_ref(&layer.diff_id));
+            let diff_id = layer.diff_id.clone();
+            self.add_layer(&temp_dir, layer, None)?;
+            Ok(Some(BuiltLayer { diff_id, pin }))
+        });
+        self.remove_temp(&temp_dir);
+        added
+    }
+
+    /// With other owners than they have on the disk.
+    fn copy_changes(
+        &self,
+        upper: &Path,
+        temp_dir: &Path,
+        ids: IdMapping,
+    ) -> Result<UnpackedLayer, ImageError> {
+        let failed = || ImageError::io(format!("reading {upper:?}"));
+        let directory = fs::File::open(upper).map_err(failed())?;
+        pipe_directory(
+            (directory.into(), PackMode::Layer, &[], Some(ids)),
+            |reader| self.unpack_layer(reader, temp_dir),
+            |error| failed()(error),
+        )
+    }
+
+    /// Makes a draft an image, with these names.
+    ///
+    /// # Errors
+    /// When a name is none, or the disk refuses.
+    pub fn finish_image(&self, pending: &PendingImage, names: &[String]) -> Result<Image, ImageError> {
+        let names = names.iter().map(|name| Reference::parse_tag_target(name));
+        self.add_image(NewImage {
+            bytes: pending.document.encode(),
+            document: pending.document.clone(),
+            manifest: None,
+            names: names.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+fn move_changes(upper: &Path, temp_dir: &Path) -> io::Result<UnpackedLayer> {
+    create_directory(temp_dir, PRIVATE_DIR_MODE)?;
+    let files = temp_dir.join("diff");
+    match fs::rename(upper, &files) {
+        // Containers may have a disk of their own.
+        Err(error) if error.raw_os_error() == Some(Errno::XDEV.raw_os_error()) => {
+            fs::create_dir(&files)?;
+            let (from, to) = (fs::File::open(upper)?, fs::File::open(&files)?);
+            crate::copy_tree(from.into(), to.into()).map_err(io::Error::other)?;
+        }
+        moved => moved?,
+    }
+    Ok(UnpackedLayer {
+        diff_id: canonical_digest(&files)?,
+        size: directory_size(&files)?,
+        implicit_dirs: Vec::new(),
+    })
+}
+
+/// Bytes of all files below a directory.
+pub(super) fn directory_size(directory: &Path) -> io::Result<u64> {
+    let mut size = 0;
+    let mut stack = vec![directory.to_owned()];
+    while let Some(directory) = stack.pop() {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            if metadata.is_dir() {
+                stack.push(entry.path());
+            } else if metadata.is_file() {
+                size += metadata.len();
+            }
+        }
+    }
+    Ok(size)
+}
+
+/// Removes what a layer only has because something was mounted there: empty files and directories, and what is empty without
+/// them. Whatever links the container has made, nothing outside of the layer is touched.
+///
+/// # Errors
+/// When the layer cannot be opened.
+pub fn drop_mount_points(upper: &Path, targets: &[PathBuf]) -> io::Result<()> {
+    let root = OwnedFd::from(fs::File::open(upper)?);
+    for target in targets {
+        let mut path = target.strip_prefix("/").unwrap_or(target).to_owned();
+        while let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
+            let removed = open_dir_beneath(&root, parent).is_ok_and(|parent| remove_empty(&parent, name));
+            if !removed {
+                break;
+            }
+            path.pop();
+        }
+    }
+    Ok(())
+}
+
+/// False when something is in it, or nothing is there.
+fn remove_empty(directory: &OwnedFd, name: &OsStr) -> bool {
+    let Ok(stat) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+        return false;
+    };
+    let kind = FileType::from_raw_mode(stat.st_mode);
+    let flags = if kind == FileType::Directory {
+        AtFlags::REMOVEDIR
+    } else if kind == FileType::RegularFile && stat.st_size == 0 {
+        AtFlags::empty()
+    } else {
+        return false;
+    };
+    unlinkat(directory, name, flags).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn removes_only_empty_mount_points_inside_the_layer() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (upper, outside) = (temp_dir.path().join("upper"), temp_dir.path().join("outside"));
+        for directory in ["run/secrets", "full", "a/b"] {
+            fs::create_dir_all(upper.join(directory)).unwrap();
+        }
+        fs::create_dir_all(outside.join("empty")).unwrap();
+        for file in ["upper/run/secrets/key", "upper/a/kept", "outside/file"] {
+            fs::write(temp_dir.path().join(file), "").unwrap();
+        }
+        fs::write(upper.join("full/text"), "x").unwrap();
+        symlink(&outside, upper.join("link")).unwrap();
+        let targets = [
+            "/run/secrets/key",
+            "/full",
+            "/full/text",
+            "/a/b",
+            "/link/file",
+            "/link/empty",
+            "/../outside/file",
+            "/none",
+        ];
+        drop_mount_points(&upper, &targets.map(PathBuf::from)).unwrap();
+        assert!(!upper.join("run").exists() && !upper.join("a/b").exists());
+        assert!(upper.join("full/text").exists() && upper.join("a/kept").exists());
+        assert!(outside.join("file").exists() && outside.join("empty").exists());
+    }
+}

@@ -1,0 +1,510 @@
+//! Making entries below one directory: everything goes by file descriptors, and no symlink is ever followed.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat,
+    fchmod, fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, openat2, statat,
+    symlinkat, unlinkat, utimensat,
+};
+use rustix::io::Errno;
+
+use super::{EntryError, UnpackTarget};
+use crate::archive::{Entry, Kind, Sparse};
+use crate::disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
+use crate::id_map::{CAPABILITY_XATTR, IdMapping};
+use crate::permissions::ChmodSpec;
+
+const USER_XATTR_PREFIX: &[u8] = b"user.";
+
+/// The file system's own; whoever could set them could hide files or show others.
+const OVERLAY_XATTR_PREFIX: &[u8] = b"user.overlay.";
+
+const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
+
+/// Directories that the archive does not describe.
+const PARENT_MODE: u32 = 0o755;
+
+/// Until its own mode is set, at the end.
+const UNFINISHED_MODE: u32 = 0o700;
+
+/// Copied at once from the archive into a file.
+const COPY_BUFFER: usize = 128 * 1024;
+
+/// What the shortest file takes on the disk, in bytes.
+const MIN_FILE_DISK_BYTES: u64 = 4096;
+
+/// What an entry has besides its content.
+#[derive(Debug)]
+pub(super) struct EntryMetadata {
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    modified: (i64, u32),
+    attributes: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl EntryMetadata {
+    pub(super) fn from_entry(entry: &Entry) -> Self {
+        let is_allowed = |name: &[u8]| {
+            name == CAPABILITY_XATTR
+                || (name.starts_with(USER_XATTR_PREFIX) && !name.starts_with(OVERLAY_XATTR_PREFIX))
+        };
+        Self {
+            mode: entry.mode,
+            uid: entry.uid,
+            gid: entry.gid,
+            modified: entry.modified,
+            attributes: entry
+                .attributes
+                .iter()
+                .filter(|(name, _)| is_allowed(name))
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// With another owner, if there is one.
+    pub(super) fn owned_by(mut self, owner: Option<(u32, u32)>) -> Self {
+        if let Some((uid, gid)) = owner {
+            (self.uid, self.gid) = (uid, gid);
+        }
+        self
+    }
+
+    /// With other permissions, if they are given.
+    pub(super) fn with_mode(mut self, mode: Option<ChmodSpec>, is_directory: bool) -> Self {
+        self.mode = mode.map_or(self.mode, |mode| mode.apply(self.mode, is_directory));
+        self
+    }
+
+    /// As a container with these users has it.
+    pub(super) fn map_to_host(mut self, ids: Option<IdMapping>) -> Result<Self, &'static str> {
+        let Some(ids) = ids else { return Ok(self) };
+        let owner = ids.to_host(self.uid, self.gid);
+        (self.uid, self.gid) = owner.ok_or("belongs to a user or group that the container has not got")?;
+        for (name, value) in &mut self.attributes {
+            ids.xattr_to_host(name, value);
+        }
+        Ok(self)
+    }
+
+    fn times(&self) -> Timestamps {
+        let time = Timespec {
+            tv_sec: self.modified.0,
+            tv_nsec: self.modified.1.into(),
+        };
+        Timestamps {
+            last_access: time,
+            last_modification: time,
+        }
+    }
+
+    fn owner(&self) -> (Option<Uid>, Option<Gid>) {
+        (Some(Uid::from_raw(self.uid)), Some(Gid::from_raw(self.gid)))
+    }
+
+    /// In this order: a change of the owner takes set-user-id bits and capabilities away.
+    fn apply(&self, fd: BorrowedFd<'_>) -> Result<(), EntryError> {
+        let (uid, gid) = self.owner();
+        fchown(fd, uid, gid)?;
+        fchmod(fd, Mode::from_raw_mode(self.mode))?;
+        for (name, value) in &self.attributes {
+            fsetxattr(fd, name.as_slice(), value, XattrFlags::empty())?;
+        }
+        futimens(fd, &self.times())?;
+        Ok(())
+    }
+}
+
+/// How often the place of a file is cleared that others fill at the same time.
+const MAX_CREATE_ATTEMPTS: u32 = 100;
+
+/// A place in the layer: the directory that the last entry went into.
+#[derive(Debug)]
+pub(super) struct EntryWriter {
+    root: OwnedFd,
+    path: Vec<Vec<u8>>,
+    directory: Option<OwnedFd>,
+    buffer: Vec<u8>,
+    /// Written since the disk was asked for room; nobody asks for what goes into a container.
+    bytes_since_check: Option<u64>,
+    /// How directories are opened.
+    resolve: ResolveFlags,
+    /// A directory does not take the place of a file.
+    keep_files: bool,
+    /// Who has directories that the archive does not describe; root without.
+    owner: Option<(u32, u32)>,
+    /// Directories that were made for what is in them.
+    created_parents: BTreeSet<Vec<Vec<u8>>>,
+}
+
+impl EntryWriter {
+    pub(super) fn new(root: OwnedFd, destination: UnpackTarget) -> Self {
+        let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let (resolve, keep_files, owner) = match destination {
+            UnpackTarget::Layer => (inside | ResolveFlags::NO_XDEV, false, None),
+            // What is mounted there is there for a container.
+            UnpackTarget::ExistingDir(options) => {
+                let owner = options.ids.and_then(|ids| ids.to_host(0, 0));
+                let in_root = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+                let resolve = if options.follow_links { in_root } else { inside };
+                (resolve, options.keep_files, owner)
+            }
+        };
+        Self {
+            resolve,
+            keep_files,
+            owner,
+            root,
+            path: Vec::new(),
+            directory: None,
+            buffer: vec![0; COPY_BUFFER],
+            bytes_since_check: (destination == UnpackTarget::Layer).then_some(0),
+            created_parents: BTreeSet::new(),
+        }
+    }
+
+    /// Directories that were made for what is in them, whether the archive described them later or not.
+    pub(super) fn created_parents(&self) -> &BTreeSet<Vec<Vec<u8>>> {
+        &self.created_parents
+    }
+
+    fn current_dir(&self) -> BorrowedFd<'_> {
+        self.directory.as_ref().unwrap_or(&self.root).as_fd()
+    }
+
+    /// Goes to a directory, which is made if need be.
+    pub(super) fn enter(&mut self, path: &[Vec<u8>]) -> Result<(), EntryError> {
+        if path == self.path {
+            return Ok(());
+        }
+        self.path.clear();
+        self.directory = match open_directory(self.root.as_fd(), path, self.resolve) {
+            Err(Errno::NOENT) => Some(self.create_directories(path)?),
+            result => result.map_err(not_a_directory)?,
+        };
+        self.path = path.to_vec();
+        Ok(())
+    }
+
+    fn create_directories(&mut self, path: &[Vec<u8>]) -> Result<OwnedFd, EntryError> {
+        let mut directory: Option<OwnedFd> = None;
+        for (index, part) in path.iter().enumerate() {
+            let parent = directory.as_ref().map_or(self.root.as_fd(), AsFd::as_fd);
+            let mode = Mode::from_raw_mode(PARENT_MODE);
+            let is_new = match mkdirat(parent, part.as_slice(), mode) {
+                Ok(()) => true,
+                Err(Errno::EXIST) => false,
+                Err(errno) => return Err(errno.into()),
+            };
+            // From the root on: a link may lead anywhere below it.
+            let next = open_directory(self.root.as_fd(), &path[..=index], self.resolve);
+            let next = next.map_err(not_a_directory)?;
+            if let (true, Some(next)) = (is_new, &next) {
+                if let Some((user, group)) = self.owner {
+                    fchown(next, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?;
+                }
+                // Whatever the daemon's umask is.
+                fchmod(next, mode)?;
+                self.created_parents.insert(path[..=index].to_vec());
+            }
+            directory = next;
+        }
+        directory.ok_or(EntryError::Rejected("has no name"))
+    }
+
+    /// Hides what lower layers have in this directory.
+    pub(super) fn make_opaque(&self) -> Result<(), EntryError> {
+        Ok(fsetxattr(
+            self.current_dir(),
+            OPAQUE_XATTR,
+            b"y",
+            XattrFlags::empty(),
+        )?)
+    }
+
+    /// Hides what lower layers have under this name.
+    pub(super) fn create_whiteout(&self, name: &[u8]) -> Result<(), EntryError> {
+        self.remove_existing(name)?;
+        Ok(mknodat(
+            self.current_dir(),
+            name,
+            FileType::CharacterDevice,
+            Mode::empty(),
+            0,
+        )?)
+    }
+
+    /// Makes a directory, or keeps the one that is there.
+    pub(super) fn create_directory(&mut self, name: &[u8]) -> Result<(), EntryError> {
+        let mode = Mode::from_raw_mode(UNFINISHED_MODE);
+        match mkdirat(self.current_dir(), name, mode) {
+            Err(Errno::EXIST) => {}
+            result => return Ok(result?),
+        }
+        let existing = statat(self.current_dir(), name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if FileType::from_raw_mode(existing.st_mode) == FileType::Directory {
+            return Ok(());
+        }
+        if self.keep_files {
+            return Err(EntryError::Rejected(
+                "is a directory that would take the place of a file",
+            ));
+        }
+        unlinkat(self.current_dir(), name, AtFlags::empty())?;
+        mkdirat(self.current_dir(), name, mode)?;
+        if is_whiteout(&existing) {
+            // What the whiteout hid stays hidden.
+            let created = open_directory(self.current_dir(), &[name.to_vec()], self.resolve)?;
+            if let Some(created) = created {
+                fsetxattr(&created, OPAQUE_XATTR, b"y", XattrFlags::empty())?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn file(
+        &mut self,
+        name: &[u8],
+        meta: &EntryMetadata,
+        (content, sparse): (&mut impl Read, Option<&Sparse>),
+    ) -> Result<(), EntryError> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut tries = 1;
+        let file = loop {
+            self.remove_existing(name)?;
+            match openat(self.current_dir(), name, flags, Mode::RUSR | Mode::WUSR) {
+                // Somebody else is putting something there: the last one stays.
+                Err(Errno::EXIST) if tries < MAX_CREATE_ATTEMPTS => tries += 1,
+                result => break File::from(result?),
+            }
+        };
+        self.track_disk_usage(MIN_FILE_DISK_BYTES, &file)?;
+        match sparse {
+            None => self.copy(content, &file)?,
+            Some(sparse) => {
+                for (offset, length) in &sparse.parts {
+                    (&file)
+                        .seek(SeekFrom::Start(*offset))
+                        .map_err(EntryError::Write)?;
+                    self.copy(&mut content.take(*length), &file)?;
+                }
+                file.set_len(sparse.length).map_err(EntryError::Write)?;
+            }
+        }
+        meta.apply(file.as_fd())
+    }
+
+    fn copy(&mut self, content: &mut impl Read, file: &File) -> Result<(), EntryError> {
+        loop {
+            let length = match content.read(&mut self.buffer) {
+                Ok(0) => return Ok(()),
+                Ok(length) => length,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return Err(EntryError::Read(error)),
+            };
+            io::Write::write_all(&mut &*file, &self.buffer[..length]).map_err(EntryError::Write)?;
+            self.track_disk_usage(length as u64, file)?;
+        }
+    }
+
+    /// Images end before containers have no room left.
+    fn track_disk_usage(&mut self, written: u64, file: &File) -> Result<(), EntryError> {
+        let Some(unchecked) = &mut self.bytes_since_check else {
+            return Ok(());
+        };
+        *unchecked += written;
+        if *unchecked >= SPACE_CHECK_INTERVAL_BYTES {
+            *unchecked = 0;
+            check_free_space(file).map_err(EntryError::Write)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn symlink(&self, name: &[u8], target: &[u8], meta: &EntryMetadata) -> Result<(), EntryError> {
+        if target.is_empty() {
+            return Err(EntryError::Rejected("is a symlink to nothing"));
+        }
+        self.remove_existing(name)?;
+        symlinkat(target, self.current_dir(), name)?;
+        self.set_owner_and_times(name, meta)
+    }
+
+    /// Links to a file of this layer; where that is, nothing but this layer can be reached.
+    pub(super) fn hard_link(&self, name: &[u8], target: &[Vec<u8>]) -> Result<(), EntryError> {
+        let missing = EntryError::Rejected("links to what is not a file of the layer");
+        let Some((target_name, target_parents)) = target.split_last() else {
+            return Err(missing);
+        };
+        let parent = match open_directory(self.root.as_fd(), target_parents, self.resolve) {
+            Err(Errno::NOENT) => return Err(missing),
+            result => result.map_err(not_a_directory)?,
+        };
+        let parent = parent.as_ref().unwrap_or(&self.root).as_fd();
+        let found = match statat(parent, target_name.as_slice(), AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => return Err(missing),
+            result => result?,
+        };
+        if !matches!(
+            FileType::from_raw_mode(found.st_mode),
+            FileType::RegularFile | FileType::Symlink
+        ) {
+            return Err(missing);
+        }
+        if let Ok(existing) = statat(self.current_dir(), name, AtFlags::SYMLINK_NOFOLLOW)
+            && (existing.st_dev, existing.st_ino) == (found.st_dev, found.st_ino)
+        {
+            // To clear the place would remove the target's last name.
+            return Ok(());
+        }
+        self.remove_existing(name)?;
+        // Without AT_SYMLINK_FOLLOW: a link to a symlink is a link to the symlink.
+        Ok(linkat(
+            parent,
+            target_name.as_slice(),
+            self.current_dir(),
+            name,
+            AtFlags::empty(),
+        )?)
+    }
+
+    pub(super) fn create_special_file(
+        &self,
+        name: &[u8],
+        kind: Kind,
+        device: (u32, u32),
+        meta: &EntryMetadata,
+    ) -> Result<(), EntryError> {
+        let (kind, device) = match kind {
+            Kind::CharacterDevice if device == (0, 0) => {
+                return Err(EntryError::Rejected("is the device by which overlay hides files"));
+            }
+            Kind::CharacterDevice => (FileType::CharacterDevice, makedev(device.0, device.1)),
+            Kind::BlockDevice => (FileType::BlockDevice, makedev(device.0, device.1)),
+            Kind::Fifo => (FileType::Fifo, 0),
+            Kind::File | Kind::HardLink | Kind::Symlink | Kind::Directory | Kind::Unknown => {
+                return Err(EntryError::Rejected("is not a device"));
+            }
+        };
+        self.remove_existing(name)?;
+        mknodat(self.current_dir(), name, kind, Mode::empty(), device)?;
+        self.set_owner_and_times(name, meta)?;
+        set_node_mode(self.current_dir().as_fd(), name, kind, Mode::from_raw_mode(meta.mode))
+    }
+
+    /// Sets what a directory has, when everything is in it.
+    pub(super) fn finish_directory(
+        &mut self,
+        path: &[Vec<u8>],
+        meta: &EntryMetadata,
+    ) -> Result<(), EntryError> {
+        match open_directory(self.root.as_fd(), path, self.resolve) {
+            Ok(directory) => meta.apply(directory.as_ref().unwrap_or(&self.root).as_fd()),
+            // A later entry of the archive took its place.
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    /// Gives a directory that the archive says nothing of the beginning of all time.
+    pub(super) fn zero_timestamps(&self, path: &[Vec<u8>]) -> rustix::io::Result<()> {
+        let time = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
+        let times = Timestamps {
+            last_access: time,
+            last_modification: time,
+        };
+        let directory = open_directory(self.root.as_fd(), path, self.resolve)?;
+        futimens(directory.as_ref().unwrap_or(&self.root), &times)
+    }
+
+    /// Owner and time of what cannot be opened.
+    fn set_owner_and_times(&self, name: &[u8], meta: &EntryMetadata) -> Result<(), EntryError> {
+        let (uid, gid) = meta.owner();
+        chownat(self.current_dir(), name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
+        Ok(utimensat(
+            self.current_dir(),
+            name,
+            &meta.times(),
+            AtFlags::SYMLINK_NOFOLLOW,
+        )?)
+    }
+
+    /// Makes room: the last entry of a name counts.
+    fn remove_existing(&self, name: &[u8]) -> Result<(), EntryError> {
+        match unlinkat(self.current_dir(), name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(Errno::ISDIR) => Err(EntryError::Rejected("takes the place of a directory")),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+}
+
+fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
+}
+
+fn not_a_directory(errno: Errno) -> EntryError {
+    match errno {
+        Errno::LOOP | Errno::NOTDIR => {
+            EntryError::Rejected("lies below what is not a directory of the layer")
+        }
+        errno => errno.into(),
+    }
+}
+
+/// Opens a directory of the layer; `None` is the place itself.
+fn open_directory(
+    from: BorrowedFd<'_>,
+    path: &[Vec<u8>],
+    resolve: ResolveFlags,
+) -> rustix::io::Result<Option<OwnedFd>> {
+    if path.is_empty() {
+        return Ok(None);
+    }
+    let mut flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    flags.set(OFlags::NOFOLLOW, resolve.contains(ResolveFlags::NO_SYMLINKS));
+    openat2(from, path.join(&b'/').as_slice(), flags, Mode::empty(), resolve).map(Some)
+}
+
+/// Sets the mode of a device or FIFO. A running container may have replaced it with a symlink, which `chmodat` would follow to a
+/// host file.
+fn set_node_mode(parent: BorrowedFd<'_>, name: &[u8], kind: FileType, mode: Mode) -> Result<(), EntryError> {
+    let create_special_file = openat(
+        parent,
+        name,
+        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    if FileType::from_raw_mode(rustix::fs::fstat(&create_special_file)?.st_mode) != kind {
+        return Err("was replaced while it was unpacked".into());
+    }
+    Ok(rustix::fs::chmod(
+        format!("/proc/self/fd/{}", create_special_file.as_raw_fd()),
+        mode,
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_symlink_in_place_of_a_fifo_is_not_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let parent = File::open(directory.path()).unwrap();
+        mknodat(&parent, "target", FileType::Fifo, Mode::empty(), 0).unwrap();
+        symlinkat("target", &parent, "link").unwrap();
+        for (name, expected) in [("link", (false, 0)), ("target", (true, 0o700))] {
+            let result = set_node_mode(parent.as_fd(), name.as_bytes(), FileType::Fifo, Mode::RWXU);
+            let mode = statat(&parent, "target", AtFlags::empty()).unwrap().st_mode & 0o777;
+            assert_eq!((result.is_ok(), mode), expected);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Everything of the API that is not done here. A default that clients send by themselves passes.
+
+use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig};
+
+use crate::error::PlanError;
+use crate::host_features::HostFeatures;
+
+pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<(), PlanError> {
+    let (config, host) = (&request.config, &request.host_config);
+    let requested = container_options(config)
+        .into_iter()
+        .chain(privileges(host))
+        .chain(host_options(host))
+        .chain(resources(host, features));
+    for (requested, name) in requested {
+        if requested {
+            return Err(PlanError::Unsupported(name));
+        }
+    }
+    if !["", "default"].contains(&host.isolation.as_str()) {
+        return Err(PlanError::Isolation(host.isolation.clone()));
+    }
+    if !RUNTIMES.contains(&host.runtime.as_str()) {
+        return Err(PlanError::Runtime(host.runtime.clone()));
+    }
+    for (option, value, supported) in enumerated_options(host) {
+        if !supported.contains(&value) {
+            return Err(PlanError::UnsupportedValue {
+                option,
+                value: value.to_owned(),
+            });
+        }
+    }
+    restart_policy(host)?;
+    health_check(config)?;
+    check_network_conflicts(request)
+}
+
+/// The names of the only runtime: ours, and those of the default of dockerd, which scripts write out.
+const RUNTIMES: [&str; 4] = ["", "berth", "runc", "io.containerd.runc.v2"];
+
+/// Nanoseconds in the shortest time that a health check takes; Docker's.
+const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
+
+fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
+    let Some(health) = &config.healthcheck else {
+        return Ok(());
+    };
+    for (time, message) in [
+        (health.interval, "Interval in Healthcheck cannot be less than 1ms"),
+        (health.timeout, "Timeout in Healthcheck cannot be less than 1ms"),
+        (
+            health.start_period,
+            "StartPeriod in Healthcheck cannot be less than 1ms",
+        ),
+        (
+            health.start_interval,
+            "StartInterval in Healthcheck cannot be less than 1ms",
+        ),
+    ] {
+        if time != 0 && time < MIN_HEALTH_DURATION_NANOS {
+            return Err(PlanError::Limit(message));
+        }
+    }
+    if health.retries < 0 {
+        return Err(PlanError::Limit("Retries in Healthcheck cannot be negative"));
+    }
+    let kinds = ["NONE", "CMD", "CMD-SHELL"];
+    match health.test.first() {
+        Some(kind) if !kinds.contains(&kind.as_str()) => Err(PlanError::Invalid {
+            option: "Healthcheck.Test",
+            value: kind.clone(),
+            reason: "the first word is NONE, CMD or CMD-SHELL",
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// What of the same can be changed later.
+pub(super) fn check_update(host: &HostConfig, features: &HostFeatures) -> Result<(), PlanError> {
+    let unsupported = resources(host, features)
+        .into_iter()
+        .find(|(requested, _)| *requested);
+    unsupported.map_or(Ok(()), |(_, name)| Err(PlanError::Unsupported(name)))?;
+    restart_policy(host)
+}
+
+fn restart_policy(host: &HostConfig) -> Result<(), PlanError> {
+    let policy = &host.restart_policy;
+    let restarts = match policy.name.as_str() {
+        "" | "no" => false,
+        "on-failure" | "always" | "unless-stopped" => true,
+        name => return Err(PlanError::RestartPolicy(name.to_owned())),
+    };
+    if policy.maximum_retry_count < 0 {
+        return Err(PlanError::Limit("maximum retry count cannot be negative"));
+    }
+    if policy.maximum_retry_count > 0 && policy.name != "on-failure" {
+        return Err(PlanError::Limit(match policy.name.as_str() {
+            "always" => "maximum retry count cannot be used with restart policy 'always'",
+            "unless-stopped" => "maximum retry count cannot be used with restart policy 'unless-stopped'",
+            _ => "maximum retry count cannot be used with restart policy 'no'",
+        }));
+    }
+    if restarts && host.auto_remove {
+        return Err(PlanError::Limit(
+            "can't create 'AutoRemove' container with restart policy",
+        ));
+    }
+    Ok(())
+}
+
+fn container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
+    // What is asked of networks is judged by those who know them.
+    vec![(
+        config.network_disabled && !config.mac_address.is_empty(),
+        "a hardware address without a network (MacAddress)",
+    )]
+}
+
+fn privileges(host: &HostConfig) -> Vec<(bool, &'static str)> {
+    vec![(
+        is_non_empty(host.device_requests.as_ref()),
+        "asking for devices (DeviceRequests)",
+    )]
+}
+
+fn host_options(host: &HostConfig) -> Vec<(bool, &'static str)> {
+    vec![
+        (!host.storage_opt.is_empty(), "storage options (StorageOpt)"),
+        (
+            !host.cgroup.is_empty(),
+            "the cgroup of another container (Cgroup)",
+        ),
+    ]
+}
+
+fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static str)> {
+    let throttled = [
+        &host.blkio_device_read_bps,
+        &host.blkio_device_write_bps,
+        &host.blkio_device_read_iops,
+        &host.blkio_device_write_iops,
+    ];
+    let v2 = features.cgroup.is_v2();
+    let swappiness = host.memory_swappiness.is_some_and(|swappiness| swappiness != -1);
+    let windows = host.cpu_count != 0
+        || host.cpu_percent != 0
+        || host.io_maximum_iops != 0
+        || host.io_maximum_bandwidth != 0;
+    vec![
+        (
+            is_non_empty(host.blkio_weight_device.as_ref()),
+            "weights of block devices (BlkioWeightDevice)",
+        ),
+        (
+            throttled.iter().any(|list| is_non_empty(list.as_ref())),
+            "rates of block devices (BlkioDevice...)",
+        ),
+        (
+            host.cpu_realtime_period != 0,
+            "real-time scheduling (CpuRealtimePeriod)",
+        ),
+        (
+            host.cpu_realtime_runtime != 0,
+            "real-time scheduling (CpuRealtimeRuntime)",
+        ),
+        (
+            host.kernel_memory_tcp != 0,
+            "a limit on TCP memory (KernelMemoryTCP)",
+        ),
+        (windows, "a limit of Windows (CpuCount, CpuPercent, IOMaximum...)"),
+        (v2 && swappiness, "swappiness on cgroup v2 (MemorySwappiness)"),
+        (
+            v2 && host.oom_kill_disable == Some(true),
+            "disabling the OOM killer on cgroup v2 (OomKillDisable)",
+        ),
+    ]
+}
+
+/// Options with one value or two that are supported: the defaults, also as an inspect spells them.
+fn enumerated_options(host: &HostConfig) -> [(&'static str, &str, &'static [&'static str]); 3] {
+    [
+        ("VolumeDriver", &host.volume_driver, &["", "local"]),
+        ("UsernsMode", &host.userns_mode, &["", "host"]),
+        ("CgroupnsMode", &host.cgroupns_mode, &["", "private", "host"]),
+    ]
+}
+
+/// A container with the host's network, another's or none has no place in any other.
+fn check_network_conflicts(request: &CreateRequest) -> Result<(), PlanError> {
+    let host = &request.host_config;
+    let mode = host.network_mode.as_str();
+    let is_exclusive = ["none", "host"].contains(&mode) || mode.starts_with("container:");
+    if !is_exclusive {
+        return Ok(());
+    }
+    if is_non_empty(host.links.as_ref()) {
+        return Err(PlanError::Limit(match mode {
+            "host" => {
+                "conflicting options: host type networking can't be used with links. This would result in undefined behavior"
+            }
+            "none" => "conflicting options: links and the network mode none",
+            _ => {
+                "conflicting options: container type network can't be used with links. This would result in undefined behavior"
+            }
+        }));
+    }
+    let mut others = request.networking_config.endpoints_config.keys();
+    if others.any(|name| name != mode) {
+        return Err(PlanError::Limit(
+            "conflicting options: cannot attach both user-defined and non-user-defined network-modes",
+        ));
+    }
+    if !request.config.mac_address.is_empty() {
+        return Err(PlanError::Limit(
+            "conflicting options: mac-address and the network mode",
+        ));
+    }
+    Ok(())
+}
+
+fn is_non_empty<T>(list: Option<&Vec<T>>) -> bool {
+    list.is_some_and(|list| !list.is_empty())
+}

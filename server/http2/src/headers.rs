@@ -1,0 +1,84 @@
+//! The head of a request, field by field.
+
+use crate::frame::Reason;
+use crate::hpack;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use std::time::Duration;
+
+/// The longest head, as HPACK counts. So it has at most 512 fields.
+pub(crate) const MAX_HEADER_LIST_BYTES: u16 = 16 << 10;
+
+pub(crate) const CONTENT_TYPE: &[u8] = b"application/grpc";
+
+/// Why a request is no call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HeaderError {
+    TooLong,
+    Reset(Reason),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RequestHeaders {
+    path: Option<String>,
+    /// All fields but those that the protocols define for each call: most calls have no others, and so allocate nothing here.
+    metadata: HeaderMap,
+    pub(crate) timeout: Option<Duration>,
+    is_grpc: bool,
+    is_malformed: bool,
+    bytes: usize,
+}
+
+impl RequestHeaders {
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
+        self.bytes += hpack::field_size(name, value);
+        if self.bytes > usize::from(MAX_HEADER_LIST_BYTES) {
+            return;
+        }
+        match name {
+            b":path" => {
+                let path = String::from_utf8_lossy(value).into_owned();
+                self.is_malformed |= self.path.replace(path).is_some();
+            }
+            b"grpc-timeout" => {
+                self.timeout = parse_timeout(value);
+                self.is_malformed |= self.timeout.is_none();
+            }
+            b"content-type" => self.is_grpc = value.starts_with(CONTENT_TYPE),
+            // The authority is not checked: etcd's Go client 3.4 sends a whole URL there, and 3.5.0 `#initially=[…]`.
+            b":authority" | b":method" | b":scheme" => {}
+            b"te" | b"user-agent" | b"content-length" | b"grpc-accept-encoding" => {}
+            _ => match (HeaderName::from_lowercase(name), HeaderValue::from_bytes(value)) {
+                (Ok(name), Ok(value)) => self.is_malformed |= self.metadata.try_append(name, value).is_err(),
+                _ => self.is_malformed = true,
+            },
+        }
+    }
+
+    /// The path and the metadata.
+    pub(crate) fn into_call(self) -> Result<(String, HeaderMap), HeaderError> {
+        if self.bytes > usize::from(MAX_HEADER_LIST_BYTES) {
+            return Err(HeaderError::TooLong);
+        }
+        let path = self.path.filter(|path| !path.is_empty() && !self.is_malformed);
+        let path = path.ok_or(HeaderError::Reset(Reason::Protocol))?;
+        if !self.is_grpc {
+            return Err(HeaderError::Reset(Reason::Http11Required));
+        }
+        Ok((path, self.metadata))
+    }
+}
+
+/// The value of `grpc-timeout`: up to eight digits and a unit.
+pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, digits) = value.split_last()?;
+    let count: u64 = str::from_utf8(digits).ok()?.parse::<u32>().ok()?.into();
+    Some(match unit {
+        b'H' => Duration::from_secs(count * 3_600),
+        b'M' => Duration::from_secs(count * 60),
+        b'S' => Duration::from_secs(count),
+        b'm' => Duration::from_millis(count),
+        b'u' => Duration::from_micros(count),
+        b'n' => Duration::from_nanos(count),
+        _ => return None,
+    })
+}

@@ -1,0 +1,189 @@
+//! What waits in memory for readers that do not take it, over all connections: a bound on its bytes, and who goes at the bound.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use tokio::sync::oneshot;
+
+/// The account of what waits. At its bound, the connection whose reader has taken nothing for the longest time is cut, and
+/// streams that lag end.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    limit: usize,
+    entries: Mutex<BacklogEntries>,
+}
+
+#[derive(Debug, Default)]
+struct BacklogEntries {
+    bytes: usize,
+    next: u64,
+    /// In the order in which they began to wait. Who is taken out here sees the end of its channel.
+    responses: BTreeMap<u64, (usize, oneshot::Sender<()>)>,
+}
+
+impl BacklogEntries {
+    fn remove(&mut self, number: u64) {
+        if let Some((bytes, _)) = self.responses.remove(&number) {
+            self.bytes -= bytes;
+        }
+    }
+}
+
+/// An answer that waits for its reader; accounted for until it is dropped.
+#[derive(Debug)]
+pub(crate) struct StalledResponse {
+    backlog: Arc<Backlog>,
+    number: u64,
+    evicted: oneshot::Receiver<()>,
+}
+
+/// The text of an event that waits for its readers; accounted for until it is dropped.
+#[derive(Debug)]
+pub(crate) struct EventCharge {
+    backlog: Arc<Backlog>,
+    bytes: usize,
+}
+
+impl Backlog {
+    /// With a bound in bytes.
+    pub(crate) fn new(limit: usize) -> Backlog {
+        Backlog {
+            limit,
+            entries: Mutex::default(),
+        }
+    }
+
+    /// A response begins to wait. It counts for at most 3/5 of the limit, so that the next event does not close the connection of
+    /// a large listing, while a second such listing does.
+    pub(crate) fn add_response(self: &Arc<Self>, bytes: usize) -> StalledResponse {
+        let bytes = bytes.min(self.limit / 5 * 3);
+        let mut entries = self.entries();
+        while entries.bytes > self.limit.saturating_sub(bytes) {
+            let Some((_, (oldest, _))) = entries.responses.pop_first() else {
+                break;
+            };
+            entries.bytes -= oldest;
+        }
+        let number = entries.next;
+        entries.next += 1;
+        entries.bytes += bytes;
+        let (sender, evicted) = oneshot::channel();
+        entries.responses.insert(number, (bytes, sender));
+        drop(entries);
+        StalledResponse {
+            backlog: Arc::clone(self),
+            number,
+            evicted,
+        }
+    }
+
+    /// The text of an event begins to wait, for however many readers. At the bound, the longest waiting answer makes room: a connection
+    /// that is cut lets go of the events that wait for it, too, but only then, so one has to do for one event.
+    pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventCharge {
+        let mut entries = self.entries();
+        entries.bytes += bytes;
+        let is_over = entries.bytes > self.limit;
+        drop(entries);
+        if is_over {
+            self.evict_oldest();
+        }
+        EventCharge {
+            backlog: Arc::clone(self),
+            bytes,
+        }
+    }
+
+    /// Cuts the connection that has waited for the longest time.
+    pub(crate) fn evict_oldest(&self) {
+        let mut entries = self.entries();
+        if let Some((_, (oldest, _))) = entries.responses.pop_first() {
+            entries.bytes -= oldest;
+        }
+    }
+
+    /// Whether nothing more should wait.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes() > self.limit
+    }
+
+    /// The bytes that wait.
+    pub(crate) fn bytes(&self) -> usize {
+        self.entries().bytes
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BacklogEntries> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for StalledResponse {
+    fn drop(&mut self) {
+        self.backlog.entries().remove(self.number);
+    }
+}
+
+impl Drop for EventCharge {
+    fn drop(&mut self) {
+        self.backlog.entries().bytes -= self.bytes;
+    }
+}
+
+/// Resolves when the connection is to be cut, to make room for others.
+impl Future for StalledResponse {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.evicted).poll(context).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Backlog;
+    use std::pin::Pin;
+    use std::sync::Arc;
+    use std::task::{Context, Waker};
+
+    fn is_evicted(entry: &mut super::StalledResponse) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        Future::poll(Pin::new(entry), &mut context).is_ready()
+    }
+
+    #[test]
+    fn oldest_stalled_response_is_evicted() {
+        let backlog = Arc::new(Backlog::new(100));
+        let mut first = backlog.add_response(40);
+        let mut second = backlog.add_response(60);
+        assert_eq!(
+            (backlog.bytes(), is_evicted(&mut first)),
+            (100, false),
+            "the bound itself fits"
+        );
+        let mut third = backlog.add_response(1);
+        assert!(is_evicted(&mut first) && !is_evicted(&mut second) && !is_evicted(&mut third));
+        assert_eq!(backlog.bytes(), 61);
+        drop(first);
+        assert_eq!(backlog.bytes(), 61, "what was cut is not counted twice");
+        let mut large = backlog.add_response(1_000);
+        let event = backlog.add_event(10);
+        assert!(is_evicted(&mut second) && !is_evicted(&mut third) && !is_evicted(&mut large));
+        let next = backlog.add_response(1_000);
+        assert!(is_evicted(&mut large));
+        drop((second, third, large, event, next));
+        assert_eq!(backlog.bytes(), 0);
+    }
+
+    #[test]
+    fn each_event_over_limit_evicts_one_response() {
+        let backlog = Arc::new(Backlog::new(100));
+        let (mut first, mut second) = (backlog.add_response(1), backlog.add_response(1));
+        let event = backlog.add_event(98);
+        assert!(!is_evicted(&mut first));
+        let large = backlog.add_event(500);
+        assert!(backlog.is_full() && is_evicted(&mut first) && !is_evicted(&mut second));
+        drop((event, large));
+        assert_eq!(backlog.bytes(), 1);
+    }
+}

@@ -1,0 +1,385 @@
+//! Plain requests to `/v2/keys`, answered without hyper: read, parsed, carried out and written by one small loop. Whatever
+//! is not plain (see `head`) is left untouched in the buffer, and the connection goes on with hyper.
+
+pub(crate) mod head;
+
+use crate::backlog::StalledResponse;
+use crate::budget::Charge;
+use crate::clients::listener::Phase;
+use crate::clients::streaming::title_case;
+use crate::http::date::Date;
+use crate::http::path::{self, ParsedPath};
+use crate::http::socket::Socket;
+use crate::http::timeouts::{HEADER_TIMEOUT_MS, MIN_PROGRESS_BYTES, STALL_TIMEOUT_MS, TrackedSocket};
+use crate::json;
+use crate::metrics::Metrics;
+use crate::requests::Shared;
+use crate::v2::auth::{self, AuthorizedRequest};
+use crate::v2::body::Body;
+use crate::v2::error::KeysError;
+use crate::v2::keys::{self, Success};
+use crate::v2::keys_parse::{self, KeysRequest};
+use crate::v2::{ApiResponse, App};
+use bytes::{Buf as _, Bytes, BytesMut};
+use head::{Parsed, RequestHead};
+use http::StatusCode;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::watch;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
+
+/// The largest plain request, head and body; a larger one is hyper's. It bounds what an idle connection holds.
+const MAX_REQUEST_BYTES: usize = 8 << 10;
+/// Room for the next bytes of a request; most requests come in one piece.
+const READ_BYTES: usize = 2 << 10;
+/// Answers to requests that came together are sent together, until they are this long.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+/// Bytes of a long answer that are sent before other connections have their turn.
+const WRITE_CHUNK_BYTES: usize = 256 << 10;
+/// Room that is kept from one answer to the next.
+const RETAINED_BUFFER_BYTES: usize = 4 << 10;
+
+/// How a connection goes on.
+pub(crate) enum NextStep {
+    /// Not at all.
+    Close,
+    /// With hyper: the next request is in the buffer and was not looked at by anybody.
+    Hyper,
+    /// With an answer that stays open.
+    Stream(ApiResponse),
+}
+
+/// What the beginning of every success has in common: the headers between the status line and the store's index.
+#[derive(Debug)]
+pub(crate) struct CommonHeaders {
+    headers: Vec<u8>,
+}
+
+impl CommonHeaders {
+    pub(crate) fn new(app: &App) -> CommonHeaders {
+        let mut headers = b"Content-Type: application/json\r\nX-Etcd-Cluster-Id: ".to_vec();
+        headers.extend_from_slice(app.cluster_id.as_bytes());
+        headers.extend_from_slice(b"\r\nX-Etcd-Index: ");
+        CommonHeaders { headers }
+    }
+}
+
+/// Why the connection cannot go on: the client left, is too slow, or the node ends.
+struct ConnectionClosed;
+
+/// Answers plain requests for as long as only such come.
+pub(crate) async fn serve<S: Socket>(
+    io: &mut TrackedSocket<S>,
+    app: &App,
+    common_headers: &CommonHeaders,
+    shared: &Shared,
+    phase: &mut watch::Receiver<Phase>,
+) -> NextStep {
+    let mut phases = phase.clone();
+    let mut draining = pin!(phases.wait_for(|phase| *phase > Phase::Open));
+    let mut timer = pin!(tokio::time::sleep(Duration::from_millis(HEADER_TIMEOUT_MS)));
+    let mut connection = Connection {
+        io,
+        shared,
+        phase,
+        out: Vec::new(),
+        date: Date::default(),
+    };
+    let mut in_body = false;
+    loop {
+        let request = match connection.next_request(app) {
+            Buffered::Request(request, reserved) => (request, reserved),
+            Buffered::Partial(body) => {
+                if connection.flush().await.is_err() {
+                    return NextStep::Close;
+                }
+                if body && !in_body {
+                    connection.io.state.set_reading_body();
+                }
+                in_body = body;
+                if !connection.io.read_ahead.is_empty() {
+                    connection.io.state.received();
+                }
+                connection.io.read_ahead.reserve(READ_BYTES);
+                tokio::select! {
+                    biased;
+                    read = connection.io.socket.read_buf(&mut connection.io.read_ahead) => match read {
+                        Ok(0) | Err(_) => return NextStep::Close,
+                        Ok(_) => connection.io.state.received(),
+                    },
+                    () = timer.as_mut() => match connection.io.state.next_check() {
+                        Some(left) => timer.as_mut().reset(Instant::now() + left),
+                        None => return connection.close_slow_client(),
+                    },
+                    _ = draining.as_mut() => return NextStep::Close,
+                }
+                continue;
+            }
+            Buffered::Other => {
+                return match connection.flush().await {
+                    Ok(()) => NextStep::Hyper,
+                    Err(ConnectionClosed) => NextStep::Close,
+                };
+            }
+        };
+        in_body = false;
+        match connection.respond(app, common_headers, request.0).await {
+            Ok(None) => {}
+            Ok(Some(open)) => return NextStep::Stream(open),
+            Err(ConnectionClosed) => return NextStep::Close,
+        }
+        drop(request.1);
+        if *connection.phase.borrow() > Phase::Open {
+            // Nobody needs to know more than that the connection ends here.
+            drop(connection.flush().await);
+            return NextStep::Close;
+        }
+    }
+}
+
+/// What the buffer begins with.
+enum Buffered {
+    /// A request, taken out of the buffer; what is held for its body is given back with the answer.
+    Request(Result<AuthorizedRequest, KeysError>, Charge),
+    /// The beginning of one; `true` if only its body lacks something.
+    Partial(bool),
+    /// Something for hyper.
+    Other,
+}
+
+struct Connection<'a, S> {
+    io: &'a mut TrackedSocket<S>,
+    shared: &'a Shared,
+    phase: &'a mut watch::Receiver<Phase>,
+    /// Answers not sent yet.
+    out: Vec<u8>,
+    date: Date,
+}
+
+impl<S: Socket> Connection<'_, S> {
+    fn next_request(&mut self, app: &App) -> Buffered {
+        let ahead = &mut self.io.read_ahead;
+        let (request, reserved, length) = match head::parse(ahead) {
+            Parsed::Partial if ahead.len() < MAX_REQUEST_BYTES => return Buffered::Partial(false),
+            Parsed::Partial | Parsed::Other => return Buffered::Other,
+            Parsed::Complete(head) => {
+                let length = head.length + head.body_length;
+                let ParsedPath::Clean(path) = path::parse(head.path) else {
+                    return Buffered::Other;
+                };
+                let key = path.strip_prefix(b"/v2/keys").unwrap_or_default();
+                if length > MAX_REQUEST_BYTES || !(key.is_empty() || key.starts_with(b"/")) {
+                    return Buffered::Other;
+                }
+                if ahead.len() < length {
+                    return Buffered::Partial(true);
+                }
+                let body = &ahead[head.length..length];
+                let admitted = app.handle.admit().map_err(KeysError::from);
+                let request = admitted.and_then(|()| parse_request(&head, key, body));
+                let authorized = request.and_then(|request| {
+                    let name = self.io.state.client_name();
+                    auth::authorize_without_password(app, name.map(|name| &**name), key, request)
+                });
+                // A short request is a part of what its connection is charged.
+                (
+                    authorized,
+                    self.io
+                        .state
+                        .account
+                        .charge(2 * length.saturating_sub(READ_BYTES)),
+                    length,
+                )
+            }
+        };
+        ahead.advance(length);
+        Buffered::Request(request, reserved)
+    }
+
+    /// Carries a request out; its answer waits to be sent, unless it stays open.
+    async fn respond(
+        &mut self,
+        app: &App,
+        common_headers: &CommonHeaders,
+        authorized: Result<AuthorizedRequest, KeysError>,
+    ) -> Result<Option<ApiResponse>, ConnectionClosed> {
+        let outcome = match authorized {
+            Ok(authorized) => {
+                let waits = authorized.request.waits();
+                // What is answered at once needs no pace of its own.
+                if waits {
+                    self.io.state.set_processing();
+                }
+                if !self.out.is_empty() && (waits || self.out.len() >= MAX_BATCH_BYTES) {
+                    self.flush().await?;
+                }
+                let mut work = pin!(keys::execute(app, &self.io.state, authorized));
+                tokio::select! {
+                    biased;
+                    outcome = work.as_mut() => outcome,
+                    _ = self.phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(ConnectionClosed),
+                }
+            }
+            Err(failure) => Err(failure),
+        };
+        match outcome {
+            Ok(success) if matches!(success.body, Body::Watch(_)) => {
+                self.flush().await?;
+                if self.io.read_ahead.is_empty() {
+                    // An idle watch holds no buffers.
+                    self.io.read_ahead = BytesMut::new();
+                }
+                return Ok(Some(success.into_api_response(app)));
+            }
+            Ok(success) => {
+                if let Some(body) = write_success(&mut self.out, common_headers, success, self.date.now()) {
+                    self.flush().await?;
+                    self.send(&body).await?;
+                }
+            }
+            Err(failure) => write_response(
+                &mut self.out,
+                &failure.into_api_response(&app.cluster_id),
+                self.date.now(),
+            ),
+        }
+        self.io.state.set_idle();
+        Ok(None)
+    }
+
+    /// Sends what waits.
+    async fn flush(&mut self) -> Result<(), ConnectionClosed> {
+        let mut out = std::mem::take(&mut self.out);
+        self.send(&out).await?;
+        out.clear();
+        out.shrink_to(RETAINED_BUFFER_BYTES);
+        self.out = out;
+        Ok(())
+    }
+
+    async fn send(&mut self, out: &[u8]) -> Result<(), ConnectionClosed> {
+        let mut sent = 0;
+        // Where sending stood, and when it has to have gone on by enough.
+        let mut stall: Option<(usize, Instant, StalledResponse)> = None;
+        loop {
+            let step = if sent < out.len() {
+                let end = out.len().min(sent + WRITE_CHUNK_BYTES);
+                self.io.socket.try_write(&out[sent..end])
+            } else {
+                self.io.socket.try_flush().map(|()| 0)
+            };
+            match step {
+                Ok(_) if sent == out.len() => return Ok(()),
+                Ok(count) => {
+                    sent += count;
+                    if sent < out.len() {
+                        yield_now().await;
+                    }
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                    let ongoing = stall.take().filter(|(from, ..)| sent - from < MIN_PROGRESS_BYTES);
+                    let (_, deadline, backlog_entry) = stall.insert(ongoing.unwrap_or_else(|| {
+                        let backlog_entry = self.shared.backlog.add_response(out.len() - sent);
+                        (
+                            sent,
+                            Instant::now() + Duration::from_millis(STALL_TIMEOUT_MS),
+                            backlog_entry,
+                        )
+                    }));
+                    self.writable(*deadline, backlog_entry).await?;
+                }
+                Err(_) => return Err(ConnectionClosed),
+            }
+        }
+    }
+
+    async fn writable(
+        &mut self,
+        deadline: Instant,
+        backlog_entry: &mut StalledResponse,
+    ) -> Result<(), ConnectionClosed> {
+        let ready = tokio::select! {
+            biased;
+            ready = timeout_at(deadline, self.io.socket.writable()) => ready.ok(),
+            () = backlog_entry => None,
+            _ = self.phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(ConnectionClosed),
+        };
+        match ready {
+            Some(ready) => ready.map_err(|_| ConnectionClosed),
+            None => {
+                self.close_slow_client();
+                Err(ConnectionClosed)
+            }
+        }
+    }
+
+    fn close_slow_client(&self) -> NextStep {
+        Metrics::add(&self.shared.metrics.evicted_connections, 1);
+        NextStep::Close
+    }
+}
+
+fn parse_request(head: &RequestHead<'_>, key: &[u8], body: &[u8]) -> Result<KeysRequest, KeysError> {
+    let form = keys::has_form(&head.method, head.content_type)?.then_some(body);
+    Ok(keys_parse::parse(&head.method, key, head.query, form)?)
+}
+
+/// Writes a success. A long body is given back: it is to follow by itself, not copied.
+fn write_success(
+    out: &mut Vec<u8>,
+    common_headers: &CommonHeaders,
+    success: Success,
+    date: &str,
+) -> Option<Bytes> {
+    let Body::Full(body) = success.body else {
+        return None;
+    };
+    let is_long = body.len() > MAX_BATCH_BYTES;
+    out.reserve(common_headers.headers.len() + if is_long { 0 } else { body.len() } + 256);
+    if success.status == StatusCode::CREATED {
+        out.extend_from_slice(b"HTTP/1.1 201 Created\r\n");
+    } else {
+        out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
+    }
+    out.extend_from_slice(&common_headers.headers);
+    json::number(out, success.index);
+    out.extend_from_slice(b"\r\nX-Raft-Index: ");
+    json::number(out, success.raft.0);
+    out.extend_from_slice(b"\r\nX-Raft-Term: ");
+    json::number(out, success.raft.1);
+    finish_headers(out, body.len(), date);
+    if is_long {
+        return Some(body);
+    }
+    out.extend_from_slice(&body);
+    None
+}
+
+/// An answer of any kind that is whole.
+fn write_response(out: &mut Vec<u8>, response: &ApiResponse, date: &str) {
+    let Body::Full(body) = response.body() else { return };
+    let status = response.status();
+    out.extend_from_slice(b"HTTP/1.1 ");
+    out.extend_from_slice(status.as_str().as_bytes());
+    out.push(b' ');
+    out.extend_from_slice(status.canonical_reason().unwrap_or_default().as_bytes());
+    for (name, value) in response.headers() {
+        out.extend_from_slice(b"\r\n");
+        title_case(out, name);
+        out.extend_from_slice(b": ");
+        out.extend_from_slice(value.as_bytes());
+    }
+    finish_headers(out, body.len(), date);
+    out.extend_from_slice(body);
+}
+
+/// Writes the end of a head, before a body of this length.
+fn finish_headers(out: &mut Vec<u8>, length: usize, date: &str) {
+    out.extend_from_slice(b"\r\nContent-Length: ");
+    json::number(out, length as u64);
+    out.extend_from_slice(b"\r\nDate: ");
+    out.extend_from_slice(date.as_bytes());
+    out.extend_from_slice(b"\r\n\r\n");
+}

@@ -1,0 +1,180 @@
+//! The head of a plain request. The grammar is narrower than HTTP's on purpose: what is not certainly plain is somebody
+//! else's, so nothing can be understood here in another way than by a complete parser.
+
+use http::Method;
+
+/// More headers than this, and the request is not plain.
+const MAX_HEADERS: usize = 32;
+
+/// A plain request: HTTP/1.1 to `/v2/keys` with one `Host`, without an encoding, an upgrade, an expectation or credentials.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RequestHead<'a> {
+    pub(crate) method: Method,
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a [u8],
+    pub(crate) content_type: Option<&'a [u8]>,
+    /// Bytes of the body, which follows.
+    pub(crate) body_length: usize,
+    /// Bytes of the head.
+    pub(crate) length: usize,
+}
+
+/// What bytes begin with.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Parsed<'a> {
+    /// The head of a plain request.
+    Complete(RequestHead<'a>),
+    /// What may become one.
+    Partial,
+    /// What will not.
+    Other,
+}
+
+const METHODS: [(&[u8], Method); 4] = [
+    (b"GET ", Method::GET),
+    (b"PUT ", Method::PUT),
+    (b"POST ", Method::POST),
+    (b"DELETE ", Method::DELETE),
+];
+const PREFIX: &[u8] = b"/v2/keys";
+
+/// Reads a head.
+pub(crate) fn parse(bytes: &[u8]) -> Parsed<'_> {
+    let Some((method, target)) = METHODS.iter().find_map(|(token, method)| {
+        let rest = bytes.strip_prefix(*token)?;
+        Some((method, rest))
+    }) else {
+        let is_prefix = METHODS.iter().any(|(token, _)| token.starts_with(bytes));
+        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+    };
+    if !target.starts_with(PREFIX) {
+        let is_prefix = PREFIX.starts_with(target);
+        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+    }
+    let Some(end) = target.iter().position(|byte| !is_target(*byte)) else {
+        return Parsed::Partial;
+    };
+    let (target, rest) = target.split_at(end);
+    const VERSION: &[u8] = b" HTTP/1.1\r\n";
+    let Some(rest) = rest.strip_prefix(VERSION) else {
+        let is_prefix = VERSION.starts_with(rest);
+        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+    };
+    let Ok(target) = str::from_utf8(target) else {
+        return Parsed::Other;
+    };
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let mut head = RequestHead {
+        method: method.clone(),
+        path,
+        query: query.as_bytes(),
+        content_type: None,
+        body_length: 0,
+        length: 0,
+    };
+    match parse_headers(rest, &mut head) {
+        Ok(Some(left)) => {
+            head.length = bytes.len() - left;
+            Parsed::Complete(head)
+        }
+        Ok(None) => Parsed::Partial,
+        Err(NotFastPath) => Parsed::Other,
+    }
+}
+
+struct NotFastPath;
+
+/// Headers that may come once.
+#[derive(Default)]
+struct SeenHeaders {
+    host: bool,
+    length: Option<usize>,
+}
+
+/// Reads the headers; gives how many bytes come behind them, or nothing if they are not all there.
+fn parse_headers<'a>(mut rest: &'a [u8], head: &mut RequestHead<'a>) -> Result<Option<usize>, NotFastPath> {
+    let mut seen = SeenHeaders::default();
+    for _ in 0..=MAX_HEADERS {
+        let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
+            return Ok(None);
+        };
+        let (line, remaining) = (&rest[..end], &rest[end + 1..]);
+        let line = line.strip_suffix(b"\r").ok_or(NotFastPath)?;
+        if line.is_empty() {
+            head.body_length = seen.length.unwrap_or(0);
+            if !seen.host {
+                return Err(NotFastPath);
+            }
+            return Ok(Some(remaining.len()));
+        }
+        let colon = line.iter().position(|byte| !is_name(*byte)).ok_or(NotFastPath)?;
+        let (name, value) = line.split_at(colon);
+        let value = value.strip_prefix(b":").ok_or(NotFastPath)?;
+        if name.is_empty() || !value.iter().all(|byte| is_value(*byte)) {
+            return Err(NotFastPath);
+        }
+        parse_header(name, value.trim_ascii(), head, &mut seen)?;
+        rest = remaining;
+    }
+    Err(NotFastPath)
+}
+
+fn parse_header<'a>(
+    name: &[u8],
+    value: &'a [u8],
+    head: &mut RequestHead<'a>,
+    seen: &mut SeenHeaders,
+) -> Result<(), NotFastPath> {
+    let is = |expected: &[u8]| name.eq_ignore_ascii_case(expected);
+    match name.len() {
+        4 if is(b"host") && std::mem::replace(&mut seen.host, true) => return Err(NotFastPath),
+        2 if is(b"te") => return Err(NotFastPath),
+        // Which pages may read an answer is decided elsewhere, too.
+        6 if is(b"expect") || is(b"origin") => return Err(NotFastPath),
+        7 if is(b"upgrade") || is(b"trailer") => return Err(NotFastPath),
+        10 if is(b"connection") && !value.eq_ignore_ascii_case(b"keep-alive") => return Err(NotFastPath),
+        // What credentials mean is decided where all requests with credentials go.
+        13 if is(b"authorization") => return Err(NotFastPath),
+        15 if is(b"berth-hosts-key") => return Err(NotFastPath),
+        17 if is(b"transfer-encoding") => return Err(NotFastPath),
+        12 if is(b"content-type") && head.content_type.replace(value).is_some() => return Err(NotFastPath),
+        14 if is(b"content-length") => {
+            // So many digits cannot overflow; more are no plain request's.
+            let digits = (1..=9).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
+            let number = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+            let number = number.filter(|_| digits).ok_or(NotFastPath)?;
+            if seen.length.replace(number).is_some() {
+                return Err(NotFastPath);
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The bytes of targets that mean the same to everybody.
+const SAFE_TARGET_BYTES: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut letters: &[u8] =
+        b"/-_.~%?=&+,:;@!$'()*0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    while let [letter, rest @ ..] = letters {
+        table[*letter as usize] = true;
+        letters = rest;
+    }
+    table
+};
+
+fn is_target(byte: u8) -> bool {
+    SAFE_TARGET_BYTES[usize::from(byte)]
+}
+
+fn is_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_".contains(&byte)
+}
+
+fn is_value(byte: u8) -> bool {
+    byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
+}
+
+#[cfg(test)]
+mod tests;

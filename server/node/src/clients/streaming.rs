@@ -1,0 +1,231 @@
+//! Answers that stay open, sent without hyper: an idle watch then costs no buffers, of which hyper keeps some 16 KiB for each
+//! connection. Only plain requests come here (HTTP/1.1, no body, to be kept alive); hyper sends the rest as well.
+
+use crate::clients::listener::Phase;
+use crate::http::date::Date;
+use crate::http::socket::Socket;
+use crate::http::timeouts::{STALL_TIMEOUT_MS, TrackedSocket};
+use crate::metrics::Metrics;
+use crate::requests::Shared;
+use crate::v2::ApiResponse;
+use crate::v2::body::Body;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName};
+use http_body::Body as _;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// Bytes of later requests that are taken while an answer is open. A client that sends more is not read from until the
+/// answer ends, and its leaving goes unnoticed until something is sent to it.
+const MAX_READ_AHEAD_BYTES: usize = 8 << 10;
+
+/// Lines that came together are sent together, until they are this long.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+
+/// A longer line is not copied for each of its watchers.
+const MAX_COPIED_BYTES: usize = 16 << 10;
+
+/// What the runtime's timers can tell apart; a shorter wait would become as long.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+
+/// Sends an answer to its end. An error means that the connection is of no use any more.
+pub(crate) async fn send<S: Socket>(
+    io: &mut TrackedSocket<S>,
+    shared: &Shared,
+    response: ApiResponse,
+    phase: &mut watch::Receiver<Phase>,
+) -> io::Result<()> {
+    let (parts, mut body) = response.into_parts();
+    let mut out = head(&parts.headers);
+    let mut long = None::<Bytes>;
+    let mut open = true;
+    let mut next_send = Instant::now();
+    loop {
+        if !out.is_empty() {
+            let started = Instant::now();
+            write(io, shared, &out, out.len()).await?;
+            shared.send_cost.record(started.elapsed());
+        }
+        if let Some(line) = long.take() {
+            // The event's text is accounted for once, for all its watchers.
+            write(io, shared, &line, 0).await?;
+            write(io, shared, if open { b"\r\n" } else { b"\r\n0\r\n\r\n" }, 0).await?;
+        }
+        if !open {
+            return Ok(());
+        }
+        out = Vec::new();
+        let line = tokio::select! {
+            biased;
+            line = next(&mut body) => line?,
+            error = disconnected(io) => return Err(error),
+            // The answer itself ends in order when the node does.
+            _ = phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        if let Some(line) = line {
+            long = add_line(&mut out, line);
+            // An end of the node in between is seen at the next turn, a client that left by the send.
+            let gathering = fill_batch(&mut body, &mut out, &mut long);
+            if next_send > Instant::now() {
+                timeout_at(next_send, gathering).await.unwrap_or(Ok(()))?;
+            } else {
+                poll_once(gathering).await?;
+            }
+            let pause = shared.send_cost.batch_delay(body.receivers());
+            next_send = Instant::now();
+            if pause >= TIMER_RESOLUTION {
+                next_send += pause;
+            }
+        }
+        open = !body.is_end_stream();
+        if !open && long.is_none() {
+            out.extend_from_slice(b"0\r\n\r\n");
+        }
+    }
+}
+
+/// Adds lines for as long as it is let, or until there is enough to send.
+async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
+    while long.is_none() && out.len() < MAX_BATCH_BYTES && !body.is_end_stream() {
+        match next(body).await? {
+            Some(line) => *long = add_line(out, line),
+            None => return Ok(()),
+        }
+    }
+    Ok(())
+}
+
+/// Goes as far as it gets without waiting.
+async fn poll_once(gathering: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    let mut gathering = std::pin::pin!(gathering);
+    poll_fn(|context| match gathering.as_mut().poll(context) {
+        Poll::Pending => Poll::Ready(Ok(())),
+        done => done,
+    })
+    .await
+}
+
+async fn next(body: &mut Body) -> io::Result<Option<Bytes>> {
+    let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
+    let frame = frame.transpose().map_err(io::Error::other)?;
+    Ok(frame.and_then(|frame| frame.into_data().ok()))
+}
+
+/// Resolves when the client has left. What it sends meanwhile is kept for later.
+async fn disconnected<S: Socket>(io: &mut TrackedSocket<S>) -> io::Error {
+    loop {
+        if io.read_ahead.len() >= MAX_READ_AHEAD_BYTES {
+            std::future::pending::<()>().await;
+        }
+        match io.socket.receive(&mut io.read_ahead).await {
+            Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
+            Ok(_) => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+async fn write<S: Socket>(
+    io: &mut TrackedSocket<S>,
+    shared: &Shared,
+    bytes: &[u8],
+    own_bytes: usize,
+) -> io::Result<()> {
+    let sent = match io.socket.try_write(bytes) {
+        Ok(sent) if sent == bytes.len() && io.socket.try_flush().is_ok() => return Ok(()),
+        Ok(sent) => sent,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+        Err(error) => return Err(error),
+    };
+    let rest = &bytes[sent..];
+    let backlog_entry = shared.backlog.add_response(own_bytes);
+    let limit = Duration::from_millis(STALL_TIMEOUT_MS);
+    let socket = &mut io.socket;
+    let all = async {
+        socket.write_all(rest).await?;
+        socket.flush().await
+    };
+    let written = tokio::select! {
+        biased;
+        written = tokio::time::timeout(limit, all) => written.ok(),
+        () = backlog_entry => None,
+    };
+    written.unwrap_or_else(|| {
+        Metrics::add(&shared.metrics.evicted_connections, 1);
+        Err(io::ErrorKind::TimedOut.into())
+    })
+}
+
+/// Adds a line as a chunk. Of a long line it adds only the length, and returns it: that is sent without a copy.
+fn add_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
+    if line.len() <= MAX_COPIED_BYTES {
+        chunk(out, &line);
+        return None;
+    }
+    out.extend_from_slice(format!("{:x}\r\n", line.len()).as_bytes());
+    Some(line)
+}
+
+fn chunk(out: &mut Vec<u8>, data: &[u8]) {
+    out.reserve(data.len() + 32);
+    out.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
+    out.extend_from_slice(data);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn head(headers: &HeaderMap) -> Vec<u8> {
+    let mut out = b"HTTP/1.1 200 OK\r\n".to_vec();
+    for (name, value) in headers {
+        title_case(&mut out, name);
+        out.extend_from_slice(b": ");
+        out.extend_from_slice(value.as_bytes());
+        out.extend_from_slice(b"\r\n");
+    }
+    let mut date = Date::default();
+    out.extend_from_slice(format!("Date: {}\r\nTransfer-Encoding: chunked\r\n\r\n", date.now()).as_bytes());
+    out
+}
+
+/// Some old clients compare the names of headers as text.
+pub(crate) fn title_case(out: &mut Vec<u8>, name: &HeaderName) {
+    let mut first = true;
+    for letter in name.as_str().bytes() {
+        out.push(if first {
+            letter.to_ascii_uppercase()
+        } else {
+            letter
+        });
+        first = letter == b'-';
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{chunk, head};
+    use http::{HeaderMap, HeaderName, HeaderValue};
+
+    #[test]
+    fn encodes_valid_headers_and_chunks() {
+        let mut headers = HeaderMap::new();
+        headers.insert(HeaderName::from_static("x-etcd-index"), HeaderValue::from(7));
+        let head = String::from_utf8(head(&headers)).unwrap();
+        let lines: Vec<&str> = head.split("\r\n").collect();
+        let [first, index, date, "Transfer-Encoding: chunked", "", ""] = lines[..] else {
+            panic!("{lines:?}");
+        };
+        assert_eq!((first, index), ("HTTP/1.1 200 OK", "X-Etcd-Index: 7"));
+        assert!(
+            date.starts_with("Date: ") && date.ends_with(" GMT") && date.len() == 35,
+            "{date}"
+        );
+        let mut out = Vec::new();
+        chunk(&mut out, &[b'x'; 26]);
+        assert_eq!(out, [b"1a\r\n", &[b'x'; 26][..], b"\r\n"].concat());
+    }
+}

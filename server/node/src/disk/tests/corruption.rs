@@ -1,0 +1,340 @@
+//! The log when the disk did not keep its word, or was cut off: never an entry that was not written, never a panic.
+
+use super::*;
+use berth_replica::wal::{
+    self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError,
+};
+
+/// Five durable batches in one segment, and where each of them ends.
+fn five_batches(scratch: &Scratch) -> Vec<usize> {
+    let mut ends = Vec::new();
+    scratch.fill(|disk| {
+        for index in 1..=5 {
+            persist(disk, entries(index..=index, 1));
+            ends.push(SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap());
+        }
+    });
+    ends
+}
+
+/// The entries in the bytes of segment 1.
+fn read(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
+    let path = Path::new("segment");
+    let seed = wal::check_header(path, 1, bytes)?;
+    let mut replay = Replay::default();
+    for found in &wal::scan(path, seed, bytes)?.records {
+        replay.apply(path, found)?;
+    }
+    Ok(replay.entries)
+}
+
+#[test]
+fn torn_final_write_is_discarded_at_any_offset() {
+    let scratch = Scratch::new();
+    let ends = five_batches(&scratch);
+    let intact = fs::read(scratch.segment(1)).unwrap();
+    for cut in ends[3]..ends[4] {
+        let mut zeroed = intact.clone();
+        zeroed[cut..].fill(0);
+        let mut garbage = intact.clone();
+        garbage[cut..ends[4]].iter_mut().for_each(|byte| *byte ^= 0x5a);
+        for bytes in [zeroed, garbage, intact[..cut].to_vec()] {
+            fs::write(scratch.segment(1), bytes).unwrap();
+            let OpenedDisk {
+                mut disk, recovered, ..
+            } = scratch.open();
+            // Of the last record only trailing zeros may be missing without harm.
+            let harmless = intact[cut..ends[4]].iter().all(|byte| *byte == 0) && recovered.entries.len() == 5;
+            let kept = if harmless { 5 } else { 4 };
+            assert_eq!(recovered.entries, entries(1..=kept, 1), "cut at {cut}");
+            persist(&mut disk, entries(kept + 1..=kept + 1, 2));
+            drop(disk);
+            let expected = [entries(1..=kept, 1), entries(kept + 1..=kept + 1, 2)].concat();
+            assert_eq!(scratch.recovered().entries, expected, "after a cut at {cut}");
+        }
+    }
+}
+
+#[test]
+fn tail_of_discarded_write_does_not_reappear() {
+    let scratch = Scratch::new();
+    let mut start = 0;
+    scratch.fill(|disk| {
+        persist(disk, entries(1..=1, 1));
+        start = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
+        persist(disk, entries(2..=4, 1));
+    });
+    // The first page of the last write is lost, the others reached the disk.
+    flip(&scratch.segment(1), start + 3, 0);
+    scratch.fill(|disk| persist(disk, entries(2..=2, 1)));
+    assert_eq!(scratch.recovered().entries, entries(1..=2, 1));
+}
+
+#[test]
+fn batches_are_atomic() {
+    let scratch = Scratch::new();
+    let mut end = 0;
+    scratch.fill(|disk| {
+        persist(disk, entries(1..=1, 1));
+        disk.persist(&batch(entries(2..=4, 2), Some(hard_state(2, 8, 2))))
+            .unwrap();
+        end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
+    });
+    flip(&scratch.segment(1), end - 1, 0);
+    let recovered = scratch.recovered();
+    assert_eq!(recovered.entries, entries(1..=1, 1));
+    assert_eq!(recovered.hard_state, HardState::default());
+}
+
+#[test]
+fn bit_flips_in_last_segment_never_fabricate_entries() {
+    let scratch = Scratch::new();
+    let ends = five_batches(&scratch);
+    let intact = fs::read(scratch.segment(1)).unwrap();
+    let written = entries(1..=5, 1);
+    let (mut rejected, mut truncated) = (0, 0);
+    for bit in 0..intact.len() * 8 {
+        let mut bytes = intact.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        match read(&bytes) {
+            Ok(found) => {
+                assert!(written.starts_with(&found), "bit {bit}");
+                if bit / 8 < ends[4] {
+                    assert_eq!(
+                        found.len(),
+                        4,
+                        "only the last batch may be taken for cut off: bit {bit}"
+                    );
+                    truncated += 1;
+                } else {
+                    assert_eq!(found.len(), 5, "bit {bit}");
+                }
+            }
+            Err(_) => rejected += 1,
+        }
+    }
+    assert_eq!(truncated, (ends[4] - ends[3]) * 8);
+    assert_eq!(rejected, ends[3] * 8);
+}
+
+#[test]
+fn lost_committed_entries_are_detected() {
+    let scratch = Scratch::new();
+    let mut end = 0;
+    scratch.fill(|disk| {
+        disk.persist(&batch(entries(1..=2, 1), Some(hard_state(1, 1, 2))))
+            .unwrap();
+        end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
+    });
+    // The state of a disk that lost the entries of a commit it kept.
+    let seed = wal::seed(&fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
+    let mut bytes = fs::read(scratch.segment(1)).unwrap();
+    let mut out = Vec::new();
+    let position = RecordPosition {
+        seed,
+        offset: u32::try_from(end).unwrap(),
+        synced: u32::try_from(end).unwrap(),
+        last: true,
+    };
+    wal::write_record(&mut out, &Record::hard_state(&hard_state(1, 1, 3)), &position);
+    bytes[end..end + out.len()].copy_from_slice(&out);
+    fs::write(scratch.segment(1), bytes).unwrap();
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
+}
+
+#[test]
+fn corruption_in_older_segment_is_reported_with_offset() {
+    let scratch = Scratch::new();
+    scratch.fill(|disk| {
+        for index in 1..=90 {
+            persist(disk, entries(index..=index, 1));
+        }
+    });
+    let intact = fs::read(scratch.segment(1)).unwrap();
+    let used = 4096 - intact.iter().rev().take_while(|byte| **byte == 0).count();
+    // The seal's last field, its term, is zeros.
+    let used = used.next_multiple_of(8);
+    for offset in 0..used {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 1 << (offset % 8);
+        fs::write(scratch.segment(1), bytes).unwrap();
+        match scratch.try_open() {
+            Err(DiskError::Corrupt {
+                path, offset: found, ..
+            }) => {
+                assert_eq!(path, scratch.segment(1));
+                assert!(found <= offset as u64, "damage at {offset}, told as {found}");
+            }
+            // The version in the header.
+            Err(DiskError::Version { .. }) => assert!((8..12).contains(&offset)),
+            other => panic!(
+                "damage at {offset}: {:?}",
+                other.map(|opened| opened.recovered.entries.len())
+            ),
+        }
+    }
+    let mut cut = intact.clone();
+    cut.truncate(used / 2);
+    fs::write(scratch.segment(1), cut).unwrap();
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
+    fs::write(scratch.segment(1), intact).unwrap();
+    assert_eq!(scratch.recovered().entries, entries(1..=90, 1));
+}
+
+#[test]
+fn open_fails_on_missing_files() {
+    let scratch = Scratch::new();
+    scratch.fill(|disk| {
+        for index in 1..=300 {
+            persist(disk, entries(index..=index, 1));
+        }
+    });
+    assert!(scratch.segments().len() > 3);
+    for name in ["log/0000000000000001.wal", "log/0000000000000002.wal", "member"] {
+        let path = scratch.data().join(name);
+        let moved = scratch.0.join("aside");
+        fs::rename(&path, &moved).unwrap();
+        let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+        assert!(
+            matches!(result, Err(DiskError::Corrupt { .. })),
+            "{name}: {result:?}"
+        );
+        fs::rename(&moved, &path).unwrap();
+    }
+    assert_eq!(scratch.recovered().entries.len(), 300);
+    fs::remove_dir_all(scratch.data().join("log")).unwrap();
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
+}
+
+#[test]
+fn corrupt_spare_segment_is_recreated() {
+    let scratch = Scratch::new();
+    scratch.fill(|disk| {
+        persist(disk, entries(1..=1, 1));
+        wait_until("a spare segment", || scratch.segments() == [1, 2]);
+    });
+    for corrupted in [
+        Vec::new(),
+        vec![0; 4096],
+        fs::read(scratch.segment(2)).unwrap()[..100].to_vec(),
+    ] {
+        fs::write(scratch.segment(2), corrupted).unwrap();
+        assert_eq!(scratch.recovered().entries, entries(1..=1, 1));
+    }
+    scratch.fill(|disk| {
+        for index in 2..=100 {
+            persist(disk, entries(index..=index, 1));
+        }
+    });
+    assert_eq!(scratch.recovered().entries, entries(1..=100, 1));
+}
+
+#[test]
+fn newer_versions_and_record_kinds_are_rejected() {
+    let scratch = Scratch::new();
+    let ends = five_batches(&scratch);
+    let intact = fs::read(scratch.segment(1)).unwrap();
+
+    let mut newer = intact.clone();
+    newer[8] = 2;
+    fs::write(scratch.segment(1), newer).unwrap();
+    let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+    assert!(
+        matches!(
+            result,
+            Err(DiskError::Version {
+                found: 2,
+                known: 1,
+                ..
+            })
+        ),
+        "{result:?}"
+    );
+
+    // A record that is right in all but its kind, then one with an unknown flag.
+    for (field, value) in [(16, 77), (20, 3)] {
+        let mut bytes = intact.clone();
+        let offset = ends[3];
+        bytes[offset + field] = value;
+        let position = u32::try_from(offset).unwrap().to_le_bytes();
+        let head = crc32c::crc32c_append(wal::seed(&bytes[..SEGMENT_HEADER_BYTES]), &position);
+        let crc = crc32c::crc32c_append(head, &bytes[offset + 4..offset + HEADER_BYTES]);
+        bytes[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
+        fs::write(scratch.segment(1), bytes).unwrap();
+        let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
+        match result {
+            Err(DiskError::Record { path, offset, .. }) => {
+                assert_eq!((path, offset), (scratch.segment(1), ends[3] as u64));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    fs::write(scratch.segment(1), intact).unwrap();
+    assert_eq!(scratch.recovered().entries.len(), 5);
+
+    let member = scratch.data().join("member");
+    let text = fs::read_to_string(&member).unwrap();
+    fs::write(&member, text.replace("berth-data 1", "berth-data 4")).unwrap();
+    assert!(matches!(
+        scratch.try_open(),
+        Err(DiskError::Version { found: 4, .. })
+    ));
+    fs::write(&member, text.replace("cluster ", "cluster 1")).unwrap();
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { path, .. }) if path == member));
+}
+
+#[test]
+fn random_bytes_yield_no_entries() {
+    let scratch = Scratch::new();
+    drop(scratch.open());
+    let head = fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES].to_vec();
+    for seed in 0..2000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let length = random.usize(..5000);
+        let mut bytes: Vec<u8> = (0..length).map(|_| random.u8(..)).collect();
+        if seed % 4 != 0 {
+            bytes.splice(..SEGMENT_HEADER_BYTES.min(length), head.iter().copied());
+        }
+        let found = read(&bytes);
+        assert!(found.is_err() || found.unwrap().is_empty(), "seed {seed}");
+        if seed % 100 == 1 {
+            fs::write(scratch.segment(1), &bytes).unwrap();
+            let recovered = scratch.recovered();
+            assert!(recovered.entries.is_empty() && recovered.hard_state == HardState::default());
+        }
+    }
+}
+
+#[test]
+fn well_formed_records_with_random_contents_do_not_panic() {
+    let header = wal::header(1, 42);
+    let seed = wal::seed(&header);
+    for round in 0..2000 {
+        let mut random = fastrand::Rng::with_seed(round);
+        let mut bytes = header.to_vec();
+        for _ in 0..random.u8(..8) {
+            let kinds = [Kind::Entry, Kind::HardState, Kind::Snapshot, Kind::Seal];
+            let length = random.u8(..64);
+            let any = Record {
+                kind: kinds[random.usize(..4)],
+                index: if random.u8(..8) == 0 {
+                    u64::MAX
+                } else {
+                    random.u64(..4)
+                },
+                term: random.u64(..4),
+                data: (0..length).map(|_| random.u8(..)).collect(),
+            };
+            let position = RecordPosition {
+                seed,
+                offset: u32::try_from(bytes.len()).unwrap(),
+                synced: random.u32(..400),
+                last: random.u8(..3) != 0,
+            };
+            wal::write_record(&mut bytes, &any, &position);
+        }
+        bytes.resize(bytes.len() + 100, random.u8(..));
+        // Whatever it answers, it answers.
+        let _ = read(&bytes).map(|found| found.len());
+    }
+}

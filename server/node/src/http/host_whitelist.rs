@@ -1,0 +1,94 @@
+//! Which hosts requests without TLS may name: a page of another site, whose name its owner lets lead here, names that.
+
+use http::{HeaderMap, header};
+
+/// The body of the response to a request for another host.
+pub const MISDIRECTED: &str =
+    "the host that the request names is not let in; --host-whitelist does that, and https needs none\n";
+
+/// The hosts that are let in; none: all.
+#[derive(Debug, Default)]
+pub struct HostWhitelist {
+    listed: Vec<String>,
+}
+
+impl HostWhitelist {
+    /// From the values of `--host-whitelist`.
+    pub fn new(list: &[String]) -> HostWhitelist {
+        let any = list.iter().any(|host| host.trim() == "*");
+        let hosts = list.iter().map(|host| host.trim().to_owned());
+        HostWhitelist {
+            listed: hosts.filter(|host| !any && !host.is_empty()).collect(),
+        }
+    }
+
+    /// Whether some are kept out.
+    pub fn is_enabled(&self) -> bool {
+        !self.listed.is_empty()
+    }
+
+    /// Whether a request with these headers is let in.
+    pub(crate) fn allows_request(&self, request: &HeaderMap) -> bool {
+        let host_header = request.get(header::HOST).map_or(&b""[..], |host| host.as_bytes());
+        self.allows(host_header)
+    }
+
+    /// The same for the value of the header `Host`.
+    pub fn allows(&self, host_header: &[u8]) -> bool {
+        !self.is_enabled()
+            || self
+                .listed
+                .iter()
+                .any(|host| host.as_bytes() == host_of(host_header))
+    }
+}
+
+/// The host of `HOST[:PORT]`, as Go tells it from the port: an address of IPv6 loses its brackets with the port only.
+fn host_of(host_header: &[u8]) -> &[u8] {
+    let Some(colon) = host_header.iter().rposition(|byte| *byte == b':') else {
+        return host_header;
+    };
+    let host = &host_header[..colon];
+    match host {
+        [b'[', inside @ .., b']'] => inside,
+        _ if host.contains(&b':') => host_header,
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HostWhitelist;
+    use http::{HeaderMap, HeaderValue, header};
+
+    #[test]
+    fn hosts_are_compared_without_their_port() {
+        for (list, host_header, allowed) in [
+            ("", "evil.example", true),
+            ("*", "evil.example", true),
+            ("a.example,*", "evil.example", true),
+            ("a.example", "evil.example", false),
+            ("a.example, b.example", "b.example:2379", true),
+            ("a.example", "a.example", true),
+            ("a.example", "A.example", false),
+            ("a.example", "", false),
+            ("::1", "[::1]:2379", true),
+            ("::1", "[::1]", false),
+            ("127.0.0.1", "127.0.0.1:1", true),
+        ] {
+            let list: Vec<String> = list.split(',').map(str::to_owned).collect();
+            let mut headers = HeaderMap::new();
+            headers.insert(
+                header::HOST,
+                HeaderValue::from_str(host_header).expect("a header"),
+            );
+            assert_eq!(
+                HostWhitelist::new(&list).allows_request(&headers),
+                allowed,
+                "{list:?} {host_header}"
+            );
+        }
+        let hosts = HostWhitelist::new(&["a".to_owned()]);
+        assert!(!hosts.allows_request(&HeaderMap::new()));
+    }
+}

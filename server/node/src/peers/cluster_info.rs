@@ -1,0 +1,135 @@
+//! Who is in the cluster: the question of one who is about to join it, and the answer.
+
+use crate::peers::frame::{self, FrameError, FrameKind, Refuse, RejectReason, VERSIONS};
+use crate::peers::listener::{self, InboundError};
+use crate::peers::sender::LinkError;
+use crate::peers::wire::{self, PeerStream};
+use crate::peers::{Cluster, locked};
+use crate::tls::Tls;
+use berth_replica::Member;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWrite;
+use tokio::time::timeout;
+
+/// A question and its answer take no longer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The first frame of a connection that only asks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterInfoRequest {
+    pub(crate) protocol: String,
+    pub(crate) versions: (u16, u16),
+}
+
+/// The answer: the membership as the member that was asked knows it; empty if it does not know it yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterInfo {
+    pub(crate) cluster: u64,
+    /// Of the forming of the cluster, where that is known.
+    pub(crate) token: Option<String>,
+    pub(crate) members: Vec<MemberInfo>,
+    /// It has a leader, so a majority of it lives. Members of early versions do not say it.
+    #[serde(default)]
+    pub(crate) led: bool,
+}
+
+/// A member in an answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberInfo {
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) client_urls: Vec<String>,
+    /// The peer URLs that it has given the member that was asked. Without a leader the membership cannot follow them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) heard_urls: Vec<String>,
+}
+
+impl From<MemberInfo> for Member {
+    fn from(info: MemberInfo) -> Member {
+        Member {
+            id: info.id,
+            name: info.name,
+            peer_urls: info.peer_urls,
+            client_urls: info.client_urls,
+        }
+    }
+}
+
+/// Asks the member at a URL.
+pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
+    match timeout(REQUEST_TIMEOUT, exchange(url, tls)).await {
+        Ok(info) => info,
+        Err(_) => Err(LinkError::Timeout),
+    }
+}
+
+/// Asks the members that can be reached where another one is. If it and this one have both got new addresses, neither can call the
+/// other, and without the leader this one does not read the new address in the log.
+pub(super) async fn discover_peer_urls(cluster: Arc<Cluster>, id: u64) {
+    let (known, mut found) = (cluster.direct_peer_urls(id), Vec::new());
+    for link in cluster
+        .links()
+        .values()
+        .filter(|link| link.id != id && link.is_up())
+    {
+        if let Some(url) = cluster.peer_urls(link.id).first()
+            && let Ok(info) = fetch_cluster_info(url, cluster.tls.as_ref()).await
+            && info.cluster == cluster.identity.cluster
+        {
+            let member = info.members.into_iter().filter(|member| member.id == id);
+            found.extend(
+                member
+                    .flat_map(|member| member.heard_urls.into_iter().chain(member.peer_urls))
+                    .filter(|url| !known.contains(url)),
+            );
+        }
+    }
+    found.dedup();
+    let mut discovered_urls = locked(&cluster.discovered_urls);
+    discovered_urls.retain(|other, _| cluster.is_member(*other));
+    discovered_urls.insert(id, found);
+}
+
+async fn exchange(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
+    let mut socket = PeerStream::connect(url, tls).await?;
+    let mut bytes = Vec::new();
+    let request = ClusterInfoRequest {
+        protocol: frame::Hello::protocol(),
+        versions: VERSIONS,
+    };
+    frame::put_json(&mut bytes, FrameKind::Question, &request);
+    wire::send(&mut socket, &bytes).await?;
+    let kind = frame::read(&mut socket, &mut bytes).await?;
+    if kind == FrameKind::Refuse {
+        let refuse: Refuse = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
+        return Err(LinkError::Refused(refuse.reason));
+    }
+    if kind != FrameKind::ClusterInfo {
+        return Err(FrameError::Unexpected(kind).into());
+    }
+    Ok(serde_json::from_slice(&bytes).map_err(FrameError::Document)?)
+}
+
+/// Answers a question.
+pub(crate) async fn serve(
+    socket: &mut (impl AsyncWrite + Unpin),
+    cluster: &Cluster,
+    payload: &[u8],
+) -> Result<(), InboundError> {
+    let request: ClusterInfoRequest = serde_json::from_slice(payload).map_err(FrameError::Document)?;
+    let mut bytes = Vec::new();
+    if request.protocol != frame::Hello::protocol()
+        || request.versions.0 > VERSIONS.1
+        || request.versions.1 < VERSIONS.0
+    {
+        let reason = RejectReason::Version;
+        frame::put_json(&mut bytes, FrameKind::Refuse, &Refuse { reason });
+        listener::write_response(socket, &bytes).await?;
+        return Err(InboundError::Refused(reason));
+    }
+    frame::put_json(&mut bytes, FrameKind::ClusterInfo, &cluster.info());
+    listener::write_response(socket, &bytes).await
+}

@@ -1,0 +1,244 @@
+//! The channels between the replica's watches and the connections that wait for their events.
+
+use crate::handle::MAX_REQUESTS;
+use crate::requests::{
+    RenderedEvent, Shared, WatchNotice, WatchPayload, WatchReceiver, WatchRequest, WatchResponse,
+};
+use berth_replica::{Input, Millis};
+use berth_store::{Event, HISTORY_EVENTS, WatchId};
+use std::collections::HashMap;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{mpsc, oneshot};
+
+/// Events that wait for a slow reader of a stream (etcd has 100): as many as may come at once, from all requests that waited for the
+/// event loop. One more ends its stream: the reader comes back with the index of the last event it saw.
+const STREAM_BUFFER: usize = MAX_REQUESTS;
+
+/// While as much waits for slow readers as may, a stream for which so many events wait ends. One that is read is rarely so
+/// far behind.
+const LAG_THRESHOLD_EVENTS: usize = 8;
+
+struct Watcher {
+    /// Until the replica says that the watch is open.
+    opening: Option<(oneshot::Sender<WatchResponse>, WatchReceiver)>,
+    events: mpsc::Sender<WatchNotice>,
+}
+
+/// A watcher's wish to hear how far the store has come.
+struct ProgressSubscription {
+    id: WatchId,
+    seconds: NonZeroU64,
+    /// It ends with its first notice.
+    is_poll: bool,
+}
+
+pub(crate) struct WatchHub {
+    shared: Arc<Shared>,
+    open: HashMap<WatchId, Watcher>,
+    /// The last event that was told to somebody.
+    rendered: Option<Arc<RenderedEvent>>,
+    /// Watches that have ended stay here for a second at most.
+    progress: Vec<ProgressSubscription>,
+    /// The second of the clock in which progress was last told.
+    last_progress_second: u64,
+    next_id: u64,
+    is_shut_down: bool,
+}
+
+impl WatchHub {
+    pub(crate) fn new(shared: Arc<Shared>) -> WatchHub {
+        WatchHub {
+            shared,
+            open: HashMap::new(),
+            rendered: None,
+            progress: Vec::new(),
+            last_progress_second: 0,
+            next_id: 0,
+            is_shut_down: false,
+        }
+    }
+
+    /// Takes a client's request; gives the input that opens the watch.
+    pub(crate) fn open(
+        &mut self,
+        request: WatchRequest,
+        reply_tx: oneshot::Sender<WatchResponse>,
+    ) -> Option<Input> {
+        if self.is_shut_down || self.open.len() >= self.shared.limits.watches {
+            let response = if self.is_shut_down {
+                WatchResponse::ShuttingDown
+            } else {
+                WatchResponse::TooMany
+            };
+            drop(reply_tx.send(response));
+            return None;
+        }
+        let id = WatchId(self.next_id);
+        self.next_id += 1;
+        let replays_history = request.since.is_some_and(|since| since > 0);
+        let capacity = match (request.stream, replays_history) {
+            (false, _) => 1,
+            (true, false) => STREAM_BUFFER,
+            // All of the history may come at once. A channel takes memory only for what is in it.
+            (true, true) => STREAM_BUFFER + HISTORY_EVENTS,
+        };
+        let (sender, events) = mpsc::channel(capacity);
+        let receiver = WatchReceiver {
+            id,
+            shared: Arc::clone(&self.shared),
+            events,
+        };
+        let watcher = Watcher {
+            opening: Some((reply_tx, receiver)),
+            events: sender,
+        };
+        self.open.insert(id, watcher);
+        self.progress
+            .extend(request.progress.map(|seconds| ProgressSubscription {
+                id,
+                seconds,
+                is_poll: !request.stream,
+            }));
+        self.update_watcher_gauge();
+        Some(Input::Watch {
+            id,
+            key: request.key,
+            recursive: request.recursive,
+            stream: request.stream,
+            since: request.since,
+        })
+    }
+
+    /// The watch is open: `open` makes the answer to the client.
+    pub(crate) fn opened(&mut self, id: WatchId, open: impl FnOnce(WatchReceiver) -> WatchResponse) {
+        let opening = self.open.get_mut(&id).and_then(|watcher| watcher.opening.take());
+        if let Some((reply_tx, receiver)) = opening {
+            // Who left meanwhile drops the listener, which closes the watch.
+            drop(reply_tx.send(open(receiver)));
+        }
+    }
+
+    /// The watch is closed, or never was open.
+    pub(crate) fn cleared(&mut self, id: WatchId, response: WatchResponse) {
+        if let Some(watcher) = self.open.remove(&id)
+            && let Some((reply_tx, _)) = watcher.opening
+        {
+            drop(reply_tx.send(response));
+        }
+        self.update_watcher_gauge();
+    }
+
+    pub(crate) fn notify(&mut self, id: WatchId, event: Arc<Event>, last: bool) {
+        // Whoever reads its last event finds the watch no longer counted.
+        let ended = if last { self.open.remove(&id) } else { None };
+        if last {
+            self.update_watcher_gauge();
+        }
+        let Some(watcher) = ended.as_ref().or_else(|| self.open.get(&id)) else {
+            return;
+        };
+        let before = self.rendered.take();
+        let previous_receivers = before
+            .as_ref()
+            .map_or(0, |rendered| rendered.receivers.load(Ordering::Relaxed));
+        let queued = watcher.events.max_capacity() - watcher.events.capacity();
+        let lags = queued >= LAG_THRESHOLD_EVENTS;
+        if let Some(before) = before.as_ref().filter(|_| lags) {
+            // What waits for this reader counts, also where no other has asked for its text.
+            drop(before.text());
+        }
+        let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
+        let rendered = same.unwrap_or_else(|| {
+            Arc::new(RenderedEvent {
+                event,
+                times: self.shared.published.load().times,
+                receivers: AtomicU32::new(0),
+                previous_receivers,
+                text: OnceLock::new(),
+                queued: OnceLock::new(),
+                backlog: Arc::clone(&self.shared.backlog),
+            })
+        });
+        if (1..LAG_THRESHOLD_EVENTS).contains(&queued) {
+            rendered.account_as_queued();
+        }
+        rendered.receivers.fetch_add(1, Ordering::Relaxed);
+        self.rendered = Some(Arc::clone(&rendered));
+        let is_full = lags && self.shared.backlog.is_full();
+        let payload = WatchPayload::Event(rendered);
+        let delivered = !is_full && watcher.events.try_send(WatchNotice { payload, last }).is_ok();
+        if is_full {
+            // Its reader keeps all that it has not taken until its connection is cut.
+            self.shared.backlog.evict_oldest();
+        }
+        if !delivered {
+            tracing::debug!(watch = id.0, "slow watcher closed");
+            self.shared.closed().push(id);
+            // The reader still gets what is in the channel.
+            self.open.remove(&id);
+            self.update_watcher_gauge();
+        }
+    }
+
+    /// Tells those who asked for it that they have all their events up to `index`. It is due at whole multiples of their
+    /// seconds, so that one wake-up serves them all.
+    pub(crate) fn send_progress(&mut self, index: u64, now: Millis) {
+        let second = now / 1_000;
+        let before = std::mem::replace(&mut self.last_progress_second, second);
+        if second == before {
+            return;
+        }
+        let open = &mut self.open;
+        self.progress.retain(|subscription| {
+            let Some(watcher) = open.get(&subscription.id) else {
+                return false;
+            };
+            // Of a watch that is still opening the replica has not searched the history yet.
+            if watcher.opening.is_none() && second / subscription.seconds != before / subscription.seconds {
+                // A reader without room has events to read.
+                drop(watcher.events.try_send(WatchNotice {
+                    payload: WatchPayload::Progress(index),
+                    last: subscription.is_poll,
+                }));
+                if subscription.is_poll {
+                    open.remove(&subscription.id);
+                }
+            }
+            true
+        });
+        self.update_watcher_gauge();
+    }
+
+    /// The watches that connections let go of, to be told to the replica.
+    pub(crate) fn take_closed(&mut self) -> Vec<WatchId> {
+        let closed = std::mem::take(&mut *self.shared.closed());
+        if !closed.is_empty() {
+            for id in &closed {
+                self.open.remove(id);
+            }
+            self.update_watcher_gauge();
+        }
+        closed
+    }
+
+    /// Ends all watches and opens no more.
+    pub(crate) fn shutdown(&mut self) {
+        self.is_shut_down = true;
+        self.close_all();
+    }
+
+    /// Ends all watches; others may be opened.
+    pub(crate) fn close_all(&mut self) {
+        self.open.clear();
+        self.update_watcher_gauge();
+    }
+
+    fn update_watcher_gauge(&self) {
+        self.shared
+            .metrics
+            .watchers
+            .store(self.open.len() as u64, Ordering::Relaxed);
+    }
+}

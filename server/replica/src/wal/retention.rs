@@ -1,0 +1,98 @@
+//! Which snapshots are kept: the newest two, so that should the newest not be readable, the one before it and the log since
+//! then give the same state.
+
+/// Snapshots kept.
+const RETAINED_SNAPSHOTS: usize = 2;
+
+/// A place in the log: index and term. Later ones are greater.
+pub type Position = (u64, u64);
+
+/// The published snapshots.
+#[derive(Clone, Debug, Default)]
+pub struct RetainedSnapshots {
+    /// Oldest first.
+    positions: Vec<Position>,
+}
+
+impl RetainedSnapshots {
+    /// Those that were found.
+    pub fn new(found: impl IntoIterator<Item = Position>) -> RetainedSnapshots {
+        let mut kept: Vec<Position> = found.into_iter().collect();
+        kept.sort_unstable();
+        RetainedSnapshots { positions: kept }
+    }
+
+    /// The name of a snapshot.
+    pub fn name((index, term): Position) -> String {
+        format!("{index:016x}-{term:016x}")
+    }
+
+    /// The place in a snapshot's name; none for other names.
+    pub fn position(name: &str) -> Option<Position> {
+        let (index, term) = name.split_once('-')?;
+        if index.len() != 16 || term.len() != 16 {
+            return None;
+        }
+        Some((
+            u64::from_str_radix(index, 16).ok()?,
+            u64::from_str_radix(term, 16).ok()?,
+        ))
+    }
+
+    /// Whether a snapshot is there.
+    pub fn contains(&self, position: Position) -> bool {
+        self.positions.contains(&position)
+    }
+
+    /// A snapshot is durable under its name; gives those that are to go.
+    pub fn publish(&mut self, position: Position) -> Vec<Position> {
+        self.positions.push(position);
+        self.positions.sort_unstable();
+        let surplus = self.positions.len().saturating_sub(RETAINED_SNAPSHOTS);
+        self.positions.drain(..surplus).collect()
+    }
+
+    /// A snapshot is there no more.
+    pub fn remove(&mut self, position: Position) {
+        self.positions.retain(|kept| *kept != position);
+    }
+
+    /// Newest first.
+    pub fn newest_first(&self) -> Vec<Position> {
+        self.positions.iter().rev().copied().collect()
+    }
+
+    /// The log is needed from this index on: that of the older snapshot, or from the beginning when there is only one.
+    pub fn keep_from(&self) -> u64 {
+        let older = self.positions.len().checked_sub(RETAINED_SNAPSHOTS);
+        older.map_or(0, |older| self.positions[older].0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RetainedSnapshots;
+
+    #[test]
+    fn retains_two_snapshots_and_the_log_since_the_older_one() {
+        let mut kept = RetainedSnapshots::new([(7, 1)]);
+        assert_eq!(kept.keep_from(), 0);
+        assert!(kept.publish((9, 1)).is_empty());
+        assert_eq!(kept.keep_from(), 7);
+        assert_eq!(kept.publish((12, 2)), [(7, 1)]);
+        assert_eq!(kept.newest_first(), [(12, 2), (9, 1)]);
+        kept.remove((12, 2));
+        assert_eq!((kept.keep_from(), kept.contains((12, 2))), (0, false));
+    }
+
+    #[test]
+    fn snapshot_names_round_trip_and_other_names_are_rejected() {
+        assert_eq!(
+            RetainedSnapshots::position(&RetainedSnapshots::name((12, 300))),
+            Some((12, 300))
+        );
+        for name in ["", "1-2", "manifest", "000000000000000g-0000000000000001"] {
+            assert_eq!(RetainedSnapshots::position(name), None, "{name}");
+        }
+    }
+}

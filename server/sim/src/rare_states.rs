@@ -1,0 +1,139 @@
+//! Rare states: which of them a run came to. The table of them tells what the seeds really try.
+
+use crate::world::World;
+use berth_replica::{Change, Role, Status};
+
+/// What is worth to be reached, beside the faults themselves. A run counts each as often as it comes to it.
+pub const RARE_STATES: [&str; 39] = [
+    "one member",
+    "three members",
+    "five members",
+    "members come and go",
+    "crash of a leader",
+    "crash while two sets of voters count",
+    "crash while a snapshot is installed",
+    "crash while a snapshot is saved",
+    "recoveries cut",
+    "damage refused",
+    "snapshot lost on its way",
+    "snapshot installed under open watches",
+    "watch opened while a snapshot is installed",
+    "watches cleared",
+    "two snapshots on their way at once",
+    "torn: the draft of a segment",
+    "torn: the header of a record",
+    "torn: the data of a record",
+    "torn: between two records",
+    "torn: the header of a last record",
+    "torn: the data of a last record",
+    "torn: a snapshot",
+    "torn: sectors of a batch",
+    "torn: sectors of a draft",
+    "torn: sectors of a snapshot",
+    "disk full at a leader",
+    "leader ended by a full disk",
+    "learner promoted during a network fault",
+    "member removed while cut off",
+    "leader removed through itself",
+    "hand-over during a network fault",
+    "living leader taken for gone",
+    "write answered under another leader",
+    "lease expired under another leader",
+    "clocks drift",
+    "clock set back",
+    "superseded",
+    "unknown",
+    "timed out",
+];
+
+impl World {
+    fn status_at(&self, at: usize) -> Option<Status> {
+        Some(self.members[at].replica.as_ref()?.status())
+    }
+
+    pub(crate) fn is_leader(&self, at: usize) -> bool {
+        self.status_at(at)
+            .is_some_and(|status| status.role == Role::Leader)
+    }
+
+    /// The term and the leader that a member knows of.
+    pub(crate) fn term_and_leader(&self, at: usize) -> (u64, u64) {
+        self.status_at(at)
+            .map_or((0, 0), |status| (status.term, status.leader))
+    }
+
+    pub(crate) fn cover_start(&mut self, churn: bool) {
+        self.count(match self.members.len() {
+            1 => "one member",
+            5 => "five members",
+            _ => "three members",
+        });
+        if churn {
+            self.count("members come and go");
+        }
+        if self.faults.drift_ppm > 0 {
+            self.count("clocks drift");
+        }
+    }
+
+    /// A member is about to stop.
+    pub(crate) fn cover_crash(&mut self, at: usize) {
+        if self.is_leader(at) {
+            self.count("crash of a leader");
+        }
+        let replica = self.members[at].replica.as_ref();
+        if replica.is_some_and(|replica| replica.membership().is_joint()) {
+            self.count("crash while two sets of voters count");
+        }
+        if self.members[at].disk.is_installing_snapshot() {
+            self.count("crash while a snapshot is installed");
+        }
+        if self.members[at].disk.is_saving_snapshot() {
+            self.count("crash while a snapshot is saved");
+        }
+    }
+
+    /// What the crash of a disk tore.
+    pub(crate) fn cover_torn_writes(&mut self, at: usize) {
+        for (label, times) in self.members[at].disk.take_torn_writes() {
+            *self.coverage.entry(label).or_default() += times;
+        }
+    }
+
+    /// A membership change is asked for.
+    pub(crate) fn cover_change_request(&mut self, at: usize, change: &Change) {
+        if self.is_leader(at)
+            && *change
+                == (Change::Remove {
+                    id: self.members[at].id,
+                })
+        {
+            self.count("leader removed through itself");
+        }
+    }
+
+    /// A membership change was made.
+    pub(crate) fn cover_applied_change(&mut self, change: &Change) {
+        match change {
+            Change::Promote { .. } | Change::Replace { .. } if self.network.has_fault() => {
+                self.count("learner promoted during a network fault");
+            }
+            Change::Remove { id } if self.network.has_blocked_link_from(*id) => {
+                self.count("member removed while cut off")
+            }
+            Change::AddLearner(_)
+            | Change::Promote { .. }
+            | Change::Replace { .. }
+            | Change::Remove { .. }
+            | Change::Update(_) => {}
+        }
+    }
+
+    /// A write is answered by the member that took it under this reign.
+    pub(crate) fn cover_write_reply(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
+        let now = self.term_and_leader(at);
+        if at_proposal.is_some_and(|(term, leader)| leader != 0 && term < now.0 && leader != now.1) {
+            self.count("write answered under another leader");
+        }
+    }
+}

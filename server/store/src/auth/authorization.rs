@@ -1,0 +1,182 @@
+//! What a client of the v3 API may do.
+
+use super::{Access, Auth, ROOT, User};
+use crate::digest::mix_bytes;
+use berth_etcd3::Error;
+use berth_etcd3::auth::{Permission, PermissionType};
+use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
+use berth_mvcc::{Keyspace, Span};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// Who sends a request of the v3 API, as the member that took it found out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// Somebody without credentials.
+    Anonymous,
+    /// The store itself, or a host of its cluster.
+    Cluster,
+    /// The owner of a certificate with this common name.
+    Certified(String),
+    /// A user who has proved a password.
+    LoggedIn {
+        /// The name.
+        name: String,
+        /// Tells that password from the user's next one, which the member may not have heard of yet.
+        password_fingerprint: u64,
+    },
+}
+
+impl Caller {
+    /// A user who has proved the password that it has now.
+    pub fn logged_in(user: &User) -> Caller {
+        Caller::LoggedIn {
+            name: user.name.clone(),
+            password_fingerprint: fingerprint_password(user),
+        }
+    }
+
+    /// The name of the user, if it is one.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Caller::Anonymous | Caller::Cluster => None,
+            Caller::Certified(name) | Caller::LoggedIn { name, .. } => Some(name),
+        }
+    }
+}
+
+fn fingerprint_password(user: &User) -> u64 {
+    mix_bytes(3, user.hash.as_bytes())
+}
+
+/// The rights of a caller: all, or the permissions of its roles in the order of their first keys.
+#[derive(Debug)]
+pub struct CallerPermissions<'a>(Option<Vec<&'a Permission>>);
+
+impl Auth {
+    /// What a caller may do now. While credentials count, v3 has no guests.
+    pub fn caller_permissions(&self, caller: &Caller) -> Result<CallerPermissions<'_>, Error> {
+        let user = match caller {
+            _ if !self.enabled => return Ok(CallerPermissions(None)),
+            Caller::Cluster => return Ok(CallerPermissions(None)),
+            Caller::Anonymous => return Err(Error::UserEmpty),
+            Caller::Certified(name) => self.user(name).ok_or(Error::PermissionDenied)?,
+            Caller::LoggedIn {
+                name,
+                password_fingerprint: password,
+            } => {
+                let user = self
+                    .user(name)
+                    .filter(|user| fingerprint_password(user) == *password);
+                user.ok_or(Error::InvalidAuthToken)?
+            }
+        };
+        if user.has_role(ROOT) {
+            return Ok(CallerPermissions(None));
+        }
+        let lists = user
+            .roles
+            .iter()
+            .flatten()
+            .filter_map(|role| self.permissions.get(role));
+        let mut permissions: Vec<&Permission> = lists.flat_map(|list| list.iter()).collect();
+        permissions.sort_by_key(|permission| &permission.key[..]);
+        Ok(CallerPermissions(Some(permissions)))
+    }
+}
+
+impl CallerPermissions<'_> {
+    /// Lets only those pass who may do everything.
+    pub fn check_root(&self) -> Result<(), Error> {
+        self.0.as_ref().map_or(Ok(()), |_| Err(Error::PermissionDenied))
+    }
+
+    /// Lets a use of keys pass. Permissions that adjoin cover a span together.
+    pub fn check(&self, span: Span<'_>, access: Access) -> Result<(), Error> {
+        let Some(permissions) = &self.0 else { return Ok(()) };
+        let only = match access {
+            Access::Read => PermissionType::Read,
+            Access::Write => PermissionType::Write,
+        };
+        let applies = |permission: &&&Permission| {
+            [only, PermissionType::ReadWrite]
+                .map(|kind| kind as i32)
+                .contains(&permission.perm_type)
+        };
+        let wanted = end_of(if span.is_empty() {
+            Span::new(span.key, b"")
+        } else {
+            span
+        });
+        // All keys from the first one up to this are covered.
+        let mut covered = Cow::Borrowed(span.key);
+        for permission in permissions.iter().filter(applies) {
+            if permission.key[..] > covered[..] {
+                break;
+            }
+            let Some(end) = end_of(Span::new(&permission.key, &permission.range_end)) else {
+                return Ok(());
+            };
+            covered = covered.max(end);
+            if wanted.as_ref().is_some_and(|wanted| covered >= *wanted) {
+                return Ok(());
+            }
+        }
+        Err(Error::PermissionDenied)
+    }
+
+    /// Lets a use of a lease pass: who may end it, or hang a key on it, may write all of its keys.
+    pub fn check_lease(&self, id: i64, keyspace: &Keyspace) -> Result<(), Error> {
+        let lease = self.0.as_ref().and_then(|_| keyspace.lease(id));
+        let mut keys = lease.into_iter().flat_map(|lease| lease.keys());
+        keys.try_for_each(|key| self.check(Span::new(key, b""), Access::Write))
+    }
+
+    /// Lets a transaction pass if its caller may do all that stands in it, at any depth, whichever list would run.
+    pub fn check_txn(&self, txn: &TxnRequest, keyspace: &Keyspace) -> Result<(), Error> {
+        if self.0.is_none() {
+            return Ok(());
+        }
+        // Each lease once: it may have many keys.
+        let mut leases = BTreeSet::new();
+        self.check_keys(txn, &mut leases)?;
+        leases
+            .into_iter()
+            .try_for_each(|id| self.check_lease(id, keyspace))
+    }
+
+    fn check_keys(&self, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), Error> {
+        for compare in &txn.compare {
+            self.check(Span::new(&compare.key, &compare.range_end), Access::Read)?;
+        }
+        let write = |span, shows_previous: bool| {
+            self.check(span, Access::Write)?;
+            if shows_previous {
+                self.check(span, Access::Read)
+            } else {
+                Ok(())
+            }
+        };
+        let lists = txn.success.iter().chain(&txn.failure);
+        lists
+            .filter_map(RequestOp::operation)
+            .try_for_each(|operation| match operation {
+                Operation::Range(range) => self.check(Span::new(&range.key, &range.range_end), Access::Read),
+                Operation::Put(put) => {
+                    leases.insert(put.lease);
+                    write(Span::new(&put.key, b""), put.prev_kv)
+                }
+                Operation::Delete(delete) => write(Span::new(&delete.key, &delete.range_end), delete.prev_kv),
+                Operation::Txn(nested) => self.check_keys(nested, leases),
+            })
+    }
+}
+
+/// The first key behind a span; none if it has no end.
+fn end_of(span: Span<'_>) -> Option<Cow<'_, [u8]>> {
+    match span.end {
+        [] => Some(Cow::Owned([span.key, b"\0"].concat())),
+        [0] => None,
+        end => Some(Cow::Borrowed(end)),
+    }
+}

@@ -1,0 +1,154 @@
+//! Bytes: out of containers into their logs and back, and through published ports.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use berth_harness::request_unix_within;
+use nix::sched::{CloneFlags, setns};
+
+use crate::containers::Daemon;
+use crate::stats::{median, table};
+
+/// Bytes that a container writes.
+const LOG_BYTES: usize = 32 << 20;
+/// A line of what it writes, without its end.
+const LOG_LINE: &str =
+    "a line of a log as programs write them: time, level, place, and what has happened to it";
+/// Bytes through a port.
+const PORT_BYTES: usize = 1 << 30;
+/// Times that they are sent for each daemon, in turn: where the kernel puts the two ends decides much of one time.
+const PORT_ROUNDS: usize = 9;
+/// What a program hands to the kernel at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Longest wait for any of it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[allow(clippy::cast_precision_loss, reason = "a figure to print")]
+fn megabytes_per_second(bytes: usize, time: Duration) -> f64 {
+    bytes as f64 / 1e6 / time.as_secs_f64()
+}
+
+/// MB/s of a container that writes as fast as it can, and of reading all of it back.
+fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
+    let script = format!("busybox yes '{LOG_LINE}' | head -c {LOG_BYTES}");
+    let started = Instant::now();
+    let id = daemon.start(&["sh", "-c", &script], "")?;
+    daemon.slow_request("POST", &format!("/v1.41/containers/{id}/wait"), "", 200)?;
+    let written = started.elapsed();
+    let started = Instant::now();
+    let target = format!("/v1.41/containers/{id}/logs?stdout=1");
+    let response = request_unix_within(&daemon.socket, "GET", &target, &[], b"", TIMEOUT)?;
+    let read = started.elapsed();
+    // Each piece has a header of 8 bytes that ends in its length.
+    let (mut rest, mut logged) = (response.body.as_slice(), 0);
+    while let Some((header, body)) = rest.split_at_checked(8) {
+        let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]);
+        let length = usize::try_from(length)?;
+        logged += length;
+        rest = body.get(length..).context("a piece of the log is cut")?;
+    }
+    ensure!(
+        logged == LOG_BYTES,
+        "{}: {logged} of {LOG_BYTES} bytes are in the log",
+        daemon.name
+    );
+    daemon.remove(&id)?;
+    Ok([
+        megabytes_per_second(LOG_BYTES, written),
+        megabytes_per_second(LOG_BYTES, read),
+    ])
+}
+
+/// MB/s from inside of a container to a client at its published port. Both ends are this program's, so that the way
+/// between them is what is measured.
+fn port(daemon: &Daemon) -> anyhow::Result<f64> {
+    let binding = r#","PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}"#;
+    let id = daemon.start(&["sleep", "1000"], binding)?;
+    let inspected = daemon.slow_request("GET", &format!("/v1.41/containers/{id}/json"), "", 200)?;
+    let port = inspected["NetworkSettings"]["Ports"]["80/tcp"][0]["HostPort"].as_str();
+    let port: u16 = port.context("no port")?.parse()?;
+    let netns_path = format!("/proc/{}/ns/net", inspected["State"]["Pid"]);
+    let (ready, listening) = std::sync::mpsc::channel();
+    let server = std::thread::spawn(move || -> anyhow::Result<()> {
+        // Only this thread moves.
+        setns(std::fs::File::open(netns_path)?, CloneFlags::CLONE_NEWNET)?;
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80))?;
+        ready.send(())?;
+        let (mut client, _) = listener.accept()?;
+        let chunk = vec![7; CHUNK_BYTES];
+        for _ in 0..PORT_BYTES / CHUNK_BYTES {
+            client.write_all(&chunk)?;
+        }
+        Ok(())
+    });
+    // Without a server its own error says more.
+    if listening.recv_timeout(TIMEOUT).is_err() {
+        server.join().expect("it does not panic")?;
+        anyhow::bail!("no server inside of the container");
+    }
+    let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    client.set_read_timeout(Some(TIMEOUT))?;
+    let (mut chunk, mut received, started) = (vec![0; CHUNK_BYTES], 0, Instant::now());
+    loop {
+        match client.read(&mut chunk)? {
+            0 => break,
+            count => received += count,
+        }
+    }
+    let time = started.elapsed();
+    server.join().expect("it does not panic")?;
+    ensure!(
+        received == PORT_BYTES,
+        "{}: {received} of {PORT_BYTES} bytes came",
+        daemon.name
+    );
+    daemon.remove(&id)?;
+    Ok(megabytes_per_second(PORT_BYTES, time))
+}
+
+/// The same of a daemon whose bridge is in the network namespace of this process.
+fn port_in_namespace(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
+    let measure = || {
+        setns(
+            std::fs::File::open(format!("/proc/{process}/ns/net"))?,
+            CloneFlags::CLONE_NEWNET,
+        )?;
+        port(daemon)
+    };
+    // Only this thread moves.
+    std::thread::scope(|scope| scope.spawn(measure).join().expect("it does not panic"))
+}
+
+/// Measures the logs of Berth and docker, and ports of the same with a bridge; `docker` is the process of that daemon.
+pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> anyhow::Result<()> {
+    let [ours, theirs] = [logs(plain[0])?, logs(plain[1])?];
+    let mut ports = [Vec::new(), Vec::new()];
+    for _ in 0..PORT_ROUNDS {
+        ports[0].push(port(bridged[0])?);
+        ports[1].push(port_in_namespace(bridged[1], docker)?);
+    }
+    let [port, docker_port] = ports.map(median);
+    let row = |label: &str, ours: f64, theirs: f64| {
+        vec![
+            label.to_owned(),
+            format!("{ours:.0}"),
+            format!("{theirs:.0}"),
+            format!("{:.2}", ours / theirs),
+        ]
+    };
+    table(
+        &["bytes", "Berth MB/s", "docker MB/s", "ratio"],
+        &[
+            row("a container writes its log as fast as it can", ours[0], theirs[0]),
+            row("all of the log is read", ours[1], theirs[1]),
+            row(
+                "through a published port of 127.0.0.1, docker without its proxy",
+                port,
+                docker_port,
+            ),
+        ],
+    );
+    Ok(())
+}

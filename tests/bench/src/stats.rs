@@ -1,0 +1,85 @@
+//! Numbers: medians, process accounting, and tables.
+
+use std::path::Path;
+
+/// Kernel clock ticks per second in `/proc/PID/stat`; 100 on every Linux that Berth runs on.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// How often something is measured: `BERTH_BENCH_ROUNDS` times, or as often as it takes for figures that stand.
+pub(crate) fn rounds(default: usize) -> usize {
+    from_env("BERTH_BENCH_ROUNDS").unwrap_or(default)
+}
+
+/// A number from a variable.
+pub(crate) fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// CPU seconds that a process has used so far.
+pub(crate) fn cpu_seconds(process: u32) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
+    // The name in parentheses may hold blanks: count from behind it.
+    let fields: Vec<&str> = text
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
+    let ticks = |at: usize| {
+        fields
+            .get(at)
+            .and_then(|field| field.parse::<f64>().ok())
+            .unwrap_or(0.0)
+    };
+    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
+}
+
+/// Resident memory of a process in MiB.
+pub(crate) fn resident_mebibytes(process: u32) -> f64 {
+    mebibytes(process, "VmRSS:")
+}
+
+/// The same without pages of files, which the kernel shares and can drop.
+pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
+    mebibytes(process, "RssAnon:")
+}
+
+/// The files that a process has mapped: its program and its libraries.
+pub(crate) fn mapped_code(process: u32) -> std::io::Result<Vec<String>> {
+    let maps = std::fs::read_to_string(format!("/proc/{process}/maps"))?;
+    let code = maps.lines().filter(|line| line.contains(" r-xp "));
+    Ok(code
+        .filter_map(|line| Some(line[line.find('/')?..].to_owned()))
+        .collect())
+}
+
+/// Drops a file from the page cache. One that was just written is cached in large pieces, and each that a process touches counts as
+/// resident whole: a third more than after a reboot.
+pub(crate) fn drop_page_cache(path: &str) -> std::io::Result<()> {
+    let file = std::fs::File::open(path)?;
+    file.sync_data()?;
+    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
+fn mebibytes(process: u32, field: &str) -> f64 {
+    let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))
+        .unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(field));
+    let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").trim().parse::<f64>().ok());
+    kibibytes.unwrap_or(0.0) / 1024.0
+}
+
+/// The median of a list, 0 of none.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(0.0)
+}
+
+/// Prints rows as a Markdown table.
+pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) {
+    println!("\n| {} |", header.join(" | "));
+    println!("|{}", "---|".repeat(header.len()));
+    for row in rows {
+        println!("| {} |", row.join(" | "));
+    }
+}

@@ -1,0 +1,323 @@
+//! The check of histories finds what is planted in a sound one.
+
+use berth_checker::{Call, CallResult, RegisterValue};
+
+use crate::history::{Event, History, Lease, RecordedRequest, WatchLog};
+use crate::replay::Observation;
+
+fn cell(value: u64, modified: u64) -> RegisterValue {
+    RegisterValue { value, modified }
+}
+
+fn completed_request(invoke: u64, back: u64, call: Call, response: CallResult) -> RecordedRequest {
+    RecordedRequest {
+        key: "/h/0".to_owned(),
+        invoke,
+        outcome: Some((back, response)),
+        call,
+    }
+}
+
+fn event(index: u64, value: Option<u64>, prev: Option<RegisterValue>) -> Event {
+    Event {
+        index,
+        key: "/h/0".to_owned(),
+        action: if value.is_some() { "set" } else { "delete" }.to_owned(),
+        value,
+        prev,
+    }
+}
+
+/// Two writes, a read, a write without an answer that happened, a removal without an answer that happened, a lease.
+fn valid_history() -> History {
+    let done = |modified, prev| CallResult::Done { modified, prev };
+    let unacknowledged = |invoke, call| RecordedRequest {
+        key: "/h/0".to_owned(),
+        invoke,
+        outcome: None,
+        call,
+    };
+    let lease = |index: u64, action: &str, value| Event {
+        key: "/h/l/1".to_owned(),
+        action: action.to_owned(),
+        ..event(index, value, None)
+    };
+    let expiry = Event {
+        prev: Some(cell(9, 8)),
+        ..lease(9, "expire", None)
+    };
+    let observations = vec![
+        observation(60, 7, true, Some("/h/0"), &[]),
+        observation(36, 5, false, Some("/h/0"), &[("/h/0", 2, 5)]),
+        observation(2_100_000, 8, true, None, &[("/h/l/1", 9, 8)]),
+        observation(36, 5, false, None, &[("/h/0", 2, 5)]),
+    ];
+    let events = vec![
+        (15, event(4, Some(1), None)),
+        (25, event(5, Some(2), Some(cell(1, 4)))),
+        (45, event(6, Some(3), Some(cell(2, 5)))),
+        (55, event(7, None, Some(cell(3, 6)))),
+        (100, lease(8, "set", Some(9))),
+        (2_200_000, expiry),
+    ];
+    let watch_log = WatchLog {
+        events,
+        gaps: Vec::new(),
+        left: None,
+        only_key: None,
+    };
+    let lease_watch = WatchLog {
+        events: vec![watch_log.events[4].clone(), watch_log.events[5].clone()],
+        only_key: Some("/h/l/1".to_owned()),
+        ..watch_log.clone()
+    };
+    History {
+        requests: vec![
+            completed_request(10, 20, Call::Set(1), done(4, None)),
+            completed_request(21, 30, Call::Set(2), done(5, Some(cell(1, 4)))),
+            completed_request(31, 35, Call::Read, CallResult::Found(cell(2, 5))),
+            unacknowledged(40, Call::Set(3)),
+            unacknowledged(50, Call::Delete),
+            completed_request(60, 70, Call::Read, CallResult::Missing),
+        ],
+        leases: vec![Lease {
+            key: "/h/l/1".to_owned(),
+            sent: 90,
+            ttl: 2_000_000,
+            value: 9,
+            acknowledged: true,
+        }],
+        watch_logs: vec![watch_log.clone(), watch_log, lease_watch],
+        observations,
+        start_index: 3,
+    }
+}
+
+fn observation(
+    invoke: u64,
+    index: u64,
+    quorum: bool,
+    key: Option<&str>,
+    shown: &[(&str, u64, u64)],
+) -> Observation {
+    let cells = shown
+        .iter()
+        .map(|(key, value, modified)| ((*key).to_owned(), cell(*value, *modified)));
+    Observation {
+        invoke,
+        index,
+        quorum,
+        key: key.map(str::to_owned),
+        shown: cells.collect(),
+    }
+}
+
+#[track_caller]
+fn assert_detected(corrupt: impl FnOnce(&mut History), expected: &str) {
+    let mut history = valid_history();
+    corrupt(&mut history);
+    let error = history.check().expect_err("the planted violation was not found");
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn valid_history_passes() {
+    let counts = valid_history().check().unwrap();
+    assert_eq!(
+        (counts.acknowledged, counts.unknown, counts.reads, counts.events),
+        (2, 2, 2, 6)
+    );
+    assert_eq!((counts.expired, counts.undecided), (1, 0));
+    // One member was away for longer than the history of events reaches.
+    let mut late = valid_history();
+    late.watch_logs[1].events.drain(1..);
+    late.watch_logs[1].gaps.push((5, 1_007));
+    late.check().unwrap();
+    // One member left after the fifth index.
+    let mut gone = valid_history();
+    gone.watch_logs[1].events.truncate(2);
+    gone.watch_logs[1].left = Some(5);
+    assert_eq!(gone.check().unwrap().left, 1);
+}
+
+#[test]
+fn departed_member_must_deliver_earlier_events() {
+    assert_detected(
+        |history| {
+            history.watch_logs[1].events.truncate(1);
+            history.watch_logs[1].left = Some(5);
+        },
+        "never told of event 5",
+    );
+    // What it told after its farewell has no holes either.
+    assert_detected(
+        |history| {
+            history.watch_logs[1].events.remove(2);
+            history.watch_logs[1].left = Some(4);
+        },
+        "never told of event 6",
+    );
+}
+
+#[test]
+fn single_key_watcher_must_get_exactly_its_events() {
+    assert_detected(
+        |history| drop(history.watch_logs[2].events.remove(0)),
+        "never told of event 8",
+    );
+    assert_detected(
+        |history| history.watch_logs[2].only_key = Some("/h/0".to_owned()),
+        "to one who did not ask",
+    );
+}
+
+#[test]
+fn injected_violations_are_detected() {
+    assert_detected(
+        |history| {
+            for watch_log in &mut history.watch_logs[..2] {
+                watch_log.events.remove(1);
+            }
+        },
+        "acknowledged write is lost",
+    );
+    assert_detected(
+        |history| {
+            history.watch_logs[1].events.remove(2);
+        },
+        "never told of event 6",
+    );
+    assert_detected(
+        |history| history.watch_logs[0].events.swap(0, 1),
+        "told of 4 after 5",
+    );
+    assert_detected(
+        |history| history.watch_logs[1].events[1].1.value = Some(7),
+        "another one",
+    );
+    assert_detected(
+        |history| {
+            history.requests[1].outcome = Some((
+                30,
+                CallResult::Done {
+                    modified: 4,
+                    prev: None,
+                },
+            ))
+        },
+        "was given twice",
+    );
+    assert_detected(
+        |history| history.requests[1].call = Call::Set(8),
+        "acknowledged was",
+    );
+    assert_detected(
+        |history| history.requests[2].outcome = Some((35, CallResult::Found(cell(1, 4)))),
+        "fit no register",
+    );
+    assert_detected(
+        |history| history.requests[5].outcome = Some((70, CallResult::Found(cell(4, 6)))),
+        "fit no register",
+    );
+    assert_detected(
+        |history| {
+            history.requests.remove(4);
+        },
+        "nobody asked",
+    );
+    assert_detected(
+        |history| history.watch_logs[0].events[5].0 = 1_900_000,
+        "expired early",
+    );
+    assert_detected(
+        |history| {
+            for watch_log in &mut history.watch_logs {
+                watch_log.events.pop();
+            }
+        },
+        "never expired",
+    );
+}
+
+/// Every watcher is told of one more event, or of another one.
+fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, Event)>)) {
+    history.watch_logs[..2]
+        .iter_mut()
+        .for_each(|watch_log| change(&mut watch_log.events));
+}
+
+#[test]
+fn events_without_a_request_are_detected() {
+    let late = |key: &str, action: &str, value| Event {
+        key: key.to_owned(),
+        action: action.to_owned(),
+        ..event(10, value, None)
+    };
+    for more in [
+        late("/h/77", "set", Some(5)),
+        late("/h/l/1", "set", Some(9)),
+        late("/h/l/2", "set", Some(9)),
+        late("/h/l/1", "delete", None),
+    ] {
+        assert_detected(
+            |history| {
+                edit_events(history, |events| events.push((2_300_000, more.clone())));
+                let lease_watch = &mut history.watch_logs[2];
+                if lease_watch.only_key.as_ref() == Some(&more.key) {
+                    lease_watch.events.push((2_300_000, more.clone()));
+                }
+            },
+            "nobody asked",
+        );
+    }
+    assert_detected(
+        |history| edit_events(history, |events| events[3].1.action = "expire".to_owned()),
+        "nobody asked",
+    );
+    assert_detected(
+        |history| edit_events(history, |events| events[1].1.action = "create".to_owned()),
+        "was done as",
+    );
+}
+
+#[test]
+fn event_gaps_and_wrong_previous_values_are_detected() {
+    assert_detected(
+        |history| edit_events(history, |events| events[2].1.prev = Some(cell(1, 4))),
+        "came after",
+    );
+    assert_detected(
+        |history| edit_events(history, |events| drop(events.remove(2))),
+        "nobody was told of index 6",
+    );
+    assert_detected(
+        |history| {
+            history.watch_logs[1].events.remove(2);
+            history.watch_logs[1].gaps.push((6, 7));
+        },
+        "cleared although",
+    );
+}
+
+#[test]
+fn reads_of_impossible_states_are_detected() {
+    let assert_read_rejected = |more: Observation, expected: &str| {
+        assert_detected(|history| history.observations.push(more), expected)
+    };
+    assert_read_rejected(
+        observation(90, 7, false, Some("/h/0"), &[("/h/0", 3, 6)]),
+        "no state that ever was",
+    );
+    assert_read_rejected(
+        observation(90, 6, false, None, &[("/h/0", 2, 5)]),
+        "no state that ever was",
+    );
+    assert_read_rejected(observation(90, 8, false, None, &[]), "no state that ever was");
+    // What a plain read may show, one with a quorum may not.
+    valid_history().check().unwrap();
+    let old = |quorum| observation(60, 4, quorum, Some("/h/0"), &[("/h/0", 1, 4)]);
+    let mut lagging = valid_history();
+    lagging.observations.push(old(false));
+    lagging.check().unwrap();
+    assert_read_rejected(old(true), "is older than");
+}

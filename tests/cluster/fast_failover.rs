@@ -1,0 +1,88 @@
+//! A leader whose process ends is replaced without waiting for the election time-out, and one that lives keeps its office.
+
+use std::time::{Duration, Instant};
+
+use berth_harness::{Cluster, Scratch, request_within, rounds, until};
+
+use crate::berth;
+
+/// An election time-out that no test waits for: whoever takes a silence for an end fails here.
+const LONG_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "30000"];
+/// The longest time without a write after a kill: far below the time-out, far above what a busy machine takes.
+const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
+/// How often the leader is killed, and with `BERTH_TEST_FULL`.
+const KILLS: usize = 2;
+const FULL_RUN_KILLS: usize = 20;
+/// A write that was on its way to the leader when that ended gets no answer; another member is asked then.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Three members, without waiting for a first election: a lone member leads at once, and the others join it.
+fn start(scratch: &Scratch) -> Cluster {
+    let mut cluster = Cluster::start(&berth(), scratch, 1, &LONG_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
+    for _ in 0..2 {
+        let at = cluster.join(scratch, 0);
+        cluster.wait_voter(at);
+    }
+    cluster.wait_all_healthy();
+    cluster
+}
+
+fn write_succeeds(cluster: &Cluster, at: usize) -> bool {
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let address = cluster.client(at);
+    request_within(
+        address,
+        "PUT",
+        "/v2/keys/gone",
+        &form,
+        b"value=1",
+        REQUEST_TIMEOUT,
+    )
+    .is_ok_and(|response| response.status < 300)
+}
+
+#[test]
+fn killed_leader_is_replaced_well_before_election_timeout() {
+    let scratch = Scratch::new();
+    let mut cluster = start(&scratch);
+    let mut gaps = Vec::new();
+    for _ in 0..rounds(KILLS, FULL_RUN_KILLS) {
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        let killed = Instant::now();
+        let mut others = (0..3).filter(|at| *at != leader).cycle();
+        until("a write after a kill", MAX_WRITE_GAP, || {
+            write_succeeds(&cluster, others.next()?).then_some(())
+        });
+        gaps.push(killed.elapsed());
+        cluster.restart(leader);
+        cluster.wait_healthy(leader);
+    }
+    println!("times without a write after a kill: {gaps:?}");
+}
+
+#[test]
+fn leader_keeps_leadership_when_followers_exit() {
+    let scratch = Scratch::new();
+    let mut cluster = start(&scratch);
+    let leader = cluster.leader();
+    let term = |cluster: &Cluster| {
+        let response = cluster.request(leader, "GET", "/v2/keys/", "").unwrap();
+        response.header("x-raft-term").map(str::to_owned)
+    };
+    let before = term(&cluster);
+    assert!(before.is_some());
+    for at in (0..3).filter(|at| *at != leader) {
+        cluster.kill(at);
+        until("a write by two of three", MAX_WRITE_GAP, || {
+            write_succeeds(&cluster, leader).then_some(())
+        });
+        cluster.restart(at);
+        cluster.wait_healthy(at);
+        cluster.stop(at);
+        cluster.restart(at);
+        cluster.wait_healthy(at);
+    }
+    assert_eq!((cluster.leader(), term(&cluster)), (leader, before));
+}

@@ -1,0 +1,107 @@
+//! A member that was away for longer than the log is kept: it gets an image, and its watchers lose nothing without a word.
+
+use std::time::Duration;
+
+use berth_harness::{Cluster, Connection, Response, Scratch, request_within, until};
+
+use crate::workload::put;
+use crate::{FAST_ELECTION_FLAGS, berth};
+
+/// Longest wait of a watcher whose member is busy with an image, on a busy machine.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// More than the entries that are kept behind an image.
+const MISSED_ENTRIES: u64 = 6_400;
+const WRITERS: u64 = 8;
+
+/// Entries of the log: writes of a key, or attempts that change nothing and so are no events.
+fn fill_log(cluster: &Cluster, at: usize, with_events: bool) {
+    let target = if with_events {
+        "/v2/keys/many?value=x"
+    } else {
+        "/v2/keys/watched?prevValue=never&value=x"
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..WRITERS {
+            scope.spawn(|| {
+                let mut connection = Connection::open(cluster.client(at));
+                for _ in 0..MISSED_ENTRIES / WRITERS {
+                    let response = connection.request("PUT", target);
+                    assert!(response.status < 500, "{}", response.text());
+                }
+            });
+        }
+    });
+}
+
+fn wait_for_watchers(cluster: &Cluster, at: usize, watchers: u64) {
+    until("open watches", Duration::from_secs(10), || {
+        let stats = cluster.request(at, "GET", "/v2/stats/store", "").ok()?.json();
+        (stats["watchers"] == watchers).then_some(())
+    });
+}
+
+fn snapshots_received(cluster: &Cluster, at: usize) -> usize {
+    cluster.log(at).matches("snapshot received").count()
+}
+
+#[test]
+fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
+    let scratch = Scratch::new();
+    let mut flags = FAST_ELECTION_FLAGS.to_vec();
+    flags.extend(["--snapshot-count", "500"]);
+    let cluster = Cluster::start(&berth(), &scratch, 3, &flags);
+    cluster.wait_all_healthy();
+    let leader = cluster.leader();
+    let lagging = (leader + 1) % 3;
+    let client = cluster.client(lagging);
+    let watch = |since: u64| -> Response {
+        let target = format!("/v2/keys/watched?wait=true&waitIndex={since}");
+        request_within(client, "GET", &target, &[], b"", WATCH_TIMEOUT).unwrap()
+    };
+    let seen = put(client, "/watched", "first").unwrap();
+    std::thread::scope(|scope| {
+        // The history that comes with the image reaches back: the watcher gets the one event that it waits for.
+        let waiting = scope.spawn(|| watch(seen + 1));
+        wait_for_watchers(&cluster, lagging, 1);
+        cluster.pause(lagging);
+        fill_log(&cluster, leader, false);
+        let missed = put(cluster.client(leader), "/watched", "second").unwrap();
+        cluster.resume(lagging);
+        cluster.wait_healthy(lagging);
+        let event = waiting.join().unwrap().json();
+        assert_eq!(event["node"]["modifiedIndex"].as_u64(), Some(missed), "{event}");
+        // The leader may have a newer image by the time the first has arrived, and send that as well.
+        let before = snapshots_received(&cluster, lagging);
+        assert!(before > 0, "no image was sent");
+        // It does not: the answer, begun long ago, ends without an event, and the next one says why.
+        let waiting = scope.spawn(move || watch(missed + 1));
+        wait_for_watchers(&cluster, lagging, 1);
+        cluster.pause(lagging);
+        fill_log(&cluster, leader, true);
+        put(cluster.client(leader), "/watched", "third").unwrap();
+        cluster.resume(lagging);
+        cluster.wait_healthy(lagging);
+        assert_eq!(waiting.join().unwrap().text(), "");
+        assert!(
+            snapshots_received(&cluster, lagging) > before,
+            "no image was sent"
+        );
+        let cleared = watch(missed + 1).json();
+        assert_eq!(cleared["errorCode"], 401, "{cleared}");
+    });
+    check_equal(&cluster, lagging, leader);
+}
+
+fn check_equal(cluster: &Cluster, one: usize, other: usize) {
+    let all = |at: usize| {
+        let response = cluster
+            .request(at, "GET", "/v2/keys/?recursive=true&quorum=true", "")
+            .unwrap();
+        (
+            response.header("x-etcd-index").unwrap().to_owned(),
+            response.text(),
+        )
+    };
+    assert_eq!(all(one), all(other));
+}

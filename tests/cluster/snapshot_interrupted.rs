@@ -1,0 +1,128 @@
+//! A large image whose way is slow and breaks in the middle, for a member on which clients watch all the time: it comes in
+//! the end, heartbeats do not wait behind it, nobody stands for election, and the watchers miss nothing without a word.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
+
+use crate::berth;
+use crate::nemesis::env_or;
+use crate::recorder::{Recording, check, record_history};
+use crate::snapshot_large::{
+    INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, fill, leader_and_term, poll_leadership, put,
+};
+
+/// The way to the receiver: eight megabytes a second.
+const LINK_KBIT_PER_SEC: u32 = 64_000;
+/// So much of an image has left its sender when the way breaks; the rest takes a second at least.
+const BYTES_BEFORE_CUT: u64 = 4 << 20;
+/// A message there and back that takes longer has waited behind something: the way itself holds back half a second.
+const SLOW_RTT_BUCKET: &str = "0.8192";
+
+/// A number of a member's metrics about another member.
+fn peer_metric(cluster: &Cluster, at: usize, other: &str, name: &str, labels: &str) -> u64 {
+    parse_peer_metric(
+        &cluster.request(at, "GET", "/metrics", "").unwrap().text(),
+        other,
+        name,
+        labels,
+    )
+}
+
+fn parse_peer_metric(page: &str, other: &str, name: &str, labels: &str) -> u64 {
+    let line = page
+        .lines()
+        .find(|line| line.starts_with(name) && line.contains(other) && line.contains(labels));
+    let number = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    number.map_or(0, |number| format!("{number:.0}").parse().unwrap())
+}
+
+fn bytes_sent(cluster: &Cluster, at: usize, other: &str) -> u64 {
+    peer_metric(cluster, at, other, "etcd_network_peer_sent_bytes_total", "")
+}
+
+/// How many messages took long there and back.
+fn slow_round_trips(cluster: &Cluster, at: usize, other: &str) -> u64 {
+    let name = "etcd_network_peer_round_trip_time_seconds_bucket";
+    // Both from one page: they grow meanwhile.
+    let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
+    let within = |bound: &str| parse_peer_metric(&page, other, name, &format!("le=\"{bound}\""));
+    within("+Inf") - within(SLOW_RTT_BUCKET)
+}
+
+fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
+    cluster.log(at).matches("snapshot not sent").count()
+}
+
+/// Heals the way, breaks it when the image is on it, and heals it again.
+fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
+    let id = cluster.id(leader, lagging);
+    let host = u8::try_from(lagging).unwrap();
+    let (before, slow) = (
+        bytes_sent(cluster, leader, &id),
+        slow_round_trips(cluster, leader, &id),
+    );
+    lan.heal();
+    until("an image on its way", INSTALL_TIMEOUT, || {
+        (bytes_sent(cluster, leader, &id) > before + BYTES_BEFORE_CUT).then_some(())
+    });
+    lan.isolate(host);
+    assert!(
+        !cluster.log(lagging).contains("snapshot received"),
+        "it was too fast"
+    );
+    let broken = failed_snapshot_sends(cluster, leader);
+    recording.is_slow.store(true, Ordering::Relaxed);
+    until("a transfer that broke", INSTALL_TIMEOUT, || {
+        (failed_snapshot_sends(cluster, leader) > broken).then_some(())
+    });
+    recording.is_slow.store(false, Ordering::Relaxed);
+    lan.heal();
+    until("an installed image", INSTALL_TIMEOUT, || {
+        cluster.log(lagging).contains("snapshot received").then_some(())
+    });
+    cluster.wait_all_healthy();
+    assert_eq!(
+        slow_round_trips(cluster, leader, &id),
+        slow,
+        "messages waited behind the image"
+    );
+}
+
+#[test]
+fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
+    need_root();
+    let bytes = usize::try_from(env_or("BERTH_IMAGE_MEGABYTES", rounds(16, 24)) << 20).unwrap();
+    let scratch = Scratch::new();
+    let lan = Lan::new(&scratch, 3);
+    let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
+    let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
+        let leader = cluster.leader();
+        let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let host = u8::try_from(lagging).unwrap();
+        put(&cluster, leader, "/v2/keys/mark", "value=1");
+        lan.isolate(host);
+        fill(&cluster, leader, bytes);
+        lan.throttle_ingress(host, LINK_KBIT_PER_SEC);
+        let expected = until("a leader that both know", POLL_TIMEOUT * 3, || {
+            let view = leader_and_term(cluster.client(leader))?;
+            (Some(&view) == leader_and_term(cluster.client(other)).as_ref()).then_some(view)
+        });
+        let clients = [leader, lagging, other].map(|at| cluster.client(at));
+        let stop = AtomicBool::new(false);
+        let (history, (polls, others)) = std::thread::scope(|scope| {
+            let poller = scope.spawn(|| poll_leadership(&[clients[0], clients[2]], &expected, &stop));
+            let stop_guard = StopGuard(&stop);
+            let history = record_history(&clients, 11, |recording| {
+                cut_once(recording, &cluster, &lan, leader, lagging)
+            });
+            drop(stop_guard);
+            (history, poller.join().unwrap())
+        });
+        assert_eq!(others, [], "the leader or the term changed from {expected:?}");
+        assert!(polls > 2, "hardly anybody was asked");
+        check(&history, &cluster);
+    });
+}

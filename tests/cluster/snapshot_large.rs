@@ -1,0 +1,177 @@
+//! A large image for a member that was away: the others go on without an election, and take writes all the time.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use berth_harness::{Cluster, Connection, Response, Scratch, request_within, rounds, until};
+
+use crate::berth;
+use crate::nemesis::env_or;
+use crate::workload::under_load;
+
+/// Bytes of a value: most of what one request may have.
+const VALUE_BYTES: usize = 400 << 10;
+const WRITERS: usize = 4;
+/// Behind an image 2 500 entries of the log are kept while those who are there are up to date: so many images later, of 1 000 entries each, it does not reach
+/// back to the state. Writes that change nothing bring it there.
+const SNAPSHOT_COUNT: usize = 4;
+/// How long a look at a member may take.
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the image and all around it may take.
+pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Response {
+    let response = cluster.request(at, "PUT", target, body).unwrap();
+    assert!(response.status < 500, "{}", response.text());
+    response
+}
+
+/// How many images a member has saved.
+pub(crate) fn snapshots_saved(cluster: &Cluster, at: usize) -> usize {
+    let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
+    let count = page
+        .lines()
+        .find_map(|line| line.strip_prefix("berth_images_total "));
+    count.unwrap().parse().unwrap()
+}
+
+/// A state of so many bytes, and a log that no longer reaches back behind it.
+pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
+    let body = format!("value={}", "x".repeat(VALUE_BYTES));
+    let body = body.as_str();
+    std::thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            scope.spawn(move || {
+                for number in (writer..bytes.div_ceil(VALUE_BYTES)).step_by(WRITERS) {
+                    let key = format!("/v2/keys/large/{number}");
+                    assert_eq!(put(cluster, at, &key, body).status, 201);
+                }
+            });
+        }
+    });
+    let (expected, started) = (snapshots_saved(cluster, at) + SNAPSHOT_COUNT, Instant::now());
+    std::thread::scope(|scope| {
+        for _ in 0..WRITERS {
+            scope.spawn(|| {
+                let mut connection = Connection::open(cluster.client(at));
+                // Not by `until`, which would rest twice as long as it writes.
+                while snapshots_saved(cluster, at) < expected {
+                    assert!(started.elapsed() < INSTALL_TIMEOUT, "too few images were saved");
+                    for _ in 0..100 {
+                        let response = connection.request("PUT", "/v2/keys/large/0?prevIndex=1&value=x");
+                        assert!(response.status < 500, "{}", response.text());
+                    }
+                }
+            });
+        }
+    });
+}
+
+/// Whom a member follows, in which term.
+pub(crate) fn leader_and_term(client: SocketAddr) -> Option<(String, String)> {
+    let stats = request_within(client, "GET", "/v2/stats/self", &[], b"", POLL_TIMEOUT).ok()?;
+    let leader = stats.json()["leaderInfo"]["leader"].as_str()?.to_owned();
+    let response = request_within(client, "GET", "/v2/keys/mark?quorum=true", &[], b"", POLL_TIMEOUT).ok()?;
+    Some((leader, response.header("x-raft-term")?.to_owned()))
+}
+
+/// Ends the looks also when the test panics.
+pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Looks at some members again and again; what they said that is not `expected`, and how often it was.
+pub(crate) fn poll_leadership(
+    clients: &[SocketAddr],
+    expected: &(String, String),
+    stop: &AtomicBool,
+) -> (usize, Vec<(String, String)>) {
+    let (mut as_expected, mut others) = (0, Vec::new());
+    // A term only grows, so no election is missed between two polls.
+    until("the end of the test", 3 * INSTALL_TIMEOUT, || {
+        for view in clients.iter().filter_map(|client| leader_and_term(*client)) {
+            if view == *expected {
+                as_expected += 1;
+            } else {
+                others.push(view);
+            }
+        }
+        stop.load(Ordering::Relaxed).then_some(())
+    });
+    (as_expected, others)
+}
+
+#[test]
+fn large_snapshot_installs_under_load_without_election() {
+    let megabytes = env_or("BERTH_IMAGE_MEGABYTES", rounds(6, 40));
+    let bytes = usize::try_from(megabytes << 20).unwrap();
+    let scratch = Scratch::new();
+    let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &flags);
+    cluster.wait_all_healthy();
+    let leader = cluster.leader();
+    let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.stop(lagging);
+    let started = Instant::now();
+    put(&cluster, leader, "/v2/keys/mark", "value=1");
+    fill(&cluster, leader, bytes);
+    println!("{megabytes} MiB written in {:?}", started.elapsed());
+    let expected = until("a leader that both know", POLL_TIMEOUT * 3, || {
+        let view = leader_and_term(cluster.client(leader))?;
+        (Some(&view) == leader_and_term(cluster.client(other)).as_ref()).then_some(view)
+    });
+    let clients = [cluster.client(leader), cluster.client(other)];
+    let stop = AtomicBool::new(false);
+    let mut timestamps = Vec::new();
+    let (report, (polls, others)) = std::thread::scope(|scope| {
+        let poller = scope.spawn(|| poll_leadership(&clients, &expected, &stop));
+        let _stop = StopGuard(&stop);
+        let report = under_load(&clients, || {
+            timestamps.push(Instant::now());
+            cluster.restart(lagging);
+            until("an installed image", INSTALL_TIMEOUT, || {
+                cluster.log(lagging).contains("snapshot received").then_some(())
+            });
+            timestamps.push(Instant::now());
+            until("a member that has caught up", INSTALL_TIMEOUT, || {
+                let response = cluster
+                    .request(lagging, "GET", "/v2/keys/w?quorum=true", "")
+                    .ok()?;
+                (response.status == 200).then_some(())
+            });
+            timestamps.push(Instant::now());
+        });
+        stop.store(true, Ordering::Relaxed);
+        (report, poller.join().unwrap())
+    });
+    println!(
+        "images that did not arrive: {}",
+        cluster.log(leader).matches("snapshot not sent").count()
+    );
+    println!(
+        "snapshot received after {:?}, caught up after {:?}; {} writes meanwhile, none for at most {:?}; {polls} looks",
+        timestamps[1] - timestamps[0],
+        timestamps[2] - timestamps[0],
+        report.acknowledged.len(),
+        report.gaps(&timestamps[..1])[0],
+    );
+    assert_eq!(others, [], "the leader or the term changed from {expected:?}");
+    assert!(polls > 2, "hardly anybody was asked");
+    report.check(&cluster);
+    let listed = cluster
+        .request(lagging, "GET", "/v2/keys/large", "")
+        .unwrap()
+        .json();
+    let nodes = listed["node"]["nodes"].as_array().unwrap();
+    assert_eq!(nodes.len(), bytes.div_ceil(VALUE_BYTES));
+    assert!(
+        nodes
+            .iter()
+            .all(|node| node["value"].as_str().unwrap().len() == VALUE_BYTES)
+    );
+}

@@ -1,0 +1,147 @@
+//! Callers of the port for members that are none: whatever they call themselves, they take nobody's place.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd as _;
+use std::time::Duration;
+
+use berth_harness::{Cluster, Scratch, request, until};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, bind};
+
+use crate::{FAST_ELECTION_FLAGS, berth};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+const HELLO: u8 = 1;
+const ACCEPT: u8 = 2;
+const MESSAGE: u8 = 6;
+const QUERY: u8 = 13;
+const QUERY_RESPONSE: u8 = 14;
+
+/// More strangers than a member keeps acquaintances.
+const UNKNOWN_PEERS: u64 = 4_200;
+
+fn crc32c(bytes: &[u8]) -> u32 {
+    let step = |crc: u32, byte: &u8| {
+        (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
+            let low = crc & 1;
+            (crc >> 1) ^ (low * 0x82f6_3b78)
+        })
+    };
+    !bytes.iter().fold(!0, step)
+}
+
+/// A frame as the members have it: length, checksum of kind and payload, kind, payload.
+fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+    let mut summed = vec![kind];
+    summed.extend_from_slice(payload);
+    let mut bytes = u32::try_from(payload.len()).unwrap().to_be_bytes().to_vec();
+    bytes.extend_from_slice(&crc32c(&summed).to_be_bytes());
+    bytes.extend(summed);
+    bytes
+}
+
+/// Sends a first frame; the kind and the payload of the answer, if there is one.
+fn call(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
+    let mut socket = TcpStream::connect(at).ok()?;
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.write_all(bytes).ok()?;
+    let mut header = [0; 9];
+    socket.read_exact(&mut header).ok()?;
+    let length = u32::from_be_bytes([header[0], header[1], header[2], header[3]]);
+    let mut payload = vec![0; usize::try_from(length).unwrap()];
+    socket.read_exact(&mut payload).ok()?;
+    Some((header[8], payload))
+}
+
+/// What anybody is told who asks: the cluster's id, which every answer to a client names as well, and the asked member's.
+fn cluster_info(at: SocketAddr, name: &str) -> (u64, u64) {
+    let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
+    let (kind, payload) = call(at, &frame(QUERY, query)).expect("an answer");
+    assert_eq!(kind, QUERY_RESPONSE);
+    let told: serde_json::Value = serde_json::from_slice(&payload).unwrap();
+    let members = told["members"].as_array().unwrap().iter();
+    let mut matching = members.filter(|member| member["name"] == name);
+    let id = matching.next().expect("the member")["id"].as_u64().unwrap();
+    (told["cluster"].as_u64().unwrap(), id)
+}
+
+#[test]
+fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
+    let scratch = Scratch::new();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
+    let at = cluster.members()[0].peer;
+    let (id, to) = until("the member's name", TIMEOUT, || {
+        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"")
+            .ok()?
+            .json();
+        let named = listed["members"]
+            .as_array()?
+            .iter()
+            .all(|member| member["name"] != "");
+        named.then(|| cluster_info(at, "m0"))
+    });
+    for peer_id in 1..=UNKNOWN_PEERS {
+        let hello = format!(
+            "{{\"protocol\":\"berth-peer\",\"versions\":[1,1],\"cluster\":{id},\"from\":{peer_id},\"to\":{to},\
+             \"birth\":{peer_id},\"stream\":\"control\",\"about\":{{\"name\":\"x\",\"peer_urls\":[],\"client_urls\":[]}}}}"
+        );
+        let response_kind = call(at, &frame(HELLO, hello.as_bytes())).map(|(kind, _)| kind);
+        assert_eq!(response_kind, Some(ACCEPT), "stranger {peer_id}");
+    }
+    let saved = std::fs::read_to_string(cluster.members()[0].data.join("acquaintances")).unwrap();
+    assert_eq!(saved.matches("met ").count(), 2, "{saved}");
+    // A new member is met by all, and its name and URLs are told.
+    let added = cluster.join(&scratch, 0);
+    cluster.wait_voter(added);
+    until("the new member's name", TIMEOUT, || {
+        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"")
+            .ok()?
+            .json();
+        let named =
+            |member: &serde_json::Value| member["name"] == "m3" && member["clientURLs"][0].is_string();
+        listed["members"].as_array()?.iter().any(named).then_some(())
+    });
+    until("the new member in the file", TIMEOUT, || {
+        let saved = std::fs::read_to_string(cluster.members()[0].data.join("acquaintances")).ok()?;
+        (saved.matches("met ").count() == 3).then_some(())
+    });
+}
+
+#[test]
+fn idle_or_oversized_connections_do_not_block_members() {
+    let scratch = Scratch::new();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
+    cluster.wait_all_healthy();
+    let at = cluster.members()[0].peer;
+    // A frame that only a member may send is refused by its first bytes.
+    let mut large = frame(MESSAGE, b"");
+    large[..4].copy_from_slice(&(8_u32 << 20).to_be_bytes());
+    let mut socket = TcpStream::connect(at).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+    socket.write_all(&large).unwrap();
+    assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0, "it waits for the rest");
+    // Callers that say nothing, from another address than the members', take no place of theirs.
+    let silent: Vec<_> = (0..200)
+        .map(|_| {
+            let caller = socket::socket(
+                AddressFamily::Inet,
+                SockType::Stream,
+                SockFlag::SOCK_CLOEXEC,
+                None,
+            )
+            .unwrap();
+            let from = SockaddrIn::new(127, 0, 0, 9, 0);
+            let SocketAddr::V4(to) = at else { panic!("{at}") };
+            bind(caller.as_raw_fd(), &from).unwrap();
+            let to = SockaddrIn::from(to);
+            // At the bound it is closed at once.
+            let _ = socket::connect(caller.as_raw_fd(), &to);
+            caller
+        })
+        .collect();
+    // From where the members call there is an answer.
+    cluster_info(at, "m0");
+    drop(silent);
+}

@@ -1,0 +1,321 @@
+//! The faults in the track record of etcd's robustness tests (`tests/robustness/README.md` of etcd-io/etcd), each as its situation.
+//! Numbers are those of etcd's issues.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use berth_harness::{
+    Cluster, Lan, Scratch, V3, V3Stream, base64, decode_int64, decode_text, need_root, rounds, until,
+};
+use serde_json::{Value, json};
+
+use crate::{FAST_ELECTION_FLAGS, berth};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// More entries than members keep behind a snapshot.
+const ENTRIES_TO_FORCE_SNAPSHOT: usize = 5_600;
+
+fn start(scratch: &Scratch, size: usize) -> Cluster {
+    let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "50"]].concat();
+    let cluster = Cluster::start(&berth(), scratch, size, &flags);
+    cluster.wait_all_healthy();
+    cluster
+}
+
+/// A write that may meet an election, and may be made twice.
+fn put(client: &V3, key: &str, value: &str) -> i64 {
+    until("a write", TIMEOUT, || client.put(key, value).ok())
+}
+
+fn revision(response: &Value) -> i64 {
+    decode_int64(&response["header"]["revision"])
+}
+
+fn events(response: &Value) -> &[Value] {
+    response["events"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn mod_revision(event: &Value) -> i64 {
+    decode_int64(&event["kv"]["mod_revision"])
+}
+
+fn watch_create_request(start: i64) -> Value {
+    json!({"create_request": {"key": base64("k"), "start_revision": start, "prev_kv": true}})
+}
+
+fn watch(client: &V3, start: i64) -> V3Stream {
+    let mut responses = client.stream("watch", &[watch_create_request(start)]).unwrap();
+    assert_eq!(responses.next().unwrap()["created"], true);
+    responses
+}
+
+/// The next events are exactly those of these revisions.
+fn expect_revisions(responses: &mut V3Stream, revisions: RangeInclusive<i64>) {
+    let mut seen = Vec::new();
+    while seen.last() < Some(revisions.end()) {
+        seen.extend(events(&responses.next().unwrap()).iter().map(mod_revision));
+    }
+    assert_eq!(seen, revisions.collect::<Vec<_>>());
+}
+
+/// Waits until all members have one revision, and compares their keys and histories.
+fn assert_members_agree(cluster: &Cluster, token: &str) {
+    let hashes = until("one revision on all members", TIMEOUT, || {
+        let hash = |address| {
+            let client = V3 {
+                token: token.to_owned(),
+                ..V3::new(address)
+            };
+            client.call("maintenance/hashkv", &json!({})).ok()
+        };
+        let all: Vec<Value> = cluster.clients().into_iter().map(hash).collect::<Option<_>>()?;
+        let position = |one: &Value| (revision(one), one["compact_revision"].clone());
+        all.iter()
+            .all(|one| position(one) == position(&all[0]))
+            .then_some(all)
+    });
+    assert!(
+        hashes.iter().all(|one| one["hash"] == hashes[0]["hash"]),
+        "{hashes:?}"
+    );
+}
+
+/// Writes, deletes, compacts and defragments until the member is gone; gives the last revision that it has acknowledged.
+fn run_workload(client: &V3, key: &str) -> i64 {
+    let mut last = 0;
+    while let Ok(written) = client.put(key, "v") {
+        last = written;
+        let Ok(deleted) = client.call("kv/deleterange", &json!({"key": base64(key)})) else {
+            break;
+        };
+        last = revision(&deleted);
+        // Another writer may have compacted further.
+        drop(client.call("kv/compaction", &json!({"revision": last})));
+        drop(client.call("maintenance/defragment", &json!({})));
+    }
+    last
+}
+
+/// A kill under load (13766), of a lone member (14370), during a defragmentation (14685), during a compaction at a delete (17780).
+#[test]
+fn kill_causes_no_lost_revision_or_divergence() {
+    for size in [1, 3] {
+        let scratch = Scratch::new();
+        let mut cluster = start(&scratch, size);
+        for round in 0..rounds(2, 20) {
+            let at = cluster.leader();
+            let client = &V3::new(cluster.client(at));
+            let first = put(client, "first", "v");
+            let acknowledged = std::thread::scope(|scope| {
+                let writers = ["a", "b", "c", "d"].map(|key| scope.spawn(move || run_workload(client, key)));
+                let goal = first + 40 + 7 * round;
+                until("some load", TIMEOUT, || {
+                    (put(client, "last", "v") > goal).then_some(())
+                });
+                cluster.kill(at);
+                writers
+                    .map(|writer| writer.join().unwrap())
+                    .into_iter()
+                    .max()
+                    .unwrap()
+            });
+            cluster.restart(at);
+            let read = until("a read", TIMEOUT, || {
+                client.call("kv/range", &json!({"key": base64("last")})).ok()
+            });
+            assert!(
+                acknowledged > first && revision(&read) >= acknowledged,
+                "{acknowledged}: {read}"
+            );
+            assert_members_agree(&cluster, "");
+        }
+    }
+}
+
+/// A member that restarts from its snapshot knows the rights (14571); a transaction that reads a compacted revision fails whole, on
+/// every member (18667).
+#[test]
+fn all_members_reject_the_same_requests() {
+    let scratch = Scratch::new();
+    let mut cluster = start(&scratch, 3);
+    let (leader, anonymous) = (cluster.leader(), V3::new(cluster.client(cluster.leader())));
+    let permission = json!({"permType": "READWRITE", "key": base64("k")});
+    anonymous.ok("auth/role/add", &json!({"name": "app"}));
+    anonymous.ok("auth/role/grant", &json!({"name": "app", "perm": permission}));
+    for name in ["root", "app"] {
+        anonymous.ok("auth/user/add", &json!({"name": name, "password": "pw"}));
+        anonymous.ok("auth/user/grant", &json!({"user": name, "role": name}));
+    }
+    anonymous.ok("auth/enable", &json!({}));
+    let [root, app] = ["root", "app"].map(|name| {
+        let response = anonymous.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
+        V3 {
+            token: response["token"].as_str().unwrap().to_owned(),
+            ..anonymous.clone()
+        }
+    });
+    for _ in 0..120 {
+        put(&app, "k", "before");
+    }
+    cluster.stop((leader + 1) % 3);
+    cluster.restart((leader + 1) % 3);
+    let last = put(&app, "k", "after");
+    assert_eq!(
+        app.put("other", "v").unwrap_err(),
+        "etcdserver: permission denied"
+    );
+    root.ok("kv/compaction", &json!({"revision": last}));
+    let write = json!({"request_put": {"key": base64("k"), "value": base64("lost")}});
+    let old_read = json!({"request_range": {"key": base64("k"), "revision": last - 1}});
+    let error = app
+        .call("kv/txn", &json!({"success": [write, old_read]}))
+        .unwrap_err();
+    assert!(error.ends_with("has been compacted"), "{error}");
+    assert_eq!(put(&root, "end", "v"), last + 1);
+    assert_members_agree(&cluster, &root.token);
+}
+
+/// Watches with `prev_kv` on a stream that nobody reads for a while lose nothing (17529), and no progress overtakes their events
+/// (15220). A transaction's events come once (17247). A compaction at a delete keeps its event, for a watch that is open (18089) and
+/// for one that begins there (19179).
+#[test]
+fn watches_deliver_each_event_once_and_before_progress() {
+    const WATCHES: usize = 20;
+    let scratch = Scratch::new();
+    let cluster = start(&scratch, 1);
+    let client = V3::new(cluster.client(0));
+    let value = "v".repeat(2_000);
+    let first = (0..50).map(|_| put(&client, "k", &value)).min().unwrap();
+    let requests = [
+        vec![watch_create_request(first); WATCHES],
+        vec![json!({"progress_request": {}})],
+    ]
+    .concat();
+    let mut starved = client.stream("watch", &requests).unwrap();
+    let write = json!({"request_put": {"key": base64("k"), "value": base64(&value)}});
+    let read = json!({"request_range": {"key": base64("k")}});
+    let txn = json!({"success": [read, write, read]});
+    let last = (0..50)
+        .map(|_| revision(&client.ok("kv/txn", &txn)))
+        .max()
+        .unwrap();
+    let (mut next, mut has_progress) = ([first; WATCHES], false);
+    while !has_progress || next != [last + 1; WATCHES] {
+        let response = starved.next().unwrap();
+        let Ok(id) = usize::try_from(decode_int64(&response["watch_id"])) else {
+            assert!(
+                next.iter().all(|next| *next > revision(&response)),
+                "{response} before {next:?}"
+            );
+            has_progress = true;
+            continue;
+        };
+        for event in events(&response) {
+            assert_eq!(mod_revision(event), next[id]);
+            assert!(next[id] == first || decode_int64(&event["prev_kv"]["mod_revision"]) == next[id] - 1);
+            next[id] += 1;
+        }
+    }
+    let open = watch(&client, 0);
+    let deleted = revision(&client.ok("kv/deleterange", &json!({"key": base64("k")})));
+    client.ok("kv/compaction", &json!({"revision": deleted}));
+    for mut responses in [open, watch(&client, deleted)] {
+        let response = responses.next().unwrap();
+        assert!(
+            matches!(events(&response), [event] if event["type"] == "DELETE" && mod_revision(event) == deleted),
+            "{response}"
+        );
+    }
+}
+
+/// A member that was cut off catches up by a snapshot while it defragments (20271), and by another soon after (18055). Its watches do
+/// not go back in time (15271); one that begins in its future tells neither of progress nor of older events (20221, twice).
+#[test]
+fn watches_honour_start_revision_across_snapshot_catch_up() {
+    need_root();
+    let scratch = Scratch::new();
+    let lan = Lan::new(&scratch, 3);
+    let flags = ["--snapshot-count", "200", "--election-timeout", "2000"];
+    let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
+    lan.on_bridge(|| {
+        cluster.wait_all_healthy();
+        let lagging = (cluster.leader() + 1) % 3;
+        let [ahead, behind] = [cluster.leader(), lagging].map(|at| V3 {
+            timeout: TIMEOUT,
+            ..V3::new(cluster.client(at))
+        });
+        for round in 1..=rounds(1, 3) {
+            let before = put(&ahead, "k", "before");
+            behind.get("k").unwrap();
+            let mut present = watch(&behind, 0);
+            lan.isolate(u8::try_from(lagging).unwrap());
+            let last = (0..10).map(|_| put(&ahead, "k", "meanwhile")).max().unwrap();
+            let mut future = behind
+                .stream(
+                    "watch",
+                    &[watch_create_request(last - 2), json!({"progress_request": {}})],
+                )
+                .unwrap();
+            assert_eq!(future.next().unwrap()["created"], true);
+            std::thread::scope(|scope| {
+                for _ in 0..16 {
+                    scope.spawn(|| {
+                        (0..ENTRIES_TO_FORCE_SNAPSHOT / 16)
+                            .map(|_| put(&ahead, "filler", ""))
+                            .max()
+                    });
+                }
+            });
+            lan.heal();
+            until("a snapshot", TIMEOUT, || {
+                drop(behind.call("maintenance/defragment", &json!({})));
+                let received = cluster.log(lagging).matches("snapshot received").count();
+                (received as u64 >= round).then_some(())
+            });
+            expect_revisions(&mut present, before + 1..=last);
+            let response = future.next().unwrap();
+            // After a short cut the old connection delivers some entries before the snapshot, one response for each.
+            let newest = events(&response).iter().map(mod_revision).max().unwrap_or(last);
+            assert!(
+                newest <= last && events(&response).iter().map(mod_revision).eq(last - 2..=newest),
+                "{response}"
+            );
+            if newest < last {
+                expect_revisions(&mut future, newest + 1..=last);
+            }
+            assert_members_agree(&cluster, "");
+        }
+    });
+}
+
+/// A leader that was paused answers no read from its old state (20418).
+#[test]
+fn resumed_leader_serves_no_stale_reads() {
+    let scratch = Scratch::new();
+    let cluster = start(&scratch, 3);
+    for round in 0..rounds(1, 10) {
+        let leader = cluster.leader();
+        let [old, other] = [leader, (leader + 1) % 3].map(|at| V3::new(cluster.client(at)));
+        let short_timeout_client = V3 {
+            timeout: Duration::from_millis(500),
+            ..other
+        };
+        put(&old, "k", "old");
+        cluster.pause(leader);
+        let value = format!("new {round}");
+        put(&short_timeout_client, "k", &value);
+        // They wait in the member's sockets when it wakes up.
+        let range = json!({"key": base64("k")});
+        let results = std::thread::scope(|scope| {
+            let reads = [(); 8].map(|()| scope.spawn(|| old.call("kv/range", &range)));
+            crate::nemesis::sleep_ms(100);
+            cluster.resume(leader);
+            reads.map(|read| read.join().unwrap())
+        });
+        for response in results.iter().flatten() {
+            assert_eq!(decode_text(&response["kvs"][0]["value"]), value);
+        }
+        assert_eq!(until("a read", TIMEOUT, || old.get("k").ok()), Some(value));
+    }
+}

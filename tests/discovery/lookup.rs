@@ -1,0 +1,165 @@
+//! What HTTP and DNS say about services, and one who asks all the time whether an address is another service's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use berth_harness::request_within;
+use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use serde_json::Value;
+
+use crate::owners::{Owners, foreign_addresses};
+
+/// The addresses of each name that has any.
+pub(crate) type AddressesByName = BTreeMap<String, BTreeSet<IpAddr>>;
+
+/// A server that does not answer in this time is asked again, or counts as one that says nothing.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Between two questions of a watchman: what is measured has processors to share with it.
+const PROBE_INTERVAL: Duration = Duration::from_millis(2);
+/// Of 256 questions so many are for the list of a member.
+const HTTP_PROBES_PER_256: u8 = 8;
+
+/// What a member lists; none if it does not answer.
+pub(crate) fn lookup_http(member: SocketAddr) -> Option<AddressesByName> {
+    let target = "/v2/keys/services?recursive=true";
+    let response = request_within(member, "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
+    if response.status == 404 {
+        return Some(AddressesByName::new());
+    }
+    let listed: Value = (response.status == 200).then(|| response.json())?;
+    let mut found = AddressesByName::new();
+    for service in listed["node"]["nodes"].as_array().into_iter().flatten() {
+        let name = service["key"].as_str().unwrap().rsplit('/').next().unwrap();
+        for endpoint in service["nodes"].as_array().into_iter().flatten() {
+            let endpoint: SocketAddr = endpoint["value"].as_str().unwrap().parse().unwrap();
+            found.entry(name.to_owned()).or_default().insert(endpoint.ip());
+        }
+    }
+    Some(found)
+}
+
+/// The addresses that a server gives for a service; none if it does not answer, or knows nothing yet.
+pub(crate) fn lookup_dns(server: SocketAddr, service: &str) -> Option<BTreeSet<IpAddr>> {
+    let mut query = Message::new(fastrand::u16(..), MessageType::Query, OpCode::Query);
+    let name = Name::from_ascii(format!("{service}.berth.")).unwrap();
+    query.add_query(Query::query(name, RecordType::A));
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    socket.connect(server).unwrap();
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
+    socket.send(&query.to_vec().unwrap()).ok()?;
+    let mut response = [0; 4096];
+    let length = socket.recv(&mut response).ok()?;
+    let response = Message::from_vec(&response[..length]).unwrap();
+    assert!(!response.metadata.truncation, "{service} has too many addresses");
+    let code = response.metadata.response_code;
+    if code == ResponseCode::ServFail {
+        return None;
+    }
+    let addresses = response.answers.iter().map(|record| {
+        let RData::A(address) = &record.data else {
+            panic!("{service}: {}", record.data)
+        };
+        IpAddr::V4(address.0)
+    });
+    let addresses: BTreeSet<IpAddr> = addresses.collect();
+    assert_eq!(
+        code == ResponseCode::NXDomain,
+        addresses.is_empty(),
+        "{service}: {response}"
+    );
+    Some(addresses)
+}
+
+/// Whom to ask about which names.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ProbeTargets {
+    pub(crate) http: Vec<SocketAddr>,
+    pub(crate) dns: Vec<SocketAddr>,
+    pub(crate) names: Vec<String>,
+}
+
+/// One who asks all the time. Dropping it ends it.
+#[derive(Debug)]
+pub(crate) struct Prober {
+    targets: Arc<Mutex<ProbeTargets>>,
+    /// Nothing is sent: its end is the signal.
+    stop_sender: Option<Sender<()>>,
+    thread: Option<JoinHandle<ProbeResults>>,
+}
+
+/// What a watchman saw.
+#[derive(Debug, Default)]
+pub(crate) struct ProbeResults {
+    pub(crate) responses: u64,
+    /// Answers that named another service's address.
+    pub(crate) wrong_addresses: Vec<String>,
+}
+
+impl Prober {
+    /// To be called where all servers are reached.
+    pub(crate) fn start(owners: Owners) -> Prober {
+        let targets = Arc::new(Mutex::new(ProbeTargets::default()));
+        let (stop_sender, stop_receiver) = channel();
+        let shared_targets = Arc::clone(&targets);
+        let thread = std::thread::spawn(move || {
+            fastrand::seed(berth_harness::seed(1));
+            let mut results = ProbeResults::default();
+            while stop_receiver.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let targets = shared_targets
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .clone();
+                probe_once(&targets, &owners, &mut results);
+            }
+            results
+        });
+        Prober {
+            targets,
+            stop_sender: Some(stop_sender),
+            thread: Some(thread),
+        }
+    }
+
+    pub(crate) fn set_targets(&self, targets: ProbeTargets) {
+        *self.targets.lock().unwrap_or_else(PoisonError::into_inner) = targets;
+    }
+
+    pub(crate) fn stop(mut self) -> ProbeResults {
+        self.stop_sender = None;
+        self.thread.take().unwrap().join().unwrap()
+    }
+}
+
+impl Drop for Prober {
+    fn drop(&mut self) {
+        self.stop_sender = None;
+        // A test that fails says why by itself.
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+/// Asks one of them something.
+fn probe_once(targets: &ProbeTargets, owners: &Owners, results: &mut ProbeResults) {
+    let before = owners.snapshot();
+    let responses: AddressesByName = if fastrand::u8(..) < HTTP_PROBES_PER_256 {
+        let member = fastrand::choice(&targets.http);
+        member.and_then(|member| lookup_http(*member)).unwrap_or_default()
+    } else {
+        let target = fastrand::choice(&targets.dns).zip(fastrand::choice(&targets.names));
+        let response = target.and_then(|(server, name)| Some((name.clone(), lookup_dns(*server, name)?)));
+        response.into_iter().collect()
+    };
+    let after = owners.snapshot();
+    for (name, response) in responses {
+        results.responses += 1;
+        let wrong_addresses = foreign_addresses(&name, &response, &before, &after).into_iter();
+        let line = |(address, owner)| format!("{name} was said to be at {address}, which is {owner:?}");
+        results.wrong_addresses.extend(wrong_addresses.map(line));
+    }
+}

@@ -1,0 +1,123 @@
+//! What `berth create FLAGS` and `docker create FLAGS` ask for: the engine holds the same container after either.
+//!
+//! The table has a line for each flag or pair of flags. `DIR` stands for a directory with the files that they name, `~` for
+//! a blank. A line that begins with `!` is refused by both.
+
+use std::fs;
+
+use berth_harness::{CommandOutput, run};
+use serde_json::Value;
+
+use crate::kills::Api;
+use crate::terminal::TIMEOUT;
+use crate::{TestBench, berth, skip_on_reference};
+
+const FLAG_CASES: &str = include_str!("cases/run_flags.txt");
+
+/// Drops what says nothing: the clients write the same default in different ways.
+fn strip_defaults(value: Value) -> Value {
+    match value {
+        Value::Object(map) => map
+            .into_iter()
+            // Chosen for each container, or by the terminal of the client.
+            .filter(|(key, _)| !["Created", "ConsoleSize"].contains(&key.as_str()))
+            .map(|(key, value)| (key, strip_defaults(value)))
+            .filter(|(_, value)| match value {
+                Value::Null => false,
+                Value::Bool(flag) => *flag,
+                Value::Number(number) => number.as_i64() != Some(0),
+                Value::String(text) => !text.is_empty(),
+                Value::Array(list) => !list.is_empty(),
+                Value::Object(map) => !map.is_empty(),
+            })
+            .collect(),
+        Value::Array(list) => list.into_iter().map(strip_defaults).collect(),
+        other @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => other,
+    }
+}
+
+/// The document of a container that is removed then, without what is its own.
+fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
+    let api = Api::new(bench);
+    let mut found = api
+        .expect_status("GET", &format!("/containers/{id}/json"), "", 200)
+        .json();
+    api.expect_status("DELETE", &format!("/containers/{id}"), "", 204);
+    // The docker client has been seen to send variables in another order than it was given them.
+    if let Some(variables) = found["Config"]["Env"].as_array_mut() {
+        variables.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
+    }
+    let text = serde_json::to_string_pretty(&strip_defaults(found)).unwrap();
+    text.replace(id, "ID").replace(&id[..12], "ID")
+}
+
+fn create(bench: &TestBench, use_berth: bool, args: &[&str]) -> CommandOutput {
+    let args = [&["create", "--name", "one"], args, &["app", "true"]].concat();
+    if use_berth {
+        let mut command = berth().command(&["--host", &bench.engine.host()]);
+        run(command.args(args), TIMEOUT)
+    } else {
+        bench.docker.run(&args)
+    }
+}
+
+#[test]
+fn berth_and_docker_create_identical_containers() {
+    if skip_on_reference("the command `berth`") {
+        return;
+    }
+    // The newest client: the older one does not know all flags.
+    let bench = TestBench::start(&[], |clients| clients.into_iter().next().unwrap());
+    let dir = bench.scratch.join("files");
+    fs::create_dir(&dir).unwrap();
+    for (name, text) in [
+        ("vars", "# remark\nA=1\nB=x y\n"),
+        ("labels", "# remark\na=b\nbare\n"),
+        ("seccomp.json", "{\"defaultAction\": \"SCMP_ACT_ALLOW\"}"),
+    ] {
+        fs::write(dir.join(name), text).unwrap();
+    }
+    bench.docker.ok(&["create", "--name", "other", "app", "true"]);
+    let subnet = crate::networks::subnet(&bench, 1);
+    bench
+        .docker
+        .ok(&["network", "create", "--subnet", &subnet, "net"]);
+    let fixed = crate::networks::subnet_address(&subnet, 77);
+    let mut mismatches = Vec::new();
+    for line in FLAG_CASES
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        let (refused, flags) = line
+            .strip_prefix('!')
+            .map_or((false, line), |flags| (true, flags));
+        let fill = |arg: &str| {
+            arg.replace('~', " ")
+                .replace("DIR", &dir.to_string_lossy())
+                .replace("ADDRESS", &fixed)
+        };
+        let args: Vec<String> = flags.split_whitespace().map(fill).collect();
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let results = [false, true].map(|use_berth| {
+            let finished = create(&bench, use_berth, &args);
+            match finished.code {
+                0 => inspect_and_remove(&bench, finished.stdout.trim()),
+                _ => format!("refused: {}", finished.stderr),
+            }
+        });
+        let rejections = results.iter().filter(|text| text.starts_with("refused")).count();
+        let agree = if refused {
+            rejections == 2
+        } else {
+            rejections == 0 && results[0] == results[1]
+        };
+        if !agree {
+            mismatches.push(format!(
+                "{line}\n--- docker\n{}\n--- berth\n{}",
+                results[0], results[1]
+            ));
+        }
+    }
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n=====\n"));
+    bench.finish();
+}

@@ -1,0 +1,155 @@
+//! Many clients at once at one container: every request is answered, what is told of it is true, and nothing stays.
+#![allow(
+    clippy::print_stdout,
+    reason = "what a run went through is worth a line in its log"
+)]
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_harness::{request_unix_within, rounds, until};
+use serde_json::Value;
+
+use crate::TestBench;
+use crate::kills::Api;
+use crate::stress::HostResources;
+
+/// Clients at once.
+const CLIENTS: u64 = 8;
+
+/// Operations of all of them when `BERTH_STORM_OPERATIONS` does not say it.
+const OPERATIONS: u64 = 64;
+const FULL_RUN_OPERATIONS: u64 = 200;
+
+/// Longest wait for one answer, on a machine that is busy: no operation takes more than a few runs.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What a client may ask for, and the answers that can be true.
+const ACTIONS: [(&str, &[u16]); 8] = [
+    ("start", &[204, 304, 409]),
+    ("start", &[204, 304, 409]),
+    ("stop?t=0", &[204, 304]),
+    ("stop?t=1", &[204, 304]),
+    ("restart?t=0", &[204]),
+    ("kill", &[204, 409]),
+    ("kill?signal=USR1", &[204, 409]),
+    ("pause", &[204, 409, 500]),
+];
+
+fn operations() -> u64 {
+    let text = std::env::var("BERTH_STORM_OPERATIONS");
+    text.map_or(rounds(OPERATIONS, FULL_RUN_OPERATIONS), |text| {
+        text.parse().expect("BERTH_STORM_OPERATIONS is a number")
+    })
+}
+
+fn state(api: &Api, name: &str) -> Value {
+    let document = api.expect_status("GET", &format!("/containers/{name}/json"), "", 200);
+    document.json()["State"].clone()
+}
+
+/// One client's part. Gives what it was told, counted.
+fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'static str, u16), u64> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut counts = BTreeMap::new();
+    for _ in 0..count {
+        let (action, valid_statuses) = ACTIONS[random.usize(..ACTIONS.len())];
+        let mut send = |action: &'static str, valid_statuses: &[u16]| {
+            let target = format!("/containers/box/{action}");
+            let response = request_unix_within(&bench.engine.socket(), "POST", &target, &[], b"", TIMEOUT)
+                .unwrap_or_else(|error| panic!("{action} was not answered: {error}"));
+            assert!(
+                valid_statuses.contains(&response.status),
+                "{action}: {} {}",
+                response.status,
+                response.text()
+            );
+            *counts.entry((action, response.status)).or_default() += 1;
+        };
+        send(action, valid_statuses);
+        if action == "pause" {
+            send("unpause", &[204, 409, 500]);
+        }
+    }
+    counts
+}
+
+/// What an inspect says is so: a process that is said to run does, and nothing runs of one that is said not to.
+fn assert_state_matches_host(api: &Api, cgroup: &str) {
+    let found = state(api, "box");
+    let running = found["Running"] == true;
+    let pid = found["Pid"].as_u64().unwrap();
+    assert_eq!(running, pid != 0, "{found}");
+    let alive = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    assert_eq!(running, alive.contains(cgroup), "{found}: {alive}");
+}
+
+fn run_concurrent_operations(flags: &[&str]) {
+    let bench = TestBench::new();
+    let api = Api::new(&bench);
+    bench
+        .docker
+        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    let before = until("the first container to be gone", TIMEOUT, || {
+        let host = HostResources::capture(&bench);
+        host.bridge_ports.is_empty().then_some(host)
+    });
+    let script = "trap : USR1; trap 'exit 3' TERM; while true; do sleep 0.1; done";
+    let create = [
+        &["create", "--name", "box", "-p", "127.0.0.1::80", "-v", "/data"],
+        flags,
+        &["app", "sh", "-c", script],
+    ];
+    let id = bench.docker.ok(&create.concat());
+    let count = operations() / CLIENTS;
+    let counts = std::thread::scope(|scope| {
+        let clients: Vec<_> = (0..CLIENTS)
+            .map(|seed| {
+                let bench = &bench;
+                scope.spawn(move || run_random_client(bench, seed, count))
+            })
+            .collect();
+        let counts = clients.into_iter().flat_map(|client| client.join().unwrap());
+        counts.collect::<Vec<_>>()
+    });
+    println!("{flags:?}: {counts:?}");
+    // A policy may be about to start it again: then it is neither running nor at rest for a moment.
+    until("the container to be at rest", TIMEOUT, || {
+        let found = state(&api, "box");
+        (found["Restarting"] == false).then_some(())
+    });
+    if flags.is_empty() {
+        assert_state_matches_host(&api, &id);
+    }
+    // It can be used as if nothing had happened.
+    drop(api.request("POST", "/containers/box/unpause", ""));
+    bench.docker.ok(&["restart", "-t", "0", "box"]);
+    assert_eq!(bench.docker.ok(&["exec", "box", "echo", "there"]), "there");
+    assert_state_matches_host(&api, &id);
+    bench.docker.ok(&["stop", "-t", "0", "box"]);
+    assert_state_matches_host(&api, &id);
+    bench.docker.ok(&["start", "box"]);
+    bench.docker.ok(&["rm", "-f", "-v", "box"]);
+    assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
+    assert_eq!(bench.docker.ok(&["volume", "ls", "-q"]), "");
+    until("the host to be as before", TIMEOUT, || {
+        (HostResources::capture(&bench) == before).then_some(())
+    });
+    bench.finish();
+}
+
+#[test]
+fn concurrent_operations_leave_container_consistent() {
+    if crate::skip_on_reference("what Berth's own process holds") {
+        return;
+    }
+    run_concurrent_operations(&[]);
+}
+
+#[test]
+fn concurrent_operations_with_restart_policy_leave_container_consistent() {
+    if crate::skip_on_reference("what Berth's own process holds") {
+        return;
+    }
+    run_concurrent_operations(&["--restart", "always"]);
+}

@@ -1,0 +1,231 @@
+//! The resolver of containers with answers that are too long for a datagram: what a client gets by which way.
+//!
+//! The questions are asked from within a container's network, as its programs would.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use berth_harness::until;
+
+use crate::networks::{subnet, subnet_address};
+use crate::{TestBench, skip_on_reference};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Where a container finds its resolver.
+const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
+
+/// Streams that the resolver holds for one container.
+const MAX_TCP_CONNECTIONS: usize = 16;
+
+/// Records of the long answer.
+const RECORD_COUNT: u8 = 100;
+
+/// A question for the addresses of a name, and how many bytes a datagram may have that answers it.
+fn query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
+    let mut bytes = vec![
+        0xab,
+        0xcd,
+        1,
+        0,
+        0,
+        1,
+        0,
+        0,
+        0,
+        0,
+        0,
+        u8::from(udp_size.is_some()),
+    ];
+    for label in name.split('.') {
+        bytes.push(u8::try_from(label.len()).unwrap());
+        bytes.extend_from_slice(label.as_bytes());
+    }
+    bytes.extend([0, 0, 1, 0, 1]);
+    if let Some(udp_size) = udp_size {
+        bytes.extend([0, 0, 41]);
+        bytes.extend(udp_size.to_be_bytes());
+        bytes.extend([0; 6]);
+    }
+    bytes
+}
+
+/// What an answer says: cut or whole, with how many records.
+fn summarize(response: &[u8]) -> String {
+    let kind = if response[2] & 2 == 0 { "whole" } else { "cut" };
+    format!("{kind} {}", u16::from_be_bytes([response[6], response[7]]))
+}
+
+fn framed(message: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(message.len()).unwrap();
+    [&length.to_be_bytes()[..], message].concat()
+}
+
+fn read_framed(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let mut length = [0; 2];
+    stream.read_exact(&mut length)?;
+    let mut message = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut message)?;
+    Ok(message)
+}
+
+/// The server's answer to any question: all records by a stream, and a datagram that says so.
+fn build_response(query: &[u8], records: u8) -> Vec<u8> {
+    let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
+    let mut bytes = query[..end].to_vec();
+    bytes[2] = if records == 0 { 0x83 } else { 0x81 };
+    bytes[3] = 0x80;
+    bytes[7] = records;
+    bytes[11] = 0;
+    for last in 0..records {
+        bytes.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 203, 0, 113, last]);
+    }
+    bytes
+}
+
+/// A name server on an address of loopback.
+fn start_dns_server(address: &str) {
+    let socket = UdpSocket::bind((address, 53)).unwrap();
+    let listener = TcpListener::bind((address, 53)).unwrap();
+    thread::spawn(move || {
+        let mut buffer = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer) {
+            let _ = socket.send_to(&build_response(&buffer[..length], 0), from);
+        }
+    });
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            while let Ok(query) = read_framed(&mut stream) {
+                let _ = stream.write_all(&framed(&build_response(&query, RECORD_COUNT)));
+            }
+        }
+    });
+}
+
+/// Runs `work` in the network of a container.
+fn in_container_netns<T: Send>(bench: &TestBench, name: &str, work: impl FnOnce() -> T + Send) -> T {
+    let pid = bench.docker.inspect(name, "/State/Pid");
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| {
+            let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();
+            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            work()
+        });
+        worker.join().unwrap()
+    })
+}
+
+fn query_udp(query: &[u8]) -> Vec<u8> {
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.send_to(query, RESOLVER).unwrap();
+    let mut buffer = vec![0; 65_535];
+    let (length, _) = socket.recv_from(&mut buffer).unwrap();
+    buffer.truncate(length);
+    buffer
+}
+
+fn connect() -> TcpStream {
+    let stream = TcpStream::connect_timeout(&SocketAddr::from(RESOLVER), TIMEOUT).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream
+}
+
+fn query_tcp(stream: &mut TcpStream, query: &[u8]) -> Vec<u8> {
+    stream.write_all(&framed(query)).unwrap();
+    read_framed(stream).unwrap()
+}
+
+fn start_with_dns() -> TestBench {
+    let bench = TestBench::new();
+    let subnet = subnet(&bench, 1);
+    bench
+        .docker
+        .ok(&["network", "create", "--subnet", &subnet, "net"]);
+    let server = subnet_address(&subnet, 53).replacen("10.", "127.", 1);
+    start_dns_server(&server);
+    for name in ["user", "web"] {
+        bench.docker.ok(&[
+            "run",
+            "-d",
+            "--name",
+            name,
+            "--network",
+            "net",
+            "--dns",
+            &server,
+            "app",
+            "sleep",
+            "1000",
+        ]);
+    }
+    bench
+}
+
+#[test]
+fn large_dns_responses_need_tcp_or_edns() {
+    if skip_on_reference("dockerd asks a server on loopback from within the container") {
+        return;
+    }
+    let bench = start_with_dns();
+    in_container_netns(&bench, "user", || {
+        for (udp_size, expected) in [(None, "cut 0"), (Some(600), "cut 35"), (Some(4096), "whole 100")] {
+            let response = query_udp(&query("long.example", udp_size));
+            assert_eq!(summarize(&response), expected, "{udp_size:?}");
+            assert!(
+                response.len() <= usize::from(udp_size.unwrap_or(512)),
+                "{udp_size:?}"
+            );
+        }
+        // Several questions on one stream, of names here and elsewhere.
+        let mut stream = connect();
+        for (name, expected) in [
+            ("web", "whole 1"),
+            ("long.example", "whole 100"),
+            ("user.net", "whole 1"),
+        ] {
+            assert_eq!(
+                summarize(&query_tcp(&mut stream, &query(name, None))),
+                expected,
+                "{name}"
+            );
+        }
+    });
+    bench.finish();
+}
+
+#[test]
+fn idle_and_malformed_connections_do_not_starve_the_resolver() {
+    if skip_on_reference("the resolver of Berth") {
+        return;
+    }
+    let bench = start_with_dns();
+    in_container_netns(&bench, "user", || {
+        let query = query("web", None);
+        for garbage in [
+            &[0, 5, 1, 2, 3, 4, 5][..],
+            &[0xff, 0xff, 0, 0],
+            &[0, 0],
+            &[0x10, 0x01, 0],
+        ] {
+            let mut stream = connect();
+            stream.write_all(garbage).unwrap();
+            // A reset ends it as well.
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+        let mut idle: Vec<TcpStream> = (0..MAX_TCP_CONNECTIONS).map(|_| connect()).collect();
+        // The next one has to wait for their end, and no longer.
+        let response = query_tcp(&mut connect(), &query);
+        assert_eq!(summarize(&response), "whole 1");
+        let ended = idle[0].read(&mut [0]);
+        assert!(matches!(ended, Ok(0)), "{ended:?}");
+    });
+    until("an answer for the other container", TIMEOUT, || {
+        let response = in_container_netns(&bench, "web", || query_tcp(&mut connect(), &query("user", None)));
+        (summarize(&response) == "whole 1").then_some(())
+    });
+    bench.finish();
+}

@@ -1,0 +1,316 @@
+//! `kill -9` of the engine at every step of a start: the container runs or does not, whole, and nothing is left.
+#![allow(
+    clippy::print_stdout,
+    reason = "which steps a run reached is worth a line in its log"
+)]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use berth_harness::{rounds, until};
+use nix::unistd::Pid;
+
+use crate::kills::{Api, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
+use crate::stress::{HostResources, wait_for_baseline};
+use crate::{TestBench, skip_on_reference};
+
+/// Kills at each step of a start, and with `BERTH_TEST_FULL`: more than 200 altogether then.
+const ROUNDS: usize = 1;
+const FULL_RUN_ROUNDS: usize = 19;
+
+/// Further tries for a step that was over each time before the kill came: one may take less time than a look does.
+const MAX_EXTRA_ROUNDS: usize = 150;
+
+/// A kill comes so much later than the look at most, in nanoseconds: less than the next step takes.
+const MAX_KILL_DELAY_NANOS: u64 = 200_000;
+
+/// How far a start has got, by what the host shows of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StartStep {
+    /// It was asked for.
+    Requested,
+    /// Overlay has used its work directory.
+    RootMounted,
+    /// The records have the plan.
+    PlanRecorded,
+    /// The files that name things are written.
+    FilesWritten,
+    CgroupCreated,
+    /// The bridge has its interface; its ports are published next.
+    NetworkCreated,
+    /// The keeper has its process.
+    ProcessSpawned,
+    /// Its root is the container's.
+    RootEntered,
+    /// It has lost its rights and has a filter of system calls.
+    SeccompLoaded,
+    /// It is the command.
+    CommandRunning,
+    /// The client has the answer.
+    Acknowledged,
+}
+
+impl StartStep {
+    const ALL: [Self; 11] = [
+        Self::Requested,
+        Self::RootMounted,
+        Self::PlanRecorded,
+        Self::FilesWritten,
+        Self::CgroupCreated,
+        Self::NetworkCreated,
+        Self::ProcessSpawned,
+        Self::RootEntered,
+        Self::SeccompLoaded,
+        Self::CommandRunning,
+        Self::Acknowledged,
+    ];
+}
+
+/// The places where the steps of a start show, and what was there before.
+struct StartObserver {
+    directory: PathBuf,
+    journal: PathBuf,
+    journal_mtime: SystemTime,
+    cgroups: Vec<PathBuf>,
+    bridge: PathBuf,
+    interfaces: usize,
+    children: PathBuf,
+    initial_children: String,
+    /// The new process, once it is there.
+    process: Option<PathBuf>,
+    root: u64,
+    reached: usize,
+}
+
+/// When the records were written last.
+fn last_modified(journal: &Path) -> SystemTime {
+    let times = ["a", "b"].map(|name| fs::metadata(journal.join(name)).unwrap().modified().unwrap());
+    times[0].max(times[1])
+}
+
+fn count_entries(path: &Path) -> usize {
+    fs::read_dir(path).map_or(0, Iterator::count)
+}
+
+impl StartObserver {
+    fn new(bench: &TestBench, keeper: Pid, id: &str) -> Self {
+        let (name, data) = (bench.scratch.name(), bench.scratch.join("engine"));
+        let groups = Path::new("/sys/fs/cgroup");
+        let controllers = fs::read_dir(groups).unwrap().flatten();
+        let mut cgroups: Vec<PathBuf> = controllers.map(|entry| entry.path().join(&name)).collect();
+        cgroups.push(groups.join(&name));
+        cgroups.retain(|group| group.is_dir());
+        cgroups.iter_mut().for_each(|group| group.push(id));
+        let journal = data.join("journal");
+        let bridge = Path::new("/sys/class/net").join(&name).join("brif");
+        let children = PathBuf::from(format!("/proc/{keeper}/task/{keeper}/children"));
+        Self {
+            directory: data.join("containers").join(id),
+            journal_mtime: last_modified(&journal),
+            journal,
+            cgroups,
+            interfaces: count_entries(&bridge),
+            bridge,
+            initial_children: fs::read_to_string(&children).expect("the kernel tells a process's children"),
+            children,
+            process: None,
+            root: fs::metadata("/").unwrap().dev(),
+            reached: 0,
+        }
+    }
+
+    /// Whether this step is done, when all before are.
+    fn is_done(&mut self, step: StartStep, acknowledged: bool) -> bool {
+        match step {
+            StartStep::Requested => true,
+            StartStep::RootMounted => self.directory.join("work/work").exists(),
+            StartStep::PlanRecorded => last_modified(&self.journal) != self.journal_mtime,
+            StartStep::FilesWritten => self.directory.join("hosts").exists(),
+            StartStep::CgroupCreated => self.cgroups.iter().any(|group| group.exists()),
+            StartStep::NetworkCreated => count_entries(&self.bridge) > self.interfaces,
+            StartStep::ProcessSpawned => {
+                let now = fs::read_to_string(&self.children).unwrap_or_default();
+                let new = now
+                    .split_whitespace()
+                    .find(|pid| !self.initial_children.split_whitespace().any(|old| old == *pid));
+                self.process = new.map(|pid| Path::new("/proc").join(pid));
+                self.process.is_some()
+            }
+            StartStep::RootEntered => {
+                fs::metadata(self.proc_path("root/")).is_ok_and(|root| root.dev() != self.root)
+            }
+            StartStep::SeccompLoaded => fs::read_to_string(self.proc_path("status"))
+                .is_ok_and(|status| status.contains("\nSeccomp:\t2")),
+            StartStep::CommandRunning => {
+                fs::read(self.proc_path("cmdline")).is_ok_and(|cmdline| cmdline.starts_with(b"sleep"))
+            }
+            StartStep::Acknowledged => acknowledged,
+        }
+    }
+
+    fn proc_path(&self, name: &str) -> PathBuf {
+        self.process
+            .as_deref()
+            .unwrap_or(Path::new("/nowhere"))
+            .join(name)
+    }
+
+    /// Goes on to the last step that is done.
+    fn poll(&mut self, acknowledged: &AtomicBool) -> StartStep {
+        let acknowledged = acknowledged.load(Ordering::Acquire);
+        while let Some(next) = StartStep::ALL.get(self.reached + 1)
+            && self.is_done(*next, acknowledged)
+        {
+            self.reached += 1;
+        }
+        if acknowledged {
+            self.reached = StartStep::ALL.len() - 1;
+        }
+        StartStep::ALL[self.reached]
+    }
+}
+
+/// Starts a container, kills the engine `later` after this step, and says how far the start had got.
+fn kill_at(
+    bench: &mut TestBench,
+    api: &Api,
+    keeper: Pid,
+    round: usize,
+    step: StartStep,
+    delay: Duration,
+) -> StartStep {
+    let name = format!("start{round}");
+    let config = r#"{"Image":"app","Cmd":["sleep","1000"],"ExposedPorts":{"80/tcp":{}},
+        "HostConfig":{"PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}}}"#;
+    let created = api.expect_status("POST", &format!("/containers/create?name={name}"), config, 201);
+    let id = created.json()["Id"].as_str().unwrap().to_owned();
+    let mut observer = StartObserver::new(bench, keeper, &id);
+    let (requesting, acknowledged) = (AtomicBool::new(false), AtomicBool::new(false));
+    let reached = std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            requesting.store(true, Ordering::Release);
+            if let Ok(response) = api.request("POST", &format!("/containers/{name}/start"), "") {
+                assert_eq!(response.status, 204, "{name}: {}", response.text());
+                acknowledged.store(true, Ordering::Release);
+            }
+        });
+        while !requesting.load(Ordering::Acquire) {
+            std::hint::spin_loop();
+        }
+        let deadline = Instant::now() + TIMEOUT;
+        while observer.poll(&acknowledged) < step {
+            assert!(Instant::now() < deadline, "{name} has not come to {step:?}");
+        }
+        let due = Instant::now() + delay;
+        while Instant::now() < due {
+            observer.poll(&acknowledged);
+        }
+        let reached = observer.poll(&acknowledged);
+        bench.engine.kill();
+        client.join().unwrap();
+        if acknowledged.load(Ordering::Acquire) {
+            StartStep::Acknowledged
+        } else {
+            reached
+        }
+    });
+    bench.engine.restart();
+    check_recovered_state(bench, api, &name, &id, reached);
+    reached
+}
+
+/// The container runs, or it can be started as if nothing had been.
+fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, id: &str, reached: StartStep) {
+    let state = || {
+        api.expect_status("GET", &format!("/containers/{id}/json"), "", 200)
+            .json()["State"]
+            .clone()
+    };
+    let before = state();
+    match before["Status"].as_str().unwrap() {
+        "running" => assert!(reached > StartStep::PlanRecorded, "{name} runs after {reached:?}"),
+        "created" => {
+            assert!(reached < StartStep::Acknowledged, "{name} was started: {before}");
+            assert_eq!(before["Pid"], 0, "{before}");
+            wait_for_cgroup_removal(bench, id);
+            api.expect_status("POST", &format!("/containers/{id}/start"), "", 204);
+        }
+        other => panic!("{name} is {other} after {reached:?}: {before}"),
+    }
+    let pid = state()["Pid"].as_u64().unwrap();
+    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
+    assert_eq!(cmdline, b"sleep\x001000\x00", "{name}: {before}");
+    assert_eq!(bench.docker.ok(&["exec", name, "echo", "there"]), "there");
+    api.expect_status("DELETE", &format!("/containers/{id}?force=1"), "", 204);
+}
+
+#[test]
+fn start_is_atomic_when_engine_is_killed_at_any_step() {
+    if skip_on_reference("a killed engine") {
+        return;
+    }
+    let mut bench = TestBench::new();
+    let api = Api::new(&bench);
+    bench
+        .docker
+        .ok(&["run", "-d", "--name", "beside", "app", "sleep", "2000"]);
+    let keeper = keeper_pid(&bench, "beside");
+    // The same start once without a kill: all that is made once is made.
+    bench
+        .docker
+        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
+    let before = until("the first start to be gone", TIMEOUT, || {
+        let before = host(&bench);
+        (before.bridge_ports.len() == 1).then_some(before)
+    });
+    let mut reached: BTreeMap<StartStep, usize> = BTreeMap::new();
+    let (started, mut round) = (Instant::now(), 0);
+    let rounds = rounds(ROUNDS, FULL_RUN_ROUNDS);
+    fastrand::seed(berth_harness::seed(1));
+    for (index, step) in StartStep::ALL.into_iter().enumerate() {
+        for attempt in 0..rounds + MAX_EXTRA_ROUNDS {
+            if attempt >= rounds && reached.contains_key(&step) {
+                break;
+            }
+            // At once, and some time later.
+            let delay = if attempt % 2 == 0 {
+                0
+            } else {
+                fastrand::u64(..MAX_KILL_DELAY_NANOS)
+            };
+            // What is over before it is seen may still be met some time after the step before it.
+            let target_previous = attempt >= rounds && attempt % 2 == 1;
+            let target = StartStep::ALL[index.saturating_sub(usize::from(target_previous))];
+            let at = kill_at(
+                &mut bench,
+                &api,
+                keeper,
+                round,
+                target,
+                Duration::from_nanos(delay),
+            );
+            *reached.entry(at).or_insert(0) += 1;
+            round += 1;
+        }
+    }
+    println!("{round} kills in {:?}, after: {reached:?}", started.elapsed());
+    for step in StartStep::ALL {
+        assert!(
+            reached.contains_key(&step),
+            "no kill fell after {step:?}: {reached:?}"
+        );
+    }
+    wait_for_baseline(&before, || host(&bench));
+    assert_eq!(
+        keeper_pid(&bench, "beside"),
+        keeper,
+        "the keeper outlives all engines"
+    );
+    bench.docker.ok(&["rm", "-f", "beside"]);
+    bench.finish();
+}

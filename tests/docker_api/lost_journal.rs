@@ -1,0 +1,66 @@
+//! Somebody moves the engine's records away: what runs goes on and is known, and so is the rest.
+
+use crate::{TestBench, skip_on_reference};
+
+#[test]
+fn containers_survive_loss_of_the_journal() {
+    if skip_on_reference("Berth's data directory") {
+        return;
+    }
+    let mut bench = TestBench::new();
+    let docker = bench.docker.clone();
+    docker.ok(&["network", "create", "net"]);
+    docker.run(&["run", "--name", "ended", "app", "sh", "-c", "exit 3"]);
+    for name in ["web", "db"] {
+        let port = ["-p", "127.0.0.1::80"];
+        let line = [
+            &["run", "-d", "--name", name, "--network", "net"],
+            &port[..],
+            &["app", "sleep", "1000"],
+        ];
+        docker.ok(&line.concat());
+    }
+    let format = "{{.Name}} {{.State.Status}} {{.State.ExitCode}} {{.State.Pid}} {{.NetworkSettings.Ports}}";
+    let state = || docker.ok(&["inspect", "--format", format, "ended", "web", "db"]);
+    let before = state();
+    bench.engine.kill();
+    let data = bench.scratch.join("engine");
+    std::fs::rename(data.join("journal"), data.join("away")).unwrap();
+    bench.engine.restart();
+    assert_eq!(state(), before.replace("ended exited 3", "ended exited 255"));
+    let ping = docker.ok(&["exec", "web", "ping", "-c", "1", "-q", "db"]);
+    assert!(ping.contains("1 packets received"), "{ping}");
+    // Containers of an older berth have no copies of their records: nobody ends them.
+    bench.engine.kill();
+    std::fs::remove_dir_all(data.join("journal")).unwrap();
+    let ids = container_ids(&data);
+    for id in &ids {
+        std::fs::remove_file(data.join("containers").join(id).join("record")).unwrap();
+    }
+    let pid = before
+        .lines()
+        .nth(1)
+        .and_then(|line| line.split(' ').nth(3))
+        .unwrap()
+        .to_owned();
+    bench.engine.restart();
+    assert_eq!(docker.ok(&["ps", "-aq"]), "");
+    let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    assert_eq!(process_name(), "sleep\n");
+    // Nor does an engine that ends take them with it. The records come back, and all is as it was.
+    bench.engine.stop();
+    assert_eq!(process_name(), "sleep\n");
+    std::fs::remove_dir_all(data.join("journal")).unwrap();
+    std::fs::rename(data.join("away"), data.join("journal")).unwrap();
+    bench.engine.restart();
+    assert_eq!(state(), before);
+    docker.ok(&["rm", "-f", "ended", "web", "db"]);
+    docker.ok(&["network", "rm", "net"]);
+    bench.finish();
+}
+
+/// The containers that have directories.
+fn container_ids(data: &std::path::Path) -> Vec<std::ffi::OsString> {
+    let entries = std::fs::read_dir(data.join("containers")).unwrap();
+    entries.map(|entry| entry.unwrap().file_name()).collect()
+}

@@ -1,0 +1,298 @@
+//! Names in networks that users make: who knows them, who is asked for others, and what the files say.
+
+use std::net::UdpSocket;
+use std::time::{Duration, Instant};
+
+use berth_harness::until;
+
+use crate::networks::{
+    assert_fails, create_network, fetch, inspect, lookup, run_idle, run_web_server, subnet_address,
+    wait_until_reachable,
+};
+use crate::{TestBench, skip_on_reference, with_each_client};
+
+#[test]
+fn container_names_resolve_only_within_their_network() {
+    with_each_client(&[], |bench| {
+        let front = create_network(bench, "front", 1, &["--label", "a=b"]);
+        create_network(bench, "back", 2, &[]);
+        let docker = &bench.docker;
+        run_web_server(docker, "web", &["--network", "front", "--network-alias", "www"]);
+        run_web_server(docker, "db", &["--network", "back"]);
+        run_web_server(docker, "lone", &[]);
+        run_idle(docker, "user", &["--network", "front"]);
+        let short = docker.ok(&["ps", "-q", "--filter", "name=web"]);
+        for name in ["web", "WEB", "www", "web.front", &short] {
+            wait_until_reachable(docker, "user", name);
+        }
+        let address = docker.ok(&[
+            "inspect",
+            "-f",
+            "{{.NetworkSettings.Networks.front.IPAddress}}",
+            "web",
+        ]);
+        assert!(
+            address.starts_with(subnet_address(&front, 0).trim_end_matches('0')),
+            "{address}"
+        );
+        assert!(lookup(docker, "user", &address).contains("web.front"));
+        for name in ["db", "lone"] {
+            assert_eq!(fetch(docker, "user", name), "", "{name} is in another network");
+        }
+        // Neither by its address.
+        for other in ["db", "lone"] {
+            let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+            let address = docker.ok(&["inspect", "-f", format, other]);
+            assert_eq!(
+                fetch(docker, "user", &address),
+                "",
+                "{address} is in another network"
+            );
+        }
+        let resolver = docker.ok(&["exec", "user", "cat", "/etc/resolv.conf"]);
+        assert!(
+            resolver.contains("nameserver 127.0.0.11\n") && resolver.contains("ndots:0"),
+            "{resolver}"
+        );
+        assert_eq!(
+            docker.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"]),
+            ""
+        );
+        let endpoint = &inspect(docker, "container", "web")["NetworkSettings"]["Networks"]["front"];
+        assert_eq!(endpoint["Aliases"], serde_json::json!(["www", short]));
+        let network = inspect(docker, "network", "front");
+        assert_eq!(network["Labels"]["a"], "b");
+        assert_eq!(network["Containers"].as_object().unwrap().len(), 2);
+        if !bench
+            .engine
+            .differs("dockerd tells a gateway only if it was asked for")
+        {
+            let gateway = &network["IPAM"]["Config"][0]["Gateway"];
+            assert_eq!(gateway.as_str().unwrap(), subnet_address(&front, 1));
+        }
+        assert_fails(docker, &["network", "rm", "front"], "has active endpoints");
+        docker.ok(&["stop", "-t", "0", "web"]);
+        let found = lookup(docker, "user", "web");
+        assert!(
+            !found.contains(&address),
+            "a stopped container has no name: {found}"
+        );
+    });
+}
+
+#[test]
+fn networks_and_dns_survive_engine_restart() {
+    if skip_on_reference("a killed engine") {
+        return;
+    }
+    let mut bench = TestBench::new();
+    create_network(&bench, "front", 1, &["--label", "keep"]);
+    let docker = bench.docker.clone();
+    run_web_server(&docker, "web", &["--network", "front", "-p", "127.0.0.1::80"]);
+    run_idle(&docker, "user", &["--network", "front"]);
+    wait_until_reachable(&docker, "user", "web");
+    let before = inspect(&docker, "network", "front");
+    bench.engine.kill();
+    bench.engine.restart();
+    assert_eq!(inspect(&docker, "network", "front"), before);
+    wait_until_reachable(&docker, "user", "web");
+    // The address of a running container is nobody else's.
+    run_idle(&docker, "third", &["--network", "front"]);
+    let format = "{{.NetworkSettings.Networks.front.IPAddress}}";
+    let addresses = ["web", "user", "third"].map(|name| docker.ok(&["inspect", "-f", format, name]));
+    let different: std::collections::BTreeSet<_> = addresses.iter().collect();
+    assert_eq!(different.len(), 3, "{addresses:?}");
+    docker.ok(&["rm", "-f", "web", "user", "third"]);
+    docker.ok(&["network", "rm", "front"]);
+    bench.engine.kill();
+    bench.engine.restart();
+    let names = docker.ok(&["network", "ls", "--format", "{{.Name}} {{.Driver}}"]);
+    assert_eq!(names, "bridge bridge\nhost host\nnone null");
+    bench.finish();
+}
+
+/// Answers every question for one name with an address, on a loopback address of the test's own.
+fn start_dns_server(address: String) {
+    let socket = UdpSocket::bind((address, 53)).unwrap();
+    std::thread::spawn(move || {
+        let mut buffer = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer) {
+            let mut response = buffer[..length].to_vec();
+            // An answer with one record: the name asked for, A, IN, 60 seconds, 203.0.113.9; none for AAAA.
+            let is_a = response[length - 3] == 1 || response.windows(4).any(|part| part == [0, 1, 0, 1]);
+            response[2] = 0x81;
+            response[3] = 0x80;
+            response[7] = u8::from(is_a);
+            response[10] = 0;
+            response[11] = 0;
+            let question = 12 + response[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
+            response.truncate(question);
+            if is_a {
+                response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 203, 0, 113, 9]);
+            }
+            let _ = socket.send_to(&response, from);
+        }
+    });
+}
+
+#[test]
+fn external_names_are_forwarded_to_container_dns_servers() {
+    let bench = TestBench::new();
+    let front = create_network(&bench, "front", 1, &[]);
+    create_network(&bench, "inner", 2, &["--internal"]);
+    let docker = &bench.docker;
+    let server = subnet_address(&front, 53).replacen("10.", "127.", 1);
+    start_dns_server(server.clone());
+    run_idle(docker, "user", &["--network", "front", "--dns", &server]);
+    if !bench
+        .engine
+        .differs("dockerd asks a server on loopback from within the container")
+    {
+        assert!(lookup(docker, "user", "else.where").contains("203.0.113.9"));
+    }
+    // What leads nowhere asks nobody, and lets nobody through.
+    run_idle(docker, "closed", &["--network", "inner", "--dns", &server]);
+    assert!(!lookup(docker, "closed", "else.where").contains("203.0.113.9"));
+    run_web_server(docker, "web", &["--network", "inner"]);
+    wait_until_reachable(docker, "closed", "web");
+    let routes = docker.ok(&["exec", "closed", "ip", "route"]);
+    if !bench
+        .engine
+        .differs("a closed network of dockerd 20.10 has a route that leads nowhere")
+    {
+        assert!(!routes.contains("default"), "{routes}");
+    }
+    bench.finish();
+}
+
+#[test]
+fn shared_alias_resolves_round_robin() {
+    let bench = TestBench::new();
+    let front = create_network(&bench, "front", 1, &[]);
+    let docker = &bench.docker;
+    for name in ["one", "two"] {
+        run_web_server(docker, name, &["--network", "front", "--network-alias", "both"]);
+    }
+    // Nobody answers there.
+    let silent = subnet_address(&front, 54).replacen("10.", "127.", 1);
+    let _silent = UdpSocket::bind((silent.as_str(), 53)).unwrap();
+    run_idle(docker, "user", &["--network", "front", "--dns", &silent]);
+    let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
+    until("each of them first", Duration::from_secs(30), || {
+        let firsts = [(); 4].map(|()| {
+            let found = lookup(docker, "user", "both");
+            let position = |address: &String| found.find(&format!("{address}\n"));
+            position(&addresses[0]) < position(&addresses[1])
+        });
+        (firsts.contains(&true) && firsts.contains(&false)).then_some(())
+    });
+    if !bench
+        .engine
+        .differs("dockerd asks other servers for the names of its networks' addresses")
+    {
+        let started = Instant::now();
+        let found = lookup(docker, "user", &subnet_address(&front, 99));
+        assert!(found.contains("NXDOMAIN") || !found.contains("name ="), "{found}");
+        assert!(
+            started.elapsed() < Duration::from_secs(4),
+            "{:?}",
+            started.elapsed()
+        );
+    }
+    docker.ok(&["rm", "-f", "one", "two", "user"]);
+    docker.ok(&["network", "rm", "front"]);
+    bench.finish();
+}
+
+#[test]
+fn host_and_dns_flags_appear_in_hosts_and_resolv_conf() {
+    with_each_client(&[], |bench| {
+        if bench.docker.version.starts_with("28") && bench.engine.differs("the client asks for version 1.44")
+        {
+            return;
+        }
+        let docker = &bench.docker;
+        let printed = docker.ok(&[
+            "run",
+            "--rm",
+            "-h",
+            "ship",
+            "--domainname",
+            "sea",
+            "--add-host",
+            "pier:192.0.2.7",
+            "--add-host",
+            "outside:host-gateway",
+            "--dns",
+            "192.0.2.53",
+            "--dns-search",
+            "corp.test",
+            "--dns-option",
+            "timeout:3",
+            "--mac-address",
+            "02:42:0a:0b:0c:0e",
+            "app",
+            "sh",
+            "-c",
+            "cat /etc/hosts /etc/resolv.conf; hostname; ip link show eth0; ip route",
+        ]);
+        let gateway = subnet_address(&bench.scratch.subnet(), 1);
+        for part in [
+            "192.0.2.7\tpier\n",
+            &format!("{gateway}\toutside\n"),
+            "\tship.sea ship\n",
+            "nameserver 192.0.2.53\n",
+            "search corp.test\n",
+            "options timeout:3\n",
+            "\nship\n",
+            "02:42:0a:0b:0c:0e",
+            &format!("default via {gateway}"),
+        ] {
+            assert!(printed.contains(part), "{part:?} in {printed}");
+        }
+    });
+}
+
+/// Compose files name links, options and addresses before anything runs.
+#[test]
+fn link_can_be_declared_before_its_target_exists() {
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    create_network(&bench, "front", 1, &[]);
+    run_idle(docker, "user", &["--network", "front", "--link", "db:base"]);
+    docker
+        .run(&["exec", "user", "ping", "-c1", "base"])
+        .assert_fails("bad address");
+    run_idle(docker, "db", &["--network", "front"]);
+    assert!(lookup(docker, "user", "base").contains(&inspect_address(docker, "db")));
+    create_network(&bench, "more", 2, &[]);
+    docker.ok(&[
+        "network",
+        "connect",
+        "--link-local-ip",
+        "169.254.7.7",
+        "--driver-opt",
+        "a=b",
+        "more",
+        "user",
+    ]);
+    let addresses = docker.ok(&["exec", "user", "ip", "addr", "show", "eth1"]);
+    assert!(addresses.contains("169.254.7.7/16"), "{addresses}");
+    let endpoint = docker.ok(&["inspect", "-f", "{{json .NetworkSettings.Networks.more}}", "user"]);
+    assert!(
+        endpoint.contains("169.254.7.7") && endpoint.contains("{\"a\":\"b\"}"),
+        "{endpoint}"
+    );
+    docker.ok(&["rm", "-f", "user", "db"]);
+    docker.ok(&["network", "rm", "front", "more"]);
+    bench.finish();
+}
+
+fn inspect_address(docker: &berth_harness::DockerCli, name: &str) -> String {
+    docker.ok(&[
+        "inspect",
+        "-f",
+        "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
+        name,
+    ])
+}

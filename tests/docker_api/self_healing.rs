@@ -1,0 +1,174 @@
+//! What scripts and clean-up jobs take away from a running engine comes back: its nftables table, its bridges, its run directory.
+//! Containers run on.
+
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+use berth_harness::{enter_new_netns, free_port, run, until};
+
+use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, wait_for_http};
+use crate::{TestBench, skip_on_reference};
+
+const SKIP_REASON: &str = "Berth's own interfaces and files";
+
+fn run_ok(program: &str, args: &[&str]) {
+    run(Command::new(program).args(args), TIMEOUT).ok();
+}
+
+fn pid(bench: &TestBench, name: &str) -> String {
+    bench.docker.inspect(name, "/State/Pid")
+}
+
+/// The bridges of an engine: its own, and those of its other networks.
+fn bridges(bench: &TestBench) -> Vec<String> {
+    let interfaces = std::fs::read_dir("/sys/class/net").unwrap();
+    let names = interfaces.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    names
+        .filter(|name| name.starts_with(&bench.scratch.name()))
+        .collect()
+}
+
+fn delete_bridges(bench: &TestBench) {
+    let bridges = bridges(bench);
+    assert_eq!(bridges.len(), 2, "{bridges:?}");
+    for bridge in bridges {
+        run_ok("ip", &["link", "delete", &bridge]);
+    }
+}
+
+fn is_unreachable(address: &str) -> bool {
+    let address = address.parse().unwrap();
+    TcpStream::connect_timeout(&address, Duration::from_millis(300)).is_err()
+}
+
+#[test]
+fn deleted_bridges_and_rules_are_restored_for_running_containers() {
+    if skip_on_reference(SKIP_REASON) {
+        return;
+    }
+    let mut bench = TestBench::new();
+    let docker = bench.docker.clone();
+    docker.ok(&["network", "create", "lan"]);
+    let [own, lan] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    for (name, network, address) in [("web", "bridge", &own), ("shop", "lan", &lan)] {
+        let flags = ["run", "-d", "--name", name, "--network", network, "-p"];
+        docker.ok(&[&flags[..], &[&format!("{address}:80")], &HTTP_SERVER_ARGS].concat());
+        wait_for_http(address);
+    }
+    let before = pid(&bench, "web");
+    let table = ["delete", "table", "inet", &bench.scratch.name()];
+    // Within seconds, by itself.
+    run_ok("nft", &table);
+    delete_bridges(&bench);
+    assert!(is_unreachable(&own) && is_unreachable(&lan));
+    wait_for_http(&own);
+    wait_for_http(&lan);
+    // At once for what starts.
+    run_ok("nft", &table);
+    delete_bridges(&bench);
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| docker.ok(&["run", "--rm", "--network", "lan", "app", "true"]));
+        }
+        docker.ok(&["restart", "-t", "0", "shop"]);
+    });
+    wait_for_http(&lan);
+    wait_for_http(&own);
+    // While there is no engine.
+    bench.engine.stop();
+    run_ok("nft", &table);
+    delete_bridges(&bench);
+    bench.engine.restart();
+    wait_for_http(&own);
+    wait_for_http(&lan);
+    let wget = [
+        "exec",
+        "shop",
+        "busybox",
+        "wget",
+        "-q",
+        "-O",
+        "-",
+        "http://shop/index.html",
+    ];
+    assert!(docker.ok(&wget).contains("hello"), "names are resolved");
+    assert_eq!(pid(&bench, "web"), before);
+    docker.ok(&["rm", "-f", "web", "shop"]);
+    docker.ok(&["network", "rm", "lan"]);
+    bench.finish();
+}
+
+/// An engine with a container `db` whose run directory and socket were deleted, and are back; and the container's process.
+fn start_and_delete_run_dir(flags: &[&str]) -> (TestBench, String) {
+    let bench = TestBench::start(flags, |clients| clients.into_iter().next().unwrap());
+    let docker = bench.docker.clone();
+    docker.ok(&["run", "-d", "--name", "db", "app", "sleep", "1000"]);
+    let before = pid(&bench, "db");
+    let run_dir = bench.scratch.join("run");
+    std::fs::remove_dir_all(&run_dir).unwrap();
+    std::fs::remove_file(bench.engine.socket()).unwrap();
+    until("the socket to be back", TIMEOUT, || {
+        (docker.run(&["version"]).code == 0).then_some(())
+    });
+    assert_eq!(pid(&bench, "db"), before);
+    assert_eq!(docker.ok(&["exec", "db", "echo", "works"]), "works");
+    until("the run directory to be back", TIMEOUT, || {
+        run_dir.join("keeper").join("lock").exists().then_some(())
+    });
+    (bench, before)
+}
+
+#[test]
+fn engine_recreates_deleted_run_directory_and_keeps_containers() {
+    if skip_on_reference(SKIP_REASON) {
+        return;
+    }
+    let (mut bench, before) = start_and_delete_run_dir(&[]);
+    bench.engine.stop();
+    bench.engine.restart();
+    assert_eq!(pid(&bench, "db"), before, "it runs on");
+    // Also when there is nobody to make it again.
+    bench.engine.kill();
+    std::fs::remove_dir_all(bench.scratch.join("run")).unwrap();
+    bench.engine.restart();
+    assert_eq!(pid(&bench, "db"), before, "it runs on");
+    bench.docker.ok(&["rm", "-f", "db"]);
+    bench.finish();
+}
+
+#[test]
+fn front_process_gets_the_recreated_socket() {
+    if skip_on_reference(SKIP_REASON) {
+        return;
+    }
+    let (bench, _) = start_and_delete_run_dir(&["--privilege-split"]);
+    bench.docker.ok(&["rm", "-f", "db"]);
+    bench.finish();
+}
+
+#[test]
+fn restart_restores_forwarding_drop_rules_after_ruleset_flush() {
+    if skip_on_reference(SKIP_REASON) {
+        return;
+    }
+    // All rules of the host go. It has not forwarded anything before.
+    enter_new_netns();
+    std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
+    let mut bench = TestBench::new();
+    let rules = || {
+        run(
+            Command::new("nft").args(["list", "table", "inet", "berth_forwarding"]),
+            TIMEOUT,
+        )
+    };
+    let before = rules();
+    let before = before.ok();
+    assert!(before.contains("drop"), "{before}");
+    bench.engine.stop();
+    run_ok("nft", &["flush", "ruleset"]);
+    assert_ne!(rules().code, 0);
+    bench.engine.restart();
+    assert_eq!(rules().ok(), before);
+    bench.finish();
+}

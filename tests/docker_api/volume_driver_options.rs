@@ -1,0 +1,134 @@
+//! Volumes that are mounted from elsewhere, as compose files have them: a directory of the host, memory.
+
+use std::fs;
+
+use crate::TestBench;
+
+fn mounts_below(path: &std::path::Path) -> usize {
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
+    let below = path.display().to_string();
+    table
+        .lines()
+        .filter(|line| line.split(' ').nth(4).is_some_and(|at| at.starts_with(&below)))
+        .count()
+}
+
+fn create(bench: &TestBench, name: &str, options: &[&str]) -> berth_harness::CommandOutput {
+    let flags = options.iter().flat_map(|option| ["--opt", option]);
+    let args: Vec<&str> = ["volume", "create"]
+        .into_iter()
+        .chain(flags)
+        .chain([name])
+        .collect();
+    bench.docker.run(&args)
+}
+
+#[test]
+fn volume_can_bind_a_host_directory() {
+    let mut bench = TestBench::new();
+    let host_dir = bench.scratch.join("place");
+    fs::create_dir(&host_dir).unwrap();
+    let device = format!("device={}", host_dir.display());
+    create(&bench, "host", &["type=none", "o=bind", &device]).ok();
+    create(&bench, "still", &["type=none", "o=bind,ro", &device]).ok();
+    let docker = &bench.docker;
+    let volumes = bench.data_dir().join("volumes");
+    let shown = docker.ok(&[
+        "volume",
+        "inspect",
+        "-f",
+        "{{.Options.o}} {{.Options.type}}",
+        "host",
+    ]);
+    assert_eq!(shown, "bind none");
+    docker.ok(&[
+        "run",
+        "--rm",
+        "-v",
+        "host:/d",
+        "app",
+        "sh",
+        "-c",
+        "echo inside > /d/file",
+    ]);
+    assert_eq!(fs::read_to_string(host_dir.join("file")).unwrap(), "inside\n");
+    assert_eq!(mounts_below(&volumes), 0, "nobody has it any more");
+    docker
+        .run(&["run", "--rm", "-v", "still:/d", "app", "touch", "/d/new"])
+        .assert_fails("Read-only");
+    // Files go in and out while the container is stopped, and an engine that comes back knows who has what.
+    docker.ok(&["create", "--name", "box", "-v", "host:/d", "app", "sleep", "1000"]);
+    fs::write(bench.scratch.join("copied"), "by cp\n").unwrap();
+    docker.ok(&[
+        "cp",
+        &bench.scratch.join("copied").to_string_lossy(),
+        "box:/d/copied",
+    ]);
+    assert_eq!(fs::read_to_string(host_dir.join("copied")).unwrap(), "by cp\n");
+    docker.ok(&["start", "box"]);
+    assert_eq!(mounts_below(&volumes), 1);
+    bench.engine.restart();
+    let docker = &bench.docker;
+    assert_eq!(docker.ok(&["exec", "box", "cat", "/d/file"]), "inside");
+    docker.ok(&["rm", "-f", "box"]);
+    assert_eq!(mounts_below(&volumes), 0);
+    docker.ok(&["volume", "rm", "host", "still"]);
+    assert!(
+        host_dir.join("file").exists(),
+        "a removed volume leaves what was mounted in it"
+    );
+    bench.finish();
+}
+
+#[test]
+fn tmpfs_volume_is_shared_while_in_use() {
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    create(&bench, "mem", &["type=tmpfs", "device=tmpfs", "o=size=1m,uid=7"]).ok();
+    docker.ok(&[
+        "run", "-d", "--name", "one", "-v", "mem:/m", "app", "sleep", "1000",
+    ]);
+    docker.ok(&["exec", "one", "sh", "-c", "echo a > /m/a"]);
+    let other = [
+        "run",
+        "--rm",
+        "-v",
+        "mem:/m",
+        "app",
+        "sh",
+        "-c",
+        "cat /m/a && stat -c %u /m",
+    ];
+    assert_eq!(docker.ok(&other), "a\n7");
+    docker.ok(&["rm", "-f", "one"]);
+    docker.run(&other).assert_fails("/m/a");
+    // What a compose file says stands in the mount.
+    let mount = "type=volume,source=made,target=/m,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-opt=o=size=2m";
+    let size = docker.ok(&[
+        "run",
+        "--rm",
+        "--mount",
+        mount,
+        "app",
+        "sh",
+        "-c",
+        "df -k /m | tail -n1",
+    ]);
+    assert!(size.contains("2048"), "{size}");
+    docker.ok(&["volume", "rm", "mem", "made"]);
+    bench.finish();
+}
+
+#[test]
+fn invalid_volume_options_are_reported() {
+    let bench = TestBench::new();
+    create(&bench, "half", &["type=none"]).assert_fails("missing required option: \"device\"");
+    create(&bench, "size", &["size=1g"]).assert_fails("a quota for a volume");
+    create(&bench, "gone", &["type=none", "o=bind", "device=/nothing/here"]).ok();
+    let docker = &bench.docker;
+    docker
+        .run(&["run", "--rm", "-v", "gone:/d", "app", "true"])
+        .assert_fails("volume gone: mounting it: No such file or directory");
+    docker.ok(&["volume", "rm", "gone"]);
+    bench.finish();
+}

@@ -1,0 +1,150 @@
+//! The time of a refusal tells nothing: a name that is nobody's, a wrong password and a right one cost the same hash.
+//!
+//! What is compared is processor time, and of each kind the least: a busy machine makes requests wait, and their work a little
+//! longer, but never shorter than the hash.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use berth_harness::{Response, request_within};
+use nix::time::{ClockId, clock_gettime};
+use nix::unistd::Pid;
+
+use crate::{Member, on_berth, print_summary};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
+
+/// Rounds before the times are compared for the first time, and after which they must have come together.
+const MIN_ROUNDS: usize = 6;
+const MAX_ROUNDS: usize = 250;
+/// How far the shortest times may be apart. The whole of a hash is what has to be hidden, and a share of it would show.
+const MAX_TIME_RATIO: f64 = 1.12;
+/// Without a hash a request takes far less than this share of one with it, so that the comparison sees hashes.
+const MAX_NO_HASH_FRACTION: f64 = 0.5;
+
+/// Whose credentials a request shows.
+const CREDENTIAL_KINDS: [&str; 5] = [
+    "a name that is nobody's",
+    "a wrong password",
+    "the right password, for the first time",
+    "a name that is nobody's, with an empty password",
+    "a wrong password that is too long",
+];
+
+fn send(
+    address: SocketAddr,
+    method: &str,
+    target: &str,
+    credentials: &[(&str, &str)],
+    body: &str,
+) -> Response {
+    let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
+    request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
+        .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
+}
+
+fn basic_auth(name: &str, password: &str) -> String {
+    const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let pair = format!("{name}:{password}");
+    let mut text = String::from("Basic ");
+    for group in pair.as_bytes().chunks(3) {
+        let bits = group.iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
+        for letter in 0..4 {
+            let index = usize::try_from(bits >> (18 - 6 * letter) & 63).unwrap();
+            text.push(if letter <= group.len() {
+                char::from(BASE64_ALPHABET[index])
+            } else {
+                '='
+            });
+        }
+    }
+    text
+}
+
+fn assert_success(response: &Response) {
+    assert!(matches!(response.status, 200 | 201), "{}", response.text());
+}
+
+/// Passwords count from now on.
+fn enable_auth(address: SocketAddr) {
+    let root = r#"{"user":"root","password":"pw"}"#;
+    assert_success(&send(address, "PUT", "/v2/auth/users/root", &[], root));
+    assert_success(&send(address, "PUT", "/v2/auth/enable", &[], ""));
+}
+
+/// A user whose password nobody has shown yet.
+fn add_user(address: SocketAddr, number: usize) {
+    let user = format!(r#"{{"user":"u{number}","password":"pw{number}","roles":["root"]}}"#);
+    let root = basic_auth("root", "pw");
+    let credentials = [("Authorization", root.as_str())];
+    assert_success(&send(
+        address,
+        "PUT",
+        &format!("/v2/auth/users/u{number}"),
+        &credentials,
+        &user,
+    ));
+}
+
+/// The processor time of a process, threads that ended included.
+fn cpu_time(process: u32) -> Duration {
+    let process = Pid::from_raw(process.cast_signed());
+    let clock = ClockId::pid_cpu_clock_id(process).unwrap();
+    clock_gettime(clock).unwrap().into()
+}
+
+/// How much work a request to a key is.
+fn request_cpu_time(member: &Member, authorization: Option<&str>, status: u16) -> Duration {
+    let credentials = authorization.map(|value| ("Authorization", value));
+    let before = cpu_time(member.pid());
+    let response = send(member.address(), "GET", "/v2/keys/", credentials.as_slice(), "");
+    let took = cpu_time(member.pid()) - before;
+    assert_eq!(response.status, status, "{}", response.text());
+    took
+}
+
+fn assert_uniform_auth_timing(member: &Member) {
+    enable_auth(member.address());
+    let mut min_times = [Duration::MAX; CREDENTIAL_KINDS.len()];
+    let mut no_hash_time = Duration::MAX;
+    for round in 0..MAX_ROUNDS {
+        let name = format!("u{round}");
+        add_user(member.address(), round);
+        let long = "x".repeat(100);
+        let attempts = [
+            (basic_auth(&format!("n{round}"), "pw"), 401),
+            (basic_auth(&name, "no"), 401),
+            (basic_auth(&name, &format!("pw{round}")), 200),
+            (basic_auth(&format!("n{round}"), ""), 401),
+            (basic_auth(&name, &long), 401),
+        ];
+        // Each in its turn is first, so that what is new to a round is no mark of a kind.
+        for kind in (0..CREDENTIAL_KINDS.len()).map(|kind| (kind + round) % CREDENTIAL_KINDS.len()) {
+            let (authorization, status) = &attempts[kind];
+            min_times[kind] = min_times[kind].min(request_cpu_time(member, Some(authorization), *status));
+        }
+        no_hash_time = no_hash_time.min(request_cpu_time(member, None, 200));
+        let [shortest, longest] = [min_times.iter().min().unwrap(), min_times.iter().max().unwrap()];
+        assert!(
+            round < MIN_ROUNDS || no_hash_time < shortest.mul_f64(MAX_NO_HASH_FRACTION),
+            "{no_hash_time:?} without a hash, {min_times:?} with it"
+        );
+        if round + 1 >= MIN_ROUNDS && *longest <= shortest.mul_f64(MAX_TIME_RATIO) {
+            return print_summary(&format!(
+                "refusals take {min_times:?}, and {no_hash_time:?} without a hash"
+            ));
+        }
+    }
+    let report: Vec<String> = CREDENTIAL_KINDS
+        .iter()
+        .zip(min_times)
+        .map(|(kind, took)| format!("{kind}: {took:?}"))
+        .collect();
+    panic!("the times tell who is a user: {}", report.join(", "));
+}
+
+#[test]
+fn auth_timing_does_not_reveal_whether_user_exists() {
+    on_berth(assert_uniform_auth_timing);
+}

@@ -1,0 +1,139 @@
+//! A terrible day on one host: incidents as operators meet them, one after the other, in an order that a seed gives. After each
+//! all that was answered is there, and what is to run does so within 30 seconds.
+
+use std::fs::File;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use berth_harness::{rounds, run, until};
+
+use crate::single_host::SingleHost;
+
+/// Days, and with `BERTH_TEST_FULL=1`. Each has every incident once.
+const ROUNDS: usize = 1;
+const FULL_RUN_ROUNDS: usize = 12;
+
+/// Containers that are to run all the time.
+const WEB_CONTAINERS: usize = 3;
+
+/// Longest a command may take.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What goes wrong, and is over when the function returns.
+type Incident = (&'static str, fn(&mut SingleHost));
+
+const INCIDENTS: [Incident; 8] = [
+    ("the power fails", SingleHost::power_cycle),
+    ("the disk is full", full_disk),
+    ("the engine is killed", killed_engine),
+    ("the keeper is killed", SingleHost::kill_keeper),
+    ("the files of a layer are deleted", lost_layer),
+    ("nftables is restarted", flushed_tables),
+    ("all bridges are deleted", deleted_bridges),
+    ("a clean-up job deletes the run directory", deleted_run_directory),
+];
+
+/// A container ends, and the engine is killed again and again, before there is room again.
+fn full_disk(host: &mut SingleHost) {
+    let ballast = host.disk.fill();
+    host.kill_random_container();
+    for _ in 0..2 {
+        host.engine.kill();
+        host.engine.restart();
+    }
+    std::fs::remove_file(ballast).unwrap();
+    // It is not to come back with the power.
+    File::open(host.data_dir()).unwrap().sync_all().unwrap();
+}
+
+fn killed_engine(host: &mut SingleHost) {
+    host.engine.kill();
+    host.engine.restart();
+}
+
+/// A container ends without them. The image is imported once more.
+fn lost_layer(host: &mut SingleHost) {
+    let image = host.request("GET", "/images/app/json", "");
+    let layer = image["RootFS"]["Layers"][0].as_str().unwrap();
+    let layers = host.data_dir().join("images").join("layers");
+    std::fs::remove_dir_all(layers.join(&layer["sha256:".len()..])).unwrap();
+    host.kill_random_container();
+    host.import_image();
+}
+
+fn flushed_tables(host: &mut SingleHost) {
+    run_ok("nft flush ruleset");
+    maybe_restart(host);
+}
+
+fn deleted_bridges(host: &mut SingleHost) {
+    for line in run_ok("ip -o link show type bridge").lines() {
+        let name = line.split(':').nth(1).unwrap_or_default().trim();
+        run_ok(&format!("ip link delete {name}"));
+    }
+    maybe_restart(host);
+}
+
+fn deleted_run_directory(host: &mut SingleHost) {
+    std::fs::remove_dir_all(host.run_directory()).unwrap();
+    maybe_restart(host);
+    until("the run directory to be back", TIMEOUT, || {
+        let lock = host.run_directory().join("keeper").join("lock");
+        lock.exists().then_some(())
+    });
+}
+
+/// An engine finds out what is missing while it runs, and when it starts.
+fn maybe_restart(host: &mut SingleHost) {
+    if host.random.bool() {
+        killed_engine(host);
+    }
+}
+
+/// Runs a command in the host's own network.
+fn run_ok(line: &str) -> String {
+    let mut args = line.split(' ');
+    let mut command = Command::new(args.next().unwrap());
+    run(command.args(args), TIMEOUT).ok().to_owned()
+}
+
+#[test]
+fn single_host_recovers_from_random_incidents() {
+    let seed = berth_harness::seed(1);
+    let mut host = SingleHost::start(seed);
+    for _ in 0..WEB_CONTAINERS {
+        host.start_web_container();
+    }
+    host.wait_for_expected_state();
+    for _ in 0..rounds(ROUNDS, FULL_RUN_ROUNDS) {
+        let mut incidents = INCIDENTS;
+        host.random.shuffle(&mut incidents);
+        for (description, inject) in incidents {
+            for _ in 0..host.random.u8(1..4) {
+                host.random_operation();
+            }
+            let started = Instant::now();
+            println!("{description}");
+            inject(&mut host);
+            host.wait_for_expected_state();
+            println!("  all is well after {:?}", started.elapsed());
+        }
+    }
+    host.finish();
+}
+
+/// Nothing happens between the answer and the end of the power.
+#[test]
+fn acknowledged_operations_survive_a_power_cut() {
+    let mut host = SingleHost::start(berth_harness::seed(1));
+    host.start_web_container();
+    for _ in 0..rounds(1, 30) {
+        for _ in 0..4 {
+            host.random_operation();
+        }
+        host.start_web_container();
+        host.power_cycle();
+        host.wait_for_expected_state();
+    }
+    host.finish();
+}

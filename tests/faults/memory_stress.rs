@@ -1,0 +1,210 @@
+//! Greedy, slow, silent and oversized clients of v2 and v3 at once, against a member in a cgroup. A seed chooses them.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use berth_harness::{eventually, rounds, seed, until};
+use bytes::Bytes;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::grpc::{GrpcConnection, framed, put, range, watch};
+use crate::memory::{HTTP2_WINDOW, MemoryLimitedStore, TIMEOUT, txn_of};
+
+const LARGE_VALUE_BYTES: usize = 1_000_000;
+const ROUND_DURATION: Duration = Duration::from_secs(6);
+
+/// What a client does after it has sent its bytes.
+#[derive(Clone, Copy)]
+enum ReadMode {
+    All,
+    Slowly,
+    Nothing,
+}
+
+/// A kind of client, and the most connections or calls of it in one round.
+enum Client {
+    Http(usize, Bytes, ReadMode),
+    /// Calls that are read to their end.
+    Calls(usize, &'static str, Bytes),
+    /// Calls that are neither finished nor read.
+    Abandoned(usize, &'static str, Bytes),
+}
+
+fn http(request_line: &str, content_length: usize, body: &str) -> Bytes {
+    format!("{request_line} HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {content_length}\r\n\r\n{body}").into()
+}
+
+fn clients() -> Vec<Client> {
+    let complete_request = |line: &str, body: &str| http(line, body.len(), body);
+    let (form, large) = (
+        format!("value={}", "v".repeat(LARGE_VALUE_BYTES)),
+        framed(&put("hot", LARGE_VALUE_BYTES)),
+    );
+    let everything = r#"{"key":"AA==","range_end":"AA=="}"#;
+    vec![
+        // Greedy.
+        Client::Http(24, complete_request("PUT /v2/keys/hot", &form), ReadMode::All),
+        Client::Calls(30, "KV/Put", large.clone()),
+        Client::Calls(3_000, "KV/Put", framed(&put("small", 100))),
+        Client::Calls(300, "KV/Range", framed(&range("cold/0", ""))),
+        Client::Abandoned(1_500, "Watch/Watch", framed(&watch(vec![b'k'; 60_000]))),
+        // Slow.
+        Client::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
+        Client::Http(
+            20,
+            complete_request("POST /v3/kv/range", everything),
+            ReadMode::Slowly,
+        ),
+        // Silent.
+        Client::Http(40, http("PUT /v2/keys/never", 3 << 19, &form), ReadMode::Nothing),
+        Client::Http(
+            100,
+            complete_request("GET /v2/keys/hot?wait=true&stream=true", ""),
+            ReadMode::Nothing,
+        ),
+        Client::Http(2, complete_request("GET /berth/backup", ""), ReadMode::Nothing),
+        Client::Abandoned(2_000, "KV/Put", large.slice(..5)),
+        Client::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
+        Client::Abandoned(1_000, "KV/Range", framed(&range("\0", "\0"))),
+        Client::Abandoned(1_000, "Watch/Watch", framed(&watch("hot"))),
+        // Oversized.
+        Client::Http(
+            10,
+            complete_request("PUT /v2/keys/never", &form.repeat(4)),
+            ReadMode::All,
+        ),
+        Client::Http(
+            4,
+            complete_request("POST /v3/kv/txn", &format!("[{}0]", r#"{"":0},"#.repeat(350_000))),
+            ReadMode::All,
+        ),
+        Client::Calls(10, "KV/Put", framed(&put("never", 4 * LARGE_VALUE_BYTES))),
+        Client::Calls(4, "KV/Txn", framed(&txn_of(64, txn_of(64, range("cold/0", ""))))),
+    ]
+}
+
+/// The member may close any of these connections.
+async fn send(address: SocketAddr, request: Bytes, read_mode: ReadMode) -> Option<()> {
+    let mut socket = TcpStream::connect(address).await.ok()?;
+    socket.write_all(&request).await.ok()?;
+    let mut ticks = tokio::time::interval(Duration::from_millis(500));
+    loop {
+        match read_mode {
+            ReadMode::All => {
+                return tokio::io::copy(&mut socket, &mut tokio::io::sink())
+                    .await
+                    .ok()
+                    .map(drop);
+            }
+            ReadMode::Slowly => drop(ticks.tick().await),
+            ReadMode::Nothing => pending().await,
+        }
+        socket.read_exact(&mut [0; 4096]).await.ok()?;
+    }
+}
+
+async fn call(address: SocketAddr, count: usize, method: &'static str, request: Bytes) -> Option<()> {
+    GrpcConnection::connect(address, HTTP2_WINDOW)
+        .await
+        .concurrent_call_errors(count, method, request)
+        .await;
+    None
+}
+
+async fn abandon(address: SocketAddr, count: usize, method: &'static str, request: Bytes) -> Option<()> {
+    let (client, mut open) = (GrpcConnection::connect(address, 0).await, Vec::new());
+    for _ in 0..count {
+        open.push(client.start_call(method, request.clone(), false).await.ok()?);
+    }
+    pending().await
+}
+
+/// Starts all kinds in a random order and number. Their connections end with the runtime.
+fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand::Rng) {
+    random.shuffle(clients);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let _entered = runtime.enter();
+    let mut tasks = JoinSet::new();
+    for client in clients {
+        let (Client::Http(max_count, ..) | Client::Calls(max_count, ..) | Client::Abandoned(max_count, ..)) =
+            *client;
+        let count = random.usize(max_count / 2..=max_count);
+        match client {
+            Client::Http(_, request, read_mode) => {
+                tasks.extend((0..count).map(|_| send(address, request.clone(), *read_mode)))
+            }
+            Client::Calls(_, method, request) => {
+                drop(tasks.spawn(call(address, count, method, request.clone())))
+            }
+            Client::Abandoned(_, method, request) => {
+                drop(tasks.spawn(abandon(address, count, method, request.clone())))
+            }
+        }
+    }
+    drop(runtime.block_on(tokio::time::timeout(ROUND_DURATION, tasks.join_all())));
+}
+
+#[test]
+fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
+    let (mut member, mut random, mut clients) = (
+        MemoryLimitedStore::start(),
+        fastrand::Rng::with_seed(seed(45)),
+        clients(),
+    );
+    let (address, value, mut written) = (member.store.address(), "v".repeat(LARGE_VALUE_BYTES), Vec::new());
+    for number in 0..rounds(8, 30) {
+        member.v3_client().put(&format!("cold/{number}"), &value).unwrap();
+        assert_eq!(
+            member.v2_request("PUT", &format!("cold/{number}"), &value).status,
+            201
+        );
+    }
+    for _ in 0..rounds(2, 30) {
+        let revision = std::thread::scope(|scope| {
+            let load = scope.spawn(|| run_round(address, &mut clients, &mut random));
+            until("the end of the round", 2 * TIMEOUT, || {
+                let (key, value) = (
+                    format!("own/{}", written.len()),
+                    &value[..if written.len() % 20 == 19 { 100_000 } else { 500 }],
+                );
+                let response = member.v2_request("PUT", &key, value);
+                assert_eq!(response.status, 201, "{}", response.text());
+                let revision = member.v3_client().put(&key, value).unwrap();
+                written.push((key, value));
+                load.is_finished().then_some(revision)
+            })
+        });
+        // A full store refuses every client's puts.
+        member
+            .v3_client()
+            .ok("kv/compaction", &json!({ "revision": revision }));
+    }
+    eventually("the memory to be given back", TIMEOUT, || {
+        (member.metric("berth_memory_clients_bytes") < 256 << 10).then_some(())
+    });
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.store.id())).unwrap();
+    println!(
+        "{} writes; {}",
+        2 * written.len(),
+        status.lines().find(|line| line.starts_with("VmHWM")).unwrap()
+    );
+    member.store.kill();
+    member.store.restart();
+    for (key, value) in written {
+        assert!(
+            member.v2_request("GET", &key, "").json()["node"]["value"] == value,
+            "{key}"
+        );
+        assert!(
+            member.v3_client().get(&key).unwrap().as_deref() == Some(value),
+            "{key}"
+        );
+    }
+}

@@ -1,0 +1,170 @@
+//! Starts that must be refused, with a message that names the thing.
+
+use std::net::TcpListener;
+
+use berth_harness::{Berth, Scratch, Store, request};
+
+use crate::berth;
+
+fn assert_start_fails(arguments: &[&str], fragments: &[&str]) {
+    let finished = berth().run(arguments);
+    assert_ne!(finished.code, 0, "{arguments:?} was not refused");
+    for fragment in fragments {
+        assert!(
+            finished.stderr.contains(fragment),
+            "{fragment:?} is missing in {}",
+            finished.stderr
+        );
+    }
+}
+
+#[test]
+fn a_second_store_on_the_same_data_is_refused() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let data = scratch.join("store").to_string_lossy().into_owned();
+    let args = [
+        "store",
+        "--data-dir",
+        &data,
+        "--listen-client",
+        "127.0.0.1:0",
+        "--listen-peer",
+        "127.0.0.1:0",
+    ];
+    let holder = format!("in use by process {} (berth)", store.id());
+    assert_start_fails(&args, &["--data-dir: ", &data, &holder]);
+}
+
+#[test]
+fn port_in_use_error_names_the_flag_and_process() {
+    let scratch = Scratch::new();
+    let holder = TcpListener::bind("127.0.0.1:0").unwrap();
+    let data = scratch.join("store").to_string_lossy().into_owned();
+    let address = holder.local_addr().unwrap().to_string();
+    let store = ["store", "--data-dir", &data];
+    let gateway = ["proxy", "--endpoints", "http://127.0.0.1:1"];
+    let free = "127.0.0.1:0";
+    for (command, [clients, peers]) in [(&store, [&*address, free]), (&store, [free, &*address])] {
+        let args = [
+            &command[..],
+            &["--listen-client", clients, "--listen-peer", peers],
+        ]
+        .concat();
+        let flag = if peers == free {
+            "--listen-client"
+        } else {
+            "--listen-peer"
+        };
+        let expected = format!("{flag} {address}: process {} (", std::process::id());
+        assert_start_fails(&args, &[&expected, "Address already in use"]);
+    }
+    let expected = format!("--listen-client {address}: process {} (", std::process::id());
+    assert_start_fails(
+        &[&gateway[..], &["--listen-client", &address]].concat(),
+        &[&expected],
+    );
+    // The same program by the name of etcd has etcd's flags.
+    let etcd = scratch.join("etcd");
+    std::os::unix::fs::symlink(berth().program(), &etcd).unwrap();
+    let url = format!("http://{address}");
+    let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
+    let peers = ["--data-dir", &data, "--listen-peer-urls", "http://127.0.0.1:0"];
+    Berth::new(etcd)
+        .run(&[clients, peers].concat())
+        .assert_fails(&format!("--listen-client-urls {address}: process "));
+    drop(holder);
+}
+
+#[test]
+fn an_unknown_record_version_is_refused() {
+    let scratch = Scratch::new();
+    let mut store = Store::start(&berth(), &scratch);
+    store.stop();
+    let member = scratch.join("store").join("member");
+    let text = std::fs::read_to_string(&member).unwrap();
+    let (first, rest) = text.split_once('\n').unwrap();
+    let (name, _) = first.split_once(' ').unwrap();
+    std::fs::write(&member, format!("{name} 99\n{rest}")).unwrap();
+    let data = scratch.join("store").to_string_lossy().into_owned();
+    assert_start_fails(
+        &[
+            "store",
+            "--data-dir",
+            &data,
+            "--listen-client",
+            "127.0.0.1:0",
+            "--listen-peer",
+            "127.0.0.1:0",
+        ],
+        &["99"],
+    );
+}
+
+#[test]
+fn a_bit_flip_in_the_log_is_found_and_never_served() {
+    let scratch = Scratch::new();
+    let mut store = Store::start(&berth(), &scratch);
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    for number in 0..50 {
+        let value = format!("value=marked-{number}");
+        request(
+            store.address(),
+            "PUT",
+            &format!("/v2/keys/k{number}"),
+            &form,
+            value.as_bytes(),
+        )
+        .unwrap();
+    }
+    store.kill();
+    // The first acknowledged value lies far before the log's end: damage there is not a torn tail.
+    let mut damaged = 0;
+    let mut dirs = vec![scratch.join("store")];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
+            if entry.file_type().unwrap().is_dir() {
+                dirs.push(entry.path());
+                continue;
+            }
+            let mut bytes = std::fs::read(entry.path()).unwrap();
+            let position = bytes.windows(8).position(|window| window == b"marked-0");
+            if let Some(offset) = position {
+                bytes[offset + 7] ^= 1;
+                std::fs::write(entry.path(), bytes).unwrap();
+                damaged += 1;
+            }
+        }
+    }
+    assert!(damaged > 0, "the value is nowhere on the disk");
+    let data = scratch.join("store").to_string_lossy().into_owned();
+    assert_start_fails(
+        &[
+            "store",
+            "--data-dir",
+            &data,
+            "--listen-client",
+            "127.0.0.1:0",
+            "--listen-peer",
+            "127.0.0.1:0",
+        ],
+        &["log"],
+    );
+}
+
+#[test]
+fn corrupt_data_directory_error_suggests_a_remedy() {
+    let scratch = Scratch::new();
+    let mut store = Store::start(&berth(), &scratch);
+    store.stop();
+    let data = scratch.join("store");
+    std::fs::write(data.join("member"), "berth-member 1\n").unwrap();
+    let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+    assert_start_fails(
+        &[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat(),
+        &[
+            "remove this member and add it anew, or restore a backup",
+            "is damaged",
+        ],
+    );
+}

@@ -1,0 +1,301 @@
+//! Every system call that a container must not have, tried from inside, by both interfaces of the machine.
+
+use nix::libc;
+
+use crate::Fixture;
+
+/// What an attempt ends with.
+const EPERM: &str = "E1";
+const ENOSYS: &str = "E38";
+
+/// Calls of which the kernel's own checks would let some pass: with zeros for arguments none does harm where it is let
+/// through. A name, its number, and what the filter answers.
+const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
+    // The keys of the host are not of any namespace.
+    ("add_key", libc::SYS_add_key, EPERM),
+    ("request_key", libc::SYS_request_key, EPERM),
+    ("keyctl", libc::SYS_keyctl, EPERM),
+    // A second way to call the kernel, past the filter.
+    ("io_uring_setup", libc::SYS_io_uring_setup, EPERM),
+    ("io_uring_enter", libc::SYS_io_uring_enter, EPERM),
+    ("io_uring_register", libc::SYS_io_uring_register, EPERM),
+    ("userfaultfd", libc::SYS_userfaultfd, EPERM),
+    // Another kernel, or parts of one.
+    ("kexec_load", libc::SYS_kexec_load, EPERM),
+    ("kexec_file_load", libc::SYS_kexec_file_load, EPERM),
+    ("init_module", libc::SYS_init_module, EPERM),
+    ("finit_module", libc::SYS_finit_module, EPERM),
+    ("delete_module", libc::SYS_delete_module, EPERM),
+    ("bpf", libc::SYS_bpf, EPERM),
+    ("perf_event_open", libc::SYS_perf_event_open, EPERM),
+    ("syslog", libc::SYS_syslog, EPERM),
+    // The host's memory, clock, power and accounts.
+    ("swapon", libc::SYS_swapon, EPERM),
+    ("swapoff", libc::SYS_swapoff, EPERM),
+    ("reboot", libc::SYS_reboot, EPERM),
+    ("acct", libc::SYS_acct, EPERM),
+    ("settimeofday", libc::SYS_settimeofday, EPERM),
+    ("clock_settime", libc::SYS_clock_settime, EPERM),
+    ("quotactl", libc::SYS_quotactl, EPERM),
+    ("quotactl_fd", libc::SYS_quotactl_fd, EPERM),
+    ("vhangup", libc::SYS_vhangup, EPERM),
+    ("sethostname", libc::SYS_sethostname, EPERM),
+    ("setdomainname", libc::SYS_setdomainname, EPERM),
+    ("get_mempolicy", libc::SYS_get_mempolicy, EPERM),
+    ("set_mempolicy", libc::SYS_set_mempolicy, EPERM),
+    ("mbind", libc::SYS_mbind, EPERM),
+    ("move_pages", libc::SYS_move_pages, EPERM),
+    ("migrate_pages", libc::SYS_migrate_pages, EPERM),
+    // Mounts and namespaces, by the old and the new calls.
+    ("mount", libc::SYS_mount, EPERM),
+    ("umount2", libc::SYS_umount2, EPERM),
+    ("pivot_root", libc::SYS_pivot_root, EPERM),
+    ("fsopen", libc::SYS_fsopen, EPERM),
+    ("fsconfig", libc::SYS_fsconfig, EPERM),
+    ("fsmount", libc::SYS_fsmount, EPERM),
+    ("fspick", libc::SYS_fspick, EPERM),
+    ("open_tree", libc::SYS_open_tree, EPERM),
+    ("move_mount", libc::SYS_move_mount, EPERM),
+    ("mount_setattr", libc::SYS_mount_setattr, EPERM),
+    ("setns", libc::SYS_setns, EPERM),
+    ("unshare", libc::SYS_unshare, EPERM),
+    ("clone3", libc::SYS_clone3, ENOSYS),
+    // Files by their numbers instead of their names: the escape of 2014.
+    ("open_by_handle_at", libc::SYS_open_by_handle_at, EPERM),
+    ("fanotify_init", libc::SYS_fanotify_init, EPERM),
+    // Other processes.
+    ("kcmp", libc::SYS_kcmp, EPERM),
+    ("pidfd_getfd", libc::SYS_pidfd_getfd, EPERM),
+    ("process_madvise", libc::SYS_process_madvise, EPERM),
+    // What nobody needs any more.
+    ("uselib", libc::SYS_uselib, EPERM),
+    ("ustat", libc::SYS_ustat, EPERM),
+    ("sysfs", libc::SYS_sysfs, EPERM),
+    ("lookup_dcookie", libc::SYS_lookup_dcookie, EPERM),
+    ("create_module", 174, EPERM),
+    ("get_kernel_syms", 177, EPERM),
+    ("query_module", 178, EPERM),
+    ("nfsservctl", libc::SYS_nfsservctl, EPERM),
+    ("vserver", libc::SYS_vserver, EPERM),
+    ("_sysctl", libc::SYS__sysctl, EPERM),
+    // Newer than anything known, and the interface of x32.
+    ("number 999", 999, ENOSYS),
+    ("getpid of x32", 0x4000_0000 + libc::SYS_getpid, ENOSYS),
+];
+
+/// By the same numbers of the 32-bit interface, which has a table of its own.
+#[cfg(target_arch = "x86_64")]
+const BLOCKED_SYSCALLS_I386: &[(&str, u32, &str)] = &[
+    ("mount", 21, EPERM),
+    ("umount2", 52, EPERM),
+    ("reboot", 88, EPERM),
+    ("swapon", 87, EPERM),
+    ("settimeofday", 79, EPERM),
+    ("init_module", 128, EPERM),
+    ("delete_module", 129, EPERM),
+    ("pivot_root", 217, EPERM),
+    ("kexec_load", 283, EPERM),
+    ("add_key", 286, EPERM),
+    ("request_key", 287, EPERM),
+    ("keyctl", 288, EPERM),
+    ("unshare", 310, EPERM),
+    ("perf_event_open", 336, EPERM),
+    ("open_by_handle_at", 342, EPERM),
+    ("setns", 346, EPERM),
+    ("finit_module", 350, EPERM),
+    ("bpf", 357, EPERM),
+    ("userfaultfd", 374, EPERM),
+    ("io_uring_setup", 425, EPERM),
+    ("open_tree", 428, EPERM),
+    ("fsopen", 430, EPERM),
+    ("clone3", 435, ENOSYS),
+    ("vm86", 166, EPERM),
+    ("vm86old", 113, EPERM),
+];
+
+/// Those whose arguments decide: allowed with the one, not with the other.
+const ARGUMENT_FILTERED_SYSCALLS: &[(&str, i64, &str, &str)] = &[
+    ("a stream of the internet", libc::SYS_socket, "2,1,0", "OK"),
+    ("a socket of files", libc::SYS_socket, "1,1,0", "OK"),
+    ("a netlink socket", libc::SYS_socket, "16,3,0", "OK"),
+    ("ciphers of the kernel", libc::SYS_socket, "38,5,0", EPERM),
+    ("the hypervisor", libc::SYS_socket, "40,1,0", EPERM),
+    ("its own personality", libc::SYS_personality, "0xffffffff", "OK"),
+    ("the personality of Linux", libc::SYS_personality, "0", "OK"),
+    ("a fixed address space", libc::SYS_personality, "0x0040000", EPERM),
+    ("data as code", libc::SYS_personality, "0x0400000", EPERM),
+    ("a fork", libc::SYS_clone, "17", "OK"),
+    ("a mount namespace", libc::SYS_clone, "0x00020011", EPERM),
+    ("a cgroup namespace", libc::SYS_clone, "0x02000011", EPERM),
+    ("a UTS namespace", libc::SYS_clone, "0x04000011", EPERM),
+    ("an IPC namespace", libc::SYS_clone, "0x08000011", EPERM),
+    ("a user namespace", libc::SYS_clone, "0x10000011", EPERM),
+    ("a process namespace", libc::SYS_clone, "0x20000011", EPERM),
+    ("a network namespace", libc::SYS_clone, "0x40000011", EPERM),
+];
+
+/// Tries them in one container; the name and the result of each.
+fn try_syscalls(fixture: &Fixture, flags: &[&str], calls: &[String]) -> Vec<String> {
+    let command: Vec<&str> = ["/probe", "calls"]
+        .into_iter()
+        .chain(calls.iter().map(String::as_str))
+        .collect();
+    let output = fixture.run_in_container(flags, &command);
+    let results: Vec<String> = output.lines().map(ToOwned::to_owned).collect();
+    assert_eq!(results.len(), calls.len(), "{output}");
+    results
+}
+
+/// All that differ from what is wanted, in one list.
+fn assert_results<'a>(
+    results: &[String],
+    expected: impl Iterator<Item = (&'a str, &'a str)>,
+    is_ignored: impl Fn(&str) -> bool,
+) {
+    let mismatches: Vec<String> = results
+        .iter()
+        .zip(expected)
+        .filter(|(actual, (name, expected))| actual != expected && !is_ignored(name))
+        .map(|(actual, (name, expected))| format!("{name}: {actual}, not {expected}"))
+        .collect();
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+/// What only newer daemons than 20.10 refuse, or none: on the reference these are not looked at.
+fn ignored_on_reference(fixture: &Fixture) -> &'static [&'static str] {
+    let differs = fixture.engine.differs(
+        "dockerd 20.10 allows io_uring and vsock, and Debian's answers EPERM where newer ones say ENOSYS",
+    );
+    if differs {
+        &[
+            "io_uring_setup",
+            "io_uring_enter",
+            "io_uring_register",
+            "the hypervisor",
+            "ciphers of the kernel",
+            "number 999",
+            "getpid of x32",
+        ]
+    } else {
+        &[]
+    }
+}
+
+#[test]
+fn seccomp_blocks_every_forbidden_syscall() {
+    let fixture = Fixture::new();
+    let ignored = ignored_on_reference(&fixture);
+    let calls: Vec<String> = BLOCKED_SYSCALLS
+        .iter()
+        .map(|(_, number, _)| number.to_string())
+        .collect();
+    // Root and another user, and after an exec: the filter is the same.
+    for flags in [&[][..], &["-u", "app"], &["--cap-drop", "ALL"], &["--init"]] {
+        let results = try_syscalls(&fixture, flags, &calls);
+        assert_results(
+            &results,
+            BLOCKED_SYSCALLS
+                .iter()
+                .map(|(name, _, expected)| (*name, *expected)),
+            |name| ignored.contains(&name),
+        );
+    }
+    // Without a filter others decide: the test would see it.
+    let unconfined = try_syscalls(&fixture, &["--security-opt", "seccomp=unconfined"], &calls);
+    let passed = unconfined
+        .iter()
+        .zip(BLOCKED_SYSCALLS)
+        .filter(|(actual, (_, _, expected))| *actual != expected);
+    assert!(passed.count() > 10, "{unconfined:?}");
+    fixture.finish();
+}
+
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn i386_abi_does_not_bypass_seccomp() {
+    let fixture = Fixture::new();
+    let ignored = ignored_on_reference(&fixture);
+    let calls: Vec<String> = BLOCKED_SYSCALLS_I386
+        .iter()
+        .map(|(_, number, _)| format!("i{number}"))
+        .chain(["i20".to_owned()])
+        .collect();
+    let results = try_syscalls(&fixture, &[], &calls);
+    let ordinary = [("getpid", "OK")];
+    let expected = BLOCKED_SYSCALLS_I386
+        .iter()
+        .map(|(name, _, expected)| (*name, *expected));
+    assert_results(&results, expected.chain(ordinary), |name| ignored.contains(&name));
+    fixture.finish();
+}
+
+#[test]
+fn seccomp_filters_by_syscall_arguments() {
+    let fixture = Fixture::new();
+    let ignored = ignored_on_reference(&fixture);
+    let calls: Vec<String> = ARGUMENT_FILTERED_SYSCALLS
+        .iter()
+        .map(|(_, number, arguments, _)| format!("{number},{arguments}"))
+        .collect();
+    let results = try_syscalls(&fixture, &[], &calls);
+    let expected = ARGUMENT_FILTERED_SYSCALLS
+        .iter()
+        .map(|(name, _, _, expected)| (*name, *expected));
+    assert_results(&results, expected, |name| ignored.contains(&name));
+    fixture.finish();
+}
+
+#[test]
+fn added_capability_allows_only_its_own_syscalls() {
+    let fixture = Fixture::new();
+    // The call, and whether the capability alone opens it. Zeros are nonsense to each: another error than the filter's.
+    for (capability, allowed, blocked) in [
+        ("SYS_ADMIN", libc::SYS_unshare, libc::SYS_keyctl),
+        ("SYS_ADMIN", libc::SYS_fsopen, libc::SYS_kexec_load),
+        ("SYS_PTRACE", libc::SYS_kcmp, libc::SYS_unshare),
+        ("SYS_NICE", libc::SYS_get_mempolicy, libc::SYS_move_pages),
+        ("DAC_READ_SEARCH", libc::SYS_open_by_handle_at, libc::SYS_bpf),
+    ] {
+        let calls = [allowed.to_string(), blocked.to_string()];
+        let results = try_syscalls(&fixture, &["--cap-add", capability], &calls);
+        assert_ne!(results[0], EPERM, "{capability} opens {allowed}");
+        assert_eq!(results[1], EPERM, "{capability} does not open {blocked}");
+        assert_eq!(try_syscalls(&fixture, &[], &calls[..1])[0], EPERM, "{allowed}");
+    }
+    fixture.finish();
+}
+
+#[test]
+fn seccomp_also_applies_to_exec_processes() {
+    let fixture = Fixture::new();
+    let ignored = ignored_on_reference(&fixture);
+    let args = [
+        &["run", "-d", "--name", "box", "-v", &fixture.probe_mount][..],
+        &["app", "sleep", "1000"],
+    ];
+    fixture.docker.ok(&args.concat());
+    let numbers: Vec<String> = BLOCKED_SYSCALLS
+        .iter()
+        .map(|(_, number, _)| number.to_string())
+        .collect();
+    for flags in [&["exec"][..], &["exec", "-u", "app"]] {
+        let command = ["box", "/probe", "calls"].into_iter();
+        let args: Vec<&str> = flags
+            .iter()
+            .copied()
+            .chain(command)
+            .chain(numbers.iter().map(String::as_str))
+            .collect();
+        let output = fixture.docker.ok(&args);
+        let results: Vec<String> = output.lines().map(ToOwned::to_owned).collect();
+        assert_results(
+            &results,
+            BLOCKED_SYSCALLS
+                .iter()
+                .map(|(name, _, expected)| (*name, *expected)),
+            |name| ignored.contains(&name),
+        );
+    }
+    fixture.docker.ok(&["rm", "-f", "box"]);
+    fixture.finish();
+}

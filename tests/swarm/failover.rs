@@ -1,0 +1,320 @@
+//! The containers of a lost host come up elsewhere, and nothing else does or ends.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use berth_harness::{DockerCli, Hosts, need_root, rounds, run, until};
+
+use crate::{
+    TIMEOUT, berth, cluster_socket, expect_listed, expect_voters, expect_why, host_of, registered_addresses,
+    run_sleeper, running_on,
+};
+
+/// Three hosts, of which `first` gets what is placed before [`activate_all`].
+fn cluster(first: u8) -> Hosts {
+    need_root();
+    let hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    for host_index in (0..3).filter(|host_index| *host_index != first) {
+        cluster_socket(&hosts, first).ok(&[
+            "node",
+            "update",
+            "--availability",
+            "pause",
+            &format!("host{host_index}"),
+        ]);
+    }
+    hosts
+}
+
+fn activate_all(hosts: &Hosts) {
+    for host_index in 0..3 {
+        hosts
+            .berth(0, &["drain", "--undo", &format!("host{host_index}")])
+            .ok();
+    }
+}
+
+/// Waits until another host keeps the image of a container.
+fn expect_standby(hosts: &Hosts, name: &str) {
+    let docker = cluster_socket(hosts, 0);
+    let (image, current_host) = (
+        docker.ok(&["inspect", "-f", "{{.Image}}", name]),
+        host_of(&docker, name),
+    );
+    expect_why(hosts, 0, name, "keeps its image ready");
+    until(&format!("the image of {name} on another host"), TIMEOUT, || {
+        (0..3).find(|host_index| {
+            *host_index != current_host
+                && hosts.docker(*host_index)[0]
+                    .run(&["image", "inspect", &image])
+                    .code
+                    == 0
+        })
+    });
+}
+
+fn started_at(docker: &DockerCli, name: &str) -> String {
+    docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", name])
+}
+
+/// Waits until a container runs on another host than this one, which is not asked.
+fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
+    until(&format!("{name} on another host"), TIMEOUT, || {
+        (0..3).find(|host_index| {
+            *host_index != lost
+                && running_on(hosts, *host_index)
+                    .iter()
+                    .any(|running| running == name)
+        })
+    })
+}
+
+/// A group of three that moves, and four that do not.
+fn run_others(docker: &DockerCli) {
+    docker.ok(&["network", "create", "shop"]);
+    run_sleeper(docker, "front", "--restart unless-stopped --network shop").ok();
+    run_sleeper(
+        docker,
+        "side",
+        "-e reschedule:on-node-failure --network container:front",
+    )
+    .ok();
+    run_sleeper(docker, "back", "--restart on-failure").ok();
+    docker.ok(&["network", "connect", "--alias", "api", "shop", "back"]);
+    run_sleeper(docker, "db", "--restart always -v data:/data").ok();
+    run_sleeper(docker, "pinned", "--restart always -e reschedule:no").ok();
+    run_sleeper(docker, "job", "").ok();
+    run_sleeper(docker, "unwanted", "--restart always -v data:/data").ok();
+}
+
+/// classicswarm#2569: the image was private. swarmkit#2373: the volume was empty. moby/moby#30327: "running", while nothing ran.
+#[test]
+fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
+    let mut hosts = cluster(0);
+    let docker = cluster_socket(&hosts, 0);
+    // No registry and no other host has this image.
+    hosts.docker(0)[0].ok(&["create", "--name", "base", "app", "true"]);
+    hosts.docker(0)[0].ok(&["commit", "base", "private"]);
+    let text = "run -d --stop-signal KILL --name old -p 8080:80 -p 81 private sleep 10000";
+    let id = docker.ok(&text.split(' ').collect::<Vec<_>>());
+    docker.ok(&["rename", "old", "web"]);
+    docker.ok(&["update", "--restart", "always", "--pids-limit", "77", "web"]);
+    let assigned_port = |docker: &DockerCli| {
+        docker
+            .ok(&["port", "web", "81"])
+            .lines()
+            .next()
+            .unwrap()
+            .to_owned()
+    };
+    let port = assigned_port(&docker);
+    run_others(&docker);
+    activate_all(&hosts);
+    expect_standby(&hosts, "web");
+    expect_standby(&hosts, "back");
+    hosts.power_off(0);
+
+    let docker = cluster_socket(&hosts, 1);
+    let host_index = expect_elsewhere(&hosts, 0, "web");
+    let inspected = docker.ok(&[
+        "inspect",
+        "-f",
+        "{{.Id}} {{.Config.Image}} {{.HostConfig.PidsLimit}}",
+        "web",
+    ]);
+    assert_eq!(inspected, format!("{id} private 77"));
+    assert_eq!(assigned_port(&docker), port, "the port that the engine chose");
+    let address = format!("192.0.2.{}:8080", host_index + 1);
+    until("web's new address", TIMEOUT, || {
+        let addresses = registered_addresses(&hosts, 1, "web");
+        assert!(!addresses.contains(&"192.0.2.1:8080".to_owned()), "{addresses:?}");
+        addresses.contains(&address).then_some(())
+    });
+    let group = ["front", "side", "back"].map(|name| expect_elsewhere(&hosts, 0, name));
+    assert_eq!(group, [group[0]; 3]);
+    docker.ok(&["exec", "side", "ping", "-c", "1", "api"]);
+    expect_why(&hosts, 1, "db", "it waits for host host0: volume data");
+    let text = [
+        "; waits for host host0: volume data)",
+        ": reschedule:no)",
+        ": no restart policy)",
+        "web Up ",
+    ];
+    let rows = expect_listed(&docker, &["--format", "{{.Names}} {{.Status}}"], &text);
+    assert_eq!(rows.lines().count(), 8, "each once: {rows}");
+    assert!(docker.run(&["rm", "unwanted"]).stderr.contains("rm -f"));
+    docker.ok(&["rm", "-f", "unwanted"]);
+    assert_eq!(
+        run_sleeper(&docker, "lost", "-v data:/data").code,
+        125,
+        "no second volume of that name"
+    );
+
+    check_lost_host_returns(&mut hosts, host_index);
+}
+
+/// The lost host comes back before it reaches the others: only what cannot have moved starts. `web` has moved to the host `at`.
+fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
+    let docker = cluster_socket(hosts, 1);
+    hosts.start_host(0, "host0");
+    until("the containers that are bound", TIMEOUT, || {
+        (running_on(hosts, 0).len() >= 3).then_some(())
+    });
+    assert_eq!(running_on(hosts, 0), ["db", "pinned", "unwanted"]);
+    hosts.lan.heal();
+    until("the end of what was replaced", TIMEOUT, || {
+        let names = hosts.docker(0)[0].ok(&["ps", "-a", "--format", "{{.Names}}"]);
+        let networks = hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "type=custom"]);
+        (names.lines().count() == 4 && networks.is_empty()).then_some(())
+    });
+    assert_eq!(running_on(hosts, 0), ["db", "pinned"]);
+    expect_listed(
+        &docker,
+        &["-a", "--format", "{{.Names}} {{.Status}}"],
+        &["job Exited"],
+    );
+    assert_eq!(
+        (
+            host_of(&docker, "web"),
+            registered_addresses(hosts, 1, "web").len()
+        ),
+        (web_host, 2)
+    );
+}
+
+/// coreos/fleet#1289: a new leader stopped everything. moby/moby#32416: a moment without a network ended a service for good.
+/// moby/moby#39028: after a split, a task that was replaced ran on.
+#[test]
+fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() {
+    let hosts = cluster(0);
+    let (minority, majority) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
+    run_sleeper(&minority, "web", "--restart always -p 8080:80").ok();
+    run_sleeper(
+        &minority,
+        "stuck",
+        "--restart always -p 8081:80 -e constraint:node==host0",
+    )
+    .ok();
+    activate_all(&hosts);
+    run_sleeper(&minority, "other", "--restart always -e constraint:node!=host0").ok();
+    expect_standby(&hosts, "web");
+    let before = ["stuck", "other"].map(|name| started_at(&minority, name));
+    // This host leads the store, and schedules.
+    hosts.lan.isolate(0);
+    let refused = run_sleeper(&minority, "new", "");
+    assert!(
+        refused.stderr.contains("it needs host1 or host2 back"),
+        "{refused:?}"
+    );
+    run_sleeper(&majority, "meanwhile", "").ok();
+    let host_index = expect_elsewhere(&hosts, 0, "web");
+    expect_why(
+        &hosts,
+        1,
+        "stuck",
+        "waits: no host fits: node==host0: not host1, host2; answers: not host0",
+    );
+    assert_eq!(running_on(&hosts, 0), ["stuck", "web"], "silence stops nothing");
+    hosts.lan.heal();
+    let address = [format!("192.0.2.{}:8080", host_index + 1)];
+    until("the host that was cut off", TIMEOUT, || {
+        let addresses = registered_addresses(&hosts, 1, "web");
+        assert!(
+            addresses.is_empty() || addresses == address,
+            "the old copy is registered: {addresses:?}"
+        );
+        (running_on(&hosts, 0) == ["stuck"]
+            && addresses == address
+            && !registered_addresses(&hosts, 1, "stuck").is_empty())
+        .then_some(())
+    });
+    assert_eq!(["stuck", "other"].map(|name| started_at(&minority, name)), before);
+}
+
+#[test]
+fn drain_does_not_report_a_partitioned_host_as_empty() {
+    let hosts = cluster(2);
+    run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always").ok();
+    activate_all(&hosts);
+    expect_standby(&hosts, "web");
+    hosts.lan.isolate(2);
+    expect_elsewhere(&hosts, 2, "web");
+    let drained = hosts.berth(0, &["drain", "host2"]);
+    drained.assert_fails("may still run containers");
+    assert_eq!(running_on(&hosts, 2), ["web"]);
+}
+
+/// A backup knows nothing of younger containers, and knows of some that were removed since.
+#[test]
+fn store_restore_and_upgrade_stop_no_containers() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 1);
+    hosts.join_all();
+    let docker = cluster_socket(&hosts, 0);
+    let mut restart_with = |from: &str, to: &str| {
+        assert!(hosts.process(0).stop().success());
+        drop(std::fs::remove_dir_all(hosts.path(0, to)));
+        run(
+            Command::new("cp")
+                .arg("-a")
+                .arg(hosts.path(0, from))
+                .arg(hosts.path(0, to)),
+            TIMEOUT,
+        )
+        .ok();
+        hosts.start_host(0, "host0");
+    };
+    run_sleeper(&docker, "old", "--restart always").ok();
+    run_sleeper(&docker, "removed", "--restart always").ok();
+    restart_with("data/store", "backup");
+    docker.ok(&["rm", "-f", "removed"]);
+    run_sleeper(&docker, "young", "--restart always -p 8080:80").ok();
+    let before = ["old", "young"].map(|name| started_at(&docker, name));
+    restart_with("backup", "data/store");
+    expect_why(&hosts, 0, "young", "its host had it when the store did not");
+    until("young's address", TIMEOUT, || {
+        (registered_addresses(&hosts, 0, "young") == ["192.0.2.1:8080"]).then_some(())
+    });
+    assert_eq!(running_on(&hosts, 0), ["old", "young"]);
+    assert_eq!(["old", "young"].map(|name| started_at(&docker, name)), before);
+    run_sleeper(&docker, "removed", "").ok();
+}
+
+/// The time from the loss of a host until its container runs and is registered elsewhere.
+#[test]
+fn failover_completes_within_seconds() {
+    let mut hosts = cluster(0);
+    run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always -p 8080:80").ok();
+    activate_all(&hosts);
+    let (mut host_index, mut times) = (0, Vec::new());
+    for _ in 0..rounds(1, 50) {
+        expect_standby(&hosts, "web");
+        let (lost, started) = (host_index, Instant::now());
+        hosts.power_off(lost);
+        host_index = until("web's new address", TIMEOUT, || {
+            let addresses = registered_addresses(&hosts, (lost + 1) % 3, "web");
+            (0..3).find(|host_index| {
+                *host_index != lost && addresses == [format!("192.0.2.{}:8080", host_index + 1)]
+            })
+        });
+        times.push(started.elapsed());
+        assert_eq!(running_on(&hosts, host_index), ["web"]);
+        hosts.lan.heal();
+        hosts.start_host(lost, &format!("host{lost}"));
+        until("the end of the old copy", TIMEOUT, || {
+            assert_eq!(running_on(&hosts, lost), [""; 0], "the old copy has started");
+            hosts.docker(lost)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
+        });
+    }
+    times.sort();
+    let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
+    println!("{} losses: median {median:?}, worst {worst:?}", times.len());
+    // One loss beside other tests says nothing of a median.
+    let limits = rounds(
+        (TIMEOUT, TIMEOUT),
+        (Duration::from_secs(10), Duration::from_secs(15)),
+    );
+    assert!(median <= limits.0 && worst <= limits.1, "{times:?}");
+}

@@ -1,0 +1,241 @@
+//! Hosts are upgraded one by one under load: no write is lost, no registration goes, and no container ends.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, rounds, run, until};
+use serde_json::Value;
+
+use crate::{
+    TIMEOUT, berth, expect_voters, host_list, host_of, put, registered_addresses, run_sleeper, store_request,
+};
+
+/// The first commit that has `berth up`.
+pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
+
+/// The release.
+pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
+
+/// Builds a commit from the history of this checkout, once.
+pub(crate) fn build_commit(commit: &str) -> Berth {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("target/older")
+        .join(&commit[..7]);
+    let program = dir.join("target/debug/berth");
+    if !program.exists() {
+        let script = r#"mkdir -p "$1"; git archive "$2" | tar -xm -C "$1"; cd "$1"
+            "$3" build --quiet --locked --profile test --bin berth --target-dir target"#;
+        let mut build = Command::new("bash");
+        build.args(["-eo", "pipefail", "-c", script, "bash"]).arg(&dir);
+        build
+            .args([commit, env!("CARGO")])
+            .current_dir(env!("CARGO_MANIFEST_DIR"));
+        run(&mut build, Duration::from_secs(3_600)).ok();
+    }
+    Berth::new(program)
+}
+
+/// What the clients have done.
+#[derive(Default)]
+struct WriteLoad {
+    should_stop: AtomicBool,
+    rounds: AtomicUsize,
+}
+
+/// Ends the load, also when an assertion fails.
+struct StopOnDrop<'a>(&'a WriteLoad);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.should_stop.store(true, Ordering::Relaxed);
+    }
+}
+
+impl WriteLoad {
+    /// Writes keys on one host after the other, in the namespace of each; returns those that were acknowledged.
+    fn write(&self, namespaces: &[std::fs::File]) -> Vec<String> {
+        let form = [("Content-Type", "application/x-www-form-urlencoded")];
+        let (mut written, mut number) = (Vec::new(), 0);
+        until("the end of the upgrade", Duration::from_secs(900), || {
+            for netns in namespaces {
+                number += 1;
+                nix::sched::setns(netns, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+                let (key, address) = (format!("/load/{number}"), "127.0.0.1:2379".parse().unwrap());
+                let response = request(address, "PUT", &format!("/v2/keys{key}"), &form, b"value=x");
+                if response.is_ok_and(|response| response.status == 201) {
+                    written.push(key);
+                }
+            }
+            self.rounds.fetch_add(1, Ordering::Relaxed);
+            self.should_stop.load(Ordering::Relaxed).then_some(())
+        });
+        written
+    }
+
+    fn wait_for_progress(&self) {
+        let expected = self.rounds.load(Ordering::Relaxed) + 10;
+        until("more writes", TIMEOUT, || {
+            (self.rounds.load(Ordering::Relaxed) >= expected).then_some(())
+        });
+    }
+}
+
+fn namespace(lan: &Lan, host_index: u8) -> std::fs::File {
+    lan.on_host(host_index, || {
+        std::fs::File::open("/proc/thread-self/ns/net").unwrap()
+    })
+}
+
+fn leaf_nodes(node: &Value) -> Vec<Value> {
+    match node["nodes"].as_array() {
+        Some(nodes) => nodes.iter().flat_map(leaf_nodes).collect(),
+        None => vec![node.clone()],
+    }
+}
+
+fn keys_under(hosts: &Hosts, host_index: u8, directory: &str) -> Vec<Value> {
+    let target = format!("/v2/keys/{directory}?recursive=true&sorted=true&quorum=true");
+    leaf_nodes(
+        &until(directory, TIMEOUT, || {
+            store_request(hosts, host_index, "GET", &target, "")
+        })["node"],
+    )
+}
+
+/// Each registration with the index at which it was made: one that has gone and come back has another.
+fn registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
+    let all = keys_under(hosts, host_index, "services");
+    let line = |node: &Value| format!("{} {} {}", node["key"], node["value"], node["createdIndex"]);
+    all.iter().map(line).collect()
+}
+
+/// With `BERTH_TEST_FULL=1` five hosts come from the first build that had `berth up`; else three from today's.
+#[test]
+fn hosts_are_upgraded_under_load() {
+    need_root();
+    let count: u8 = rounds(3, 5);
+    let mut hosts = Hosts::start(
+        &if is_full_run() {
+            build_commit(FIRST_CLUSTER_COMMIT)
+        } else {
+            berth()
+        },
+        count,
+    );
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    for host_index in 0..count {
+        run_sleeper(
+            &hosts.docker(host_index)[0],
+            &format!("web{host_index}"),
+            "-p 8080:80",
+        )
+        .ok();
+        until("its registration", TIMEOUT, || {
+            registered_addresses(&hosts, 0, &format!("web{host_index}")).pop()
+        });
+    }
+    let container_states = |hosts: &Hosts| -> Vec<String> {
+        let format = "{{.State.Running}} {{.State.Pid}} {{.State.StartedAt}}";
+        let state_on = |host_index| {
+            hosts.docker(host_index)[0].ok(&["inspect", "-f", format, &format!("web{host_index}")])
+        };
+        (0..count).map(state_on).collect()
+    };
+    let before = (container_states(&hosts), registrations(&hosts, 0));
+    let namespaces: Vec<_> = (0..count)
+        .map(|host_index| namespace(&hosts.lan, host_index))
+        .collect();
+    let load = WriteLoad::default();
+    hosts.install(&berth());
+    let written = std::thread::scope(|scope| {
+        let stop_guard = StopOnDrop(&load);
+        let writer = scope.spawn(|| load.write(&namespaces));
+        load.wait_for_progress();
+        for host_index in 0..count {
+            assert!(hosts.process(host_index).stop().success());
+            hosts.start_host(host_index, &format!("host{host_index}"));
+            put(&hosts, host_index, "upgraded", &host_index.to_string());
+            load.wait_for_progress();
+            assert_eq!(
+                registrations(&hosts, host_index),
+                before.1,
+                "after host {host_index}"
+            );
+        }
+        drop(stop_guard);
+        writer.join().unwrap()
+    });
+    println!("{} writes were acknowledged", written.len());
+    assert!(written.len() >= 10 * usize::from(count));
+    for host_index in 0..count {
+        let stored = keys_under(&hosts, host_index, "load");
+        let lost = written
+            .iter()
+            .filter(|key| stored.iter().all(|node| node["key"] != **key));
+        assert_eq!(
+            lost.collect::<Vec<_>>(),
+            Vec::<&String>::new(),
+            "on host {host_index}"
+        );
+    }
+    let last = count - 1;
+    until("hosts that take containers", TIMEOUT, || {
+        let is_ready = |row: &Value| row["silent"].is_null() && row["host"]["takes_containers"] == true;
+        host_list(&hosts, 0).iter().all(is_ready).then_some(())
+    });
+    let docker = crate::cluster_socket(&hosts, 0);
+    run_sleeper(&docker, "new", &format!("-e constraint:node==host{last}")).ok();
+    assert_eq!(host_of(&docker, "new"), last);
+    assert_eq!((container_states(&hosts), registrations(&hosts, 0)), before);
+}
+
+#[test]
+fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
+    if !is_full_run() {
+        return berth_harness::skip("clusters of the released version, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    for count in [1, 2, 5] {
+        let mut hosts = Hosts::start(&build_commit(RELEASE_COMMIT), count);
+        hosts.join_all();
+        expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+        for host_index in 0..count {
+            let run = || {
+                run_sleeper(
+                    &crate::cluster_socket(&hosts, host_index),
+                    &format!("web{host_index}"),
+                    "--restart always -p 8080:80",
+                )
+            };
+            crate::schedule_only_on(&hosts, host_index, run).ok();
+        }
+        let cgroups = crate::processes::cgroups(&hosts, count);
+        let before = crate::processes::sleep_processes(&cgroups);
+        assert_eq!(before.len(), usize::from(count));
+        hosts.install(&berth());
+        for host_index in 0..count {
+            assert!(hosts.process(host_index).stop().success());
+            hosts.start_host(host_index, &format!("host{host_index}"));
+            put(&hosts, host_index, "upgraded", &host_index.to_string());
+            // Old and new hosts place containers together.
+            for via in [0, count - 1] {
+                until("a container", TIMEOUT, || {
+                    (crate::cluster_socket(&hosts, via)
+                        .run(&["run", "--rm", "app", "true"])
+                        .code
+                        == 0)
+                        .then_some(())
+                });
+            }
+        }
+        assert_eq!(crate::processes::sleep_processes(&cgroups), before);
+        if count > 1 {
+            crate::cluster_socket(&hosts, 0).ok(&["rm", "-f", "web0"]);
+            hosts.berth(0, &["drain", "host1"]).ok();
+            assert_eq!(host_of(&crate::cluster_socket(&hosts, 0), "web1"), 0);
+        }
+    }
+}

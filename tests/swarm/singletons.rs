@@ -1,0 +1,146 @@
+//! A container with the label `berth.single` never runs twice.
+
+use std::time::Duration;
+
+use berth_harness::{DockerCli, Hosts, is_full_run, need_root, until};
+use nix::sys::signal::Signal;
+
+use crate::{TIMEOUT, berth, cluster_socket, expect_voters, expect_why, run_sleeper, running_on};
+
+const SINGLETON_FLAGS: &str = "--label berth.single=true --restart always";
+
+fn pid(docker: &DockerCli, name: &str) -> String {
+    docker.inspect(name, "/State/Pid")
+}
+
+fn is_alive(pid: &str) -> bool {
+    std::fs::read_link(format!("/proc/{pid}/exe")).is_ok()
+}
+
+/// Waits until another host runs `one`, whose copy with this process has to have ended by then.
+fn expect_failover(hosts: &Hosts, lost: u8, old_pid: &str) -> u8 {
+    until("the container on another host", TIMEOUT, || {
+        let had_exited = !is_alive(old_pid);
+        let new = (0..3).find(|host_index| {
+            *host_index != lost && running_on(hosts, *host_index).iter().any(|name| name == "one")
+        })?;
+        assert!(had_exited || !is_alive(old_pid), "two copies run");
+        Some(new)
+    })
+}
+
+#[test]
+fn singleton_is_killed_before_another_host_starts_it() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    let (docker, local_docker) = (cluster_socket(&hosts, 0), hosts.docker(2).remove(0));
+    run_sleeper(&docker, "odd", "--label berth.single=yes").assert_fails("write true or false");
+    run_sleeper(
+        &docker,
+        "one",
+        &format!("{SINGLETON_FLAGS} -e constraint:node==~host2"),
+    )
+    .ok();
+    run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
+    let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
+    expect_why(&hosts, 0, "one", "keeps its image ready");
+    // Its process does nothing any more: only the keeper can end the container.
+    hosts.process(2).signal(Signal::SIGSTOP);
+    let second = expect_failover(&hosts, 2, &one);
+    assert!(is_alive(&usual), "a container without the label runs on");
+    hosts.process(2).signal(Signal::SIGCONT);
+    until("the end of the old copies", TIMEOUT, || {
+        let all = local_docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Status}}"]);
+        let inspected = local_docker.run(&["inspect", "-f", "{{.State.Pid}}", "one"]);
+        assert!(
+            !is_alive(inspected.stdout.trim()),
+            "the old host has started it again: {all}"
+        );
+        all.is_empty().then_some(())
+    });
+    if is_full_run() {
+        let one = pid(&hosts.docker(second)[0], "one");
+        hosts.lan.isolate(second);
+        expect_failover(&hosts, second, &one);
+    }
+}
+
+/// Watches a process for so long, which must not end meanwhile.
+fn expect_alive_for(pid: &str, time: Duration) {
+    let started = std::time::Instant::now();
+    until("the time to pass", TIMEOUT, || {
+        assert!(is_alive(pid), "it was killed after {:?}", started.elapsed());
+        (started.elapsed() > time).then_some(())
+    });
+}
+
+#[test]
+fn singleton_survives_an_upgrade_and_restarts_after_fencing() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 1);
+    hosts.join_all();
+    let local_docker = hosts.docker(0).remove(0);
+    run_sleeper(&cluster_socket(&hosts, 0), "one", SINGLETON_FLAGS).ok();
+    let first = pid(&local_docker, "one");
+    assert!(hosts.process(0).stop().success());
+    hosts.start_host(0, "host0");
+    expect_alive_for(&first, Duration::from_secs(9));
+    if !is_full_run() {
+        return;
+    }
+    hosts.process(0).kill();
+    until("its deadline", TIMEOUT, || (!is_alive(&first)).then_some(()));
+    hosts.start_host(0, "host0");
+    let second = until("its next start", TIMEOUT, || {
+        Some(pid(&local_docker, "one")).filter(|pid| is_alive(pid))
+    });
+    hosts.berth(0, &["leave"]).ok();
+    expect_alive_for(&second, Duration::from_secs(9));
+}
+
+#[test]
+fn just_started_singleton_survives_a_leave() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.join_all();
+    let local_docker = hosts.docker(0).remove(0);
+    cluster_socket(&hosts, 0).ok(&[
+        "run",
+        "-d",
+        "--name",
+        "one",
+        "--label",
+        "berth.single=true",
+        "app",
+        "sleep",
+        "12",
+    ]);
+    hosts.berth(0, &["leave"]).ok();
+    assert_eq!(local_docker.ok(&["wait", "one"]), "0");
+}
+
+#[test]
+fn start_rejected_during_an_outage_does_not_keep_a_singleton_down() {
+    let mut hosts = crate::cluster(2);
+    let local_docker = hosts.docker(1).remove(0);
+    crate::schedule_only_on(&hosts, 1, || {
+        run_sleeper(&cluster_socket(&hosts, 0), "one", SINGLETON_FLAGS).ok();
+    });
+    cluster_socket(&hosts, 0).ok(&["node", "update", "--availability", "pause", "host0"]);
+    let expect_state = |state: &str| {
+        until(state, TIMEOUT, || {
+            (local_docker.ok(&["inspect", "-f", "{{.State.Status}}", "one"]) == state).then_some(())
+        });
+    };
+    hosts.process(0).kill();
+    expect_state("restarting");
+    for command in ["start", "restart"] {
+        local_docker
+            .run(&[command, "one"])
+            .assert_fails("has not confirmed");
+    }
+    hosts.start_host(0, "host0");
+    expect_state("running");
+}

@@ -1,0 +1,292 @@
+//! The edges between crates, read from `cargo metadata` and compared with the one list that is allowed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::{expect_none, read, root};
+
+/// Which crates of ours each crate of ours may name; every crate must stand here.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("berth-wire", &[]),
+    ("berth-tls", &["berth-wire"]),
+    ("berth-sdk", &["berth-etcd3", "berth-tls", "berth-wire"]),
+    ("berth-compose", &["berth-wire"]),
+    ("berth-dns", &["berth-wire"]),
+    ("berth-grpc", &[]),
+    ("berth-http2", &["berth-grpc"]),
+    ("berth-etcd3", &[]),
+    ("berth-netlink", &[]),
+    ("berth-relay", &["berth-dns"]),
+    (
+        "berth-discovery",
+        &[
+            "berth-dns",
+            "berth-etcd3",
+            "berth-netlink",
+            "berth-relay",
+            "berth-sdk",
+            "berth-wire",
+        ],
+    ),
+    ("berth-mvcc", &["berth-etcd3"]),
+    ("berth-bolt", &["berth-etcd3"]),
+    ("berth-store", &["berth-etcd3", "berth-mvcc"]),
+    ("berth-replica", &["berth-store"]),
+    ("protobuf", &[]),
+    ("raft-proto", &[]),
+    ("berth-checker", &[]),
+    (
+        "berth-sim",
+        &[
+            "berth-checker",
+            "berth-etcd3",
+            "berth-mvcc",
+            "berth-replica",
+            "berth-store",
+        ],
+    ),
+    (
+        "berth-node",
+        &[
+            "berth-bolt",
+            "berth-etcd3",
+            "berth-grpc",
+            "berth-http2",
+            "berth-mvcc",
+            "berth-replica",
+            "berth-store",
+            "berth-tls",
+            "berth-wire",
+        ],
+    ),
+    ("berth-plan", &["berth-wire"]),
+    ("berth-exec", &["berth-netlink", "berth-plan"]),
+    ("berth-images", &["berth-wire"]),
+    ("berth-registry", &["berth-tls", "berth-wire"]),
+    (
+        "berth-engine",
+        &[
+            "berth-dns",
+            "berth-exec",
+            "berth-images",
+            "berth-plan",
+            "berth-registry",
+            "berth-relay",
+            "berth-wire",
+        ],
+    ),
+    ("berth-buildkit", &["berth-engine", "berth-grpc", "berth-wire"]),
+    (
+        "berth-docker-api",
+        &[
+            "berth-buildkit",
+            "berth-dns",
+            "berth-engine",
+            "berth-exec",
+            "berth-plan",
+            "berth-tls",
+            "berth-wire",
+        ],
+    ),
+    ("berth-scheduler", &["berth-wire"]),
+    (
+        "berth-cluster-sim",
+        &["berth-scheduler", "berth-store", "berth-wire"],
+    ),
+    (
+        "berth-cluster",
+        &[
+            "berth-discovery",
+            "berth-etcd3",
+            "berth-exec",
+            "berth-scheduler",
+            "berth-sdk",
+            "berth-tls",
+            "berth-wire",
+        ],
+    ),
+    (
+        "berth",
+        &[
+            "berth-cluster",
+            "berth-compose",
+            "berth-discovery",
+            "berth-dns",
+            "berth-docker-api",
+            "berth-engine",
+            "berth-etcd3",
+            "berth-exec",
+            "berth-images",
+            "berth-node",
+            "berth-plan",
+            "berth-relay",
+            "berth-sdk",
+            "berth-wire",
+        ],
+    ),
+    ("berth-harness", &["berth-sdk", "berth-wire"]),
+    (
+        "berth-bench",
+        &[
+            "berth-etcd3",
+            "berth-grpc",
+            "berth-harness",
+            "berth-scheduler",
+            "berth-sdk",
+            "berth-wire",
+        ],
+    ),
+    ("xtask", &[]),
+];
+
+/// Crates that may be named only by the crates listed with them.
+const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("raft", &["berth-replica"]),
+    ("sled", &["berth-node", "berth-engine"]),
+    (
+        "nix",
+        &[
+            "xtask",
+            "berth-exec",
+            "berth-images",
+            "berth-engine",
+            "berth-docker-api",
+            "berth",
+            "berth-harness",
+            "berth-bench",
+            "berth-dns",
+            "berth-netlink",
+            "berth-relay",
+            "berth-discovery",
+            "berth-cluster",
+        ],
+    ),
+    ("clap", &["berth"]),
+    ("anyhow", &["berth", "berth-discovery", "xtask", "berth-bench"]),
+    ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
+];
+
+/// The pure crates: each has a `clippy.toml` of its own with the bans.
+const PURE_CRATES: &[&str] = &[
+    "client/wire",
+    "client/compose",
+    "client/etcd3",
+    "server/mvcc",
+    "server/store",
+    "server/replica",
+    "runtime/plan",
+    "runtime/scheduler",
+];
+
+/// Dependencies by package: (name, is a development dependency).
+fn dependencies() -> BTreeMap<String, Vec<(String, bool)>> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let packages = metadata["packages"].as_array().unwrap();
+    packages
+        .iter()
+        .map(|package| {
+            let name = package["name"].as_str().unwrap().to_owned();
+            let deps = package["dependencies"].as_array().unwrap();
+            let deps = deps
+                .iter()
+                .map(|dep| {
+                    (
+                        dep["name"].as_str().unwrap().to_owned(),
+                        dep["kind"].as_str() == Some("dev"),
+                    )
+                })
+                .collect();
+            (name, deps)
+        })
+        .collect()
+}
+
+#[test]
+fn workspace_dependencies_match_the_allowlist() {
+    let packages = dependencies();
+    let workspace_crates: BTreeSet<&str> = packages.keys().map(String::as_str).collect();
+    let mut violations = Vec::new();
+    for (package, deps) in &packages {
+        let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(name, _)| name == package) else {
+            violations.push(format!("{package} has no line in the list of edges"));
+            continue;
+        };
+        for (dep, is_dev) in deps {
+            // The black-box suites hang on the product package as development dependencies.
+            let is_test_dependency = package == "berth"
+                && *is_dev
+                && ["berth-checker", "berth-etcd3", "berth-harness"].contains(&dep.as_str());
+            // The announcer is tested against a real store.
+            let is_test_dependency =
+                is_test_dependency || package == "berth-discovery" && *is_dev && dep == "berth-node";
+            if workspace_crates.contains(dep.as_str())
+                && !allowed.contains(&dep.as_str())
+                && !is_test_dependency
+            {
+                violations.push(format!("{package} must not depend on {dep}"));
+            }
+        }
+    }
+    expect_none("crate edges", &violations);
+}
+
+#[test]
+fn restricted_third_party_crates_are_used_only_where_allowed() {
+    let mut violations = Vec::new();
+    for (package, deps) in dependencies() {
+        for (dep, is_dev) in deps {
+            let Some((_, allowed_users)) = RESTRICTED_DEPENDENCIES.iter().find(|(name, _)| *name == dep)
+            else {
+                continue;
+            };
+            if !is_dev && !allowed_users.contains(&package.as_str()) {
+                violations.push(format!("{package} must not depend on {dep}"));
+            }
+        }
+    }
+    expect_none("outside crates", &violations);
+}
+
+#[test]
+fn pure_crates_ban_impure_apis() {
+    let mut violations = Vec::new();
+    for dir in PURE_CRATES {
+        let rules = read(&std::path::Path::new(dir).join("clippy.toml"));
+        for ban in [
+            "std::time::Instant",
+            "std::time::SystemTime",
+            "std::collections::HashMap",
+            "std::sync::Mutex",
+            "std::fs",
+            "std::net",
+            "std::thread",
+        ] {
+            if !rules.contains(ban) {
+                violations.push(format!("{dir}/clippy.toml does not ban {ban}"));
+            }
+        }
+        for root_setting in read(std::path::Path::new("clippy.toml"))
+            .lines()
+            .filter(|line| line.contains('='))
+        {
+            if !rules.contains(root_setting) {
+                violations.push(format!(
+                    "{dir}/clippy.toml replaces the root's and lacks: {root_setting}"
+                ));
+            }
+        }
+    }
+    expect_none("pure crates", &violations);
+}

@@ -1,0 +1,152 @@
+//! Inside a crate: who may know whom. Read from the paths that begin with `crate::`, tests not counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::{expect_none, files, read};
+
+/// The levels of the engine, from below. Each knows itself and what is below it.
+const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
+
+/// Crates whose modules know each other in one direction only, and how many names make a module there.
+const ACYCLIC_CRATES: [(&str, usize); 6] = [
+    ("client/cli", 1),
+    ("runtime/cluster/src", 1),
+    ("runtime/engine/src", 2),
+    ("runtime/buildkit/src", 1),
+    ("runtime/docker-api/src", 1),
+    ("server/node/src", 1),
+];
+
+/// The modules that each module names.
+type ModuleGraph = BTreeMap<String, BTreeSet<String>>;
+
+/// The first names of every path behind `crate::`, lists taken apart.
+fn referenced_modules(text: &str, depth: usize) -> Vec<String> {
+    let mut modules = Vec::new();
+    for rest in text.split("crate::").skip(1) {
+        if let Some(list) = rest.strip_prefix('{') {
+            let list = list.split('}').next().unwrap_or_default();
+            modules.extend(list.split(',').map(|item| path_prefix(item.trim(), depth)));
+        } else {
+            modules.push(path_prefix(rest, depth));
+        }
+    }
+    modules
+}
+
+fn path_prefix(path: &str, depth: usize) -> String {
+    let end = path
+        .find(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter))
+        .unwrap_or(path.len());
+    let parts = path[..end].split("::").filter(|part| !part.is_empty());
+    parts.take(depth).collect::<Vec<_>>().join("::")
+}
+
+fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
+    let mut known = ModuleGraph::new();
+    let mut texts = Vec::new();
+    for path in files() {
+        let Ok(relative) = path.strip_prefix(dir) else {
+            continue;
+        };
+        if path.ends_with("lib.rs") || path.ends_with("tests.rs") {
+            continue;
+        }
+        let module = relative.with_extension("");
+        let module: Vec<_> = module
+            .iter()
+            .take(depth)
+            .map(|part| part.to_string_lossy())
+            .collect();
+        let text: String = read(Path::new(&path))
+            .lines()
+            .take_while(|line| line.trim() != "#[cfg(test)]")
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .map(|line| format!("{line}\n"))
+            .collect();
+        texts.push((module.join("::"), text));
+    }
+    let modules: BTreeSet<String> = texts.iter().map(|(module, _)| module.clone()).collect();
+    for (module, text) in texts {
+        let deps = referenced_modules(&text, depth).into_iter();
+        let deps = deps.filter(|dep| modules.contains(dep) && *dep != module);
+        known.entry(module.clone()).or_default().extend(deps);
+    }
+    assert!(known.len() > 8, "{dir} has {} modules", known.len());
+    known
+}
+
+#[test]
+fn engine_layers_depend_only_on_lower_layers() {
+    let rank = |module: &str| {
+        let level = module.split("::").next().unwrap_or_default();
+        ENGINE_LAYERS.iter().position(|layer| *layer == level)
+    };
+    let mut violations = Vec::new();
+    for (module, deps) in module_graph("runtime/engine/src", 2) {
+        let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
+        violations.extend(above.map(|dep| format!("{module} names {dep}")));
+    }
+    expect_none("modules that know a level above theirs", &violations);
+}
+
+#[test]
+fn modules_have_no_dependency_cycles() {
+    let mut violations = Vec::new();
+    for (dir, depth) in ACYCLIC_CRATES {
+        let mut remaining = module_graph(dir, depth);
+        // Whoever knows nobody that is left is in no circle, nor is whoever knows only such.
+        loop {
+            let leaves: BTreeSet<String> = remaining
+                .iter()
+                .filter(|(_, deps)| deps.iter().all(|dep| !remaining.contains_key(dep)))
+                .map(|(module, _)| module.clone())
+                .collect();
+            if leaves.is_empty() {
+                break;
+            }
+            remaining.retain(|module, _| !leaves.contains(module));
+        }
+        for (module, deps) in &remaining {
+            let deps: Vec<&str> = deps
+                .iter()
+                .filter(|dep| remaining.contains_key(*dep))
+                .map(String::as_str)
+                .collect();
+            violations.push(format!("{dir}: {module} knows {}", deps.join(", ")));
+        }
+    }
+    expect_none("modules in a circle, or above one", &violations);
+}
+
+/// Files of the command line that may name the crates of servers, besides those that start them: the hidden modes, and settings.
+const MAY_USE_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
+
+#[test]
+fn only_daemons_start_servers() {
+    let mut violations = Vec::new();
+    let mut daemons = 0;
+    for path in files() {
+        let Ok(relative) = path.strip_prefix("client/cli") else {
+            continue;
+        };
+        let text = read(Path::new(&path));
+        if !["berth_node::", "berth_docker_api::"]
+            .iter()
+            .any(|name| text.contains(name))
+        {
+            continue;
+        }
+        if relative.starts_with("daemon") {
+            daemons += 1;
+        } else if !MAY_USE_SERVER_CRATES
+            .iter()
+            .any(|allowed| relative == Path::new(allowed))
+        {
+            violations.push(path.display().to_string());
+        }
+    }
+    assert!(daemons > 0, "client/cli/daemon names no server");
+    expect_none("servers known outside of client/cli/daemon", &violations);
+}

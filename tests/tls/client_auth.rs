@@ -1,0 +1,231 @@
+//! Who is let in at the two ports, by the certificate that is shown.
+
+use std::path::Path;
+
+use berth_harness::{Scratch, until};
+
+use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
+
+/// A caller that is refused: what it is, what it shows, more words for curl, and the alert that it gets.
+type RejectedClient = (
+    &'static str,
+    Option<CertPair>,
+    &'static [&'static str],
+    &'static str,
+);
+
+/// TLS 1.1 and no later; the library has to be talked into it.
+const TLS11: &[&str] = &["--tlsv1.0", "--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0"];
+const TLS12: &[&str] = &["--tls-max", "1.2"];
+
+struct Fixture {
+    scratch: Scratch,
+    test_ca: TestCa,
+    good: CertPair,
+    rejected: Vec<RejectedClient>,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let scratch = Scratch::new();
+        let dir = scratch.path();
+        let test_ca = TestCa::new(dir, "ca");
+        let good = test_ca.issue_valid("good", "alice");
+        let revoked = test_ca.issue_valid("revoked", "alice");
+        test_ca.revoke(&dir.join("crl.pem"), &[&revoked]);
+        let other = TestCa::new(dir, "other-ca").issue_valid("wrong-ca", "alice");
+        let hosts = ["127.0.0.1"];
+        let refused = vec![
+            ("none", None, &[][..], "certificate required"),
+            (
+                "none, TLS 1.2",
+                None,
+                TLS12,
+                "certificate required|handshake failure",
+            ),
+            ("wrong CA", Some(other), &[][..], "unknown ca"),
+            (
+                "self-signed",
+                Some(test_ca.self_signed("self-signed", "alice")),
+                &[][..],
+                "unknown ca",
+            ),
+            (
+                "expired",
+                Some(test_ca.sign("expired", "alice", &hosts, CertUsage::Both, EXPIRED)),
+                &[][..],
+                "certificate expired",
+            ),
+            (
+                "not yet valid",
+                Some(test_ca.sign("not-yet", "alice", &hosts, CertUsage::Both, NOT_YET_VALID)),
+                &[][..],
+                "certificate expired",
+            ),
+            (
+                "wrong usage",
+                Some(test_ca.sign("server-only", "alice", &hosts, CertUsage::Server, VALID)),
+                &[][..],
+                "unsupported certificate",
+            ),
+            ("revoked", Some(revoked.clone()), &[][..], "certificate revoked"),
+            ("revoked, TLS 1.2", Some(revoked), TLS12, "certificate revoked"),
+            (
+                "CN not allowed",
+                Some(test_ca.issue_valid("mallory", "mallory")),
+                &[][..],
+                "certificate unknown",
+            ),
+            (
+                "TLS 1.1",
+                Some(good.clone()),
+                TLS11,
+                "protocol version|handshake failure",
+            ),
+        ];
+        Fixture {
+            scratch,
+            test_ca,
+            good,
+            rejected: refused,
+        }
+    }
+
+    fn path(&self, name: &str) -> std::path::PathBuf {
+        self.scratch.path().join(name)
+    }
+
+    /// Everybody of the table is refused, and the good one is let in before and after.
+    fn check(&self, url: &str, accepted_status: &str) {
+        let ca = &self.test_ca.pem;
+        let good = || {
+            let response = curl(ca, Some(&self.good), &[url]);
+            assert_eq!(
+                status(&response),
+                accepted_status,
+                "the good one at {url}: {response:?}"
+            );
+        };
+        good();
+        for (case, client_cert, extra_args, alert) in &self.rejected {
+            let args = [extra_args, &[url][..]].concat();
+            let response = curl(ca, client_cert.as_ref(), &args);
+            assert_eq!(status(&response), "000", "{case} at {url}: {response:?}");
+            assert_ne!(response.code, 0, "{case} at {url}");
+            assert!(
+                alert.split('|').any(|alert| response.stderr.contains(alert)),
+                "{case} at {url}: no {alert:?} in {response:?}"
+            );
+        }
+        let tls12 = curl(ca, Some(&self.good), &[TLS12, &[url][..]].concat());
+        assert_eq!(status(&tls12), accepted_status, "TLS 1.2 is good enough");
+        good();
+    }
+}
+
+fn port_flags(prefix: &str, crl: &str, fixture: &Fixture, cn: Option<&str>) -> Vec<String> {
+    let name = |name: &str| format!("{prefix}{name}");
+    let crl_path = fixture.path("crl.pem");
+    let files: [(&str, &Path); 4] = [
+        (&name("cert-file"), &fixture.good.cert),
+        (&name("key-file"), &fixture.good.key),
+        (&name("trusted-ca-file"), &fixture.test_ca.pem),
+        (crl, &crl_path),
+    ];
+    let mut flags = flags(&files);
+    flags.push(format!("--{prefix}client-cert-auth"));
+    if let Some(cn) = cn {
+        let flag = if prefix.is_empty() { "client-" } else { prefix };
+        flags.push(format!("--{flag}cert-allowed-cn={cn}"));
+    }
+    flags
+}
+
+#[test]
+fn client_port_verifies_client_certificates() {
+    let fixture = Fixture::new();
+    let flags = port_flags("", "client-crl-file", &fixture, Some("bob,alice"));
+    let member = Member::start(&fixture.scratch, "m0", &flags);
+    fixture.check(&member.url("/version"), "200");
+    let put = ["-XPUT", "-d", "value=bar", &member.url("/v2/keys/foo")].map(str::to_owned);
+    let put: Vec<&str> = put.iter().map(String::as_str).collect();
+    assert_eq!(
+        status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)),
+        "201"
+    );
+    member.wait_log("a TLS connection was refused");
+}
+
+#[test]
+fn peer_port_verifies_client_certificates() {
+    let mut fixture = Fixture::new();
+    let wrong_san = fixture
+        .test_ca
+        .sign("elsewhere", "alice", &["10.9.9.9"], CertUsage::Both, VALID);
+    let flags = port_flags("peer-", "peer-crl-file", &fixture, Some("alice"));
+    let member = Member::start(&fixture.scratch, "m0", &flags);
+    // Whoever is let in hears that this is no port for HTTP.
+    fixture.check(&member.peer_url(), "501");
+    // Of many refusals in a second not all are logged.
+    until("a word about a SAN mismatch", TIMEOUT, || {
+        let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
+        assert_eq!(status(&response), "000", "SAN mismatch: {response:?}");
+        let is_logged = member.log().contains("its certificate is not for 127.0.0.1");
+        is_logged.then_some(())
+    });
+    fixture.rejected.clear();
+    let mut flags = port_flags("peer-", "peer-crl-file", &fixture, None);
+    flags.push("--peer-skip-client-san-verification".to_owned());
+    let member = Member::start(&fixture.scratch, "m1", &flags);
+    let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
+    assert_eq!(status(&response), "501", "not looked at: {response:?}");
+}
+
+#[test]
+fn allowed_hostname_flags_check_the_san() {
+    let fixture = Fixture::new();
+    let allowed = fixture
+        .test_ca
+        .sign("inside", "x", &["a.example.com"], CertUsage::Client, VALID);
+    let other_host = fixture
+        .test_ca
+        .sign("outside", "x", &["b.example.com"], CertUsage::Client, VALID);
+    let without_san = fixture
+        .test_ca
+        .sign("nameless", "a.example.com", &[], CertUsage::Client, VALID);
+    let mut flags = port_flags("", "client-crl-file", &fixture, None);
+    flags.push("--client-cert-allowed-hostname=a.example.com".to_owned());
+    flags.extend(port_flags("peer-", "peer-crl-file", &fixture, None));
+    flags.push("--peer-cert-allowed-hostname=a.example.com".to_owned());
+    flags.push("--peer-skip-client-san-verification".to_owned());
+    let member = Member::start(&fixture.scratch, "m0", &flags);
+    for (url, accepted_status) in [(member.url("/version"), "200"), (member.peer_url(), "501")] {
+        for (client_cert, expected) in [
+            (&allowed, accepted_status),
+            (&other_host, "000"),
+            (&without_san, "000"),
+        ] {
+            let response = curl(&fixture.test_ca.pem, Some(client_cert), &[&url]);
+            assert_eq!(status(&response), expected, "{url}: {response:?}");
+        }
+    }
+}
+
+#[test]
+fn legacy_ca_file_requires_client_certs_but_trusted_ca_file_alone_does_not() {
+    let fixture = Fixture::new();
+    let pair: [(&str, &Path); 2] = [("cert-file", &fixture.good.cert), ("key-file", &fixture.good.key)];
+    let flags_with = |name: &str| [flags(&pair), flags(&[(name, &fixture.test_ca.pem)])].concat();
+    let lenient = Member::start(&fixture.scratch, "open", &flags_with("trusted-ca-file"));
+    let response = curl(&fixture.test_ca.pem, None, &[&lenient.url("/version")]);
+    assert_eq!(status(&response), "200");
+    lenient.wait_log("--client-cert-auth");
+    let strict = Member::start(&fixture.scratch, "closed", &flags_with("ca-file"));
+    let url = strict.url("/version");
+    assert_eq!(status(&curl(&fixture.test_ca.pem, None, &[&url])), "000");
+    assert_eq!(
+        status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])),
+        "200"
+    );
+}

@@ -1,0 +1,282 @@
+//! Certificates as people make them with openssl: who gets in at etcd gets in here, and nobody else.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use berth_harness::{Process, Scratch, until};
+
+use crate::berth;
+use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+
+/// A directory in which openssl works.
+struct OpensslDir {
+    dir: PathBuf,
+}
+
+impl OpensslDir {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    fn openssl(&self, args: &str) {
+        let output = Command::new("openssl")
+            .args(args.split(' '))
+            .current_dir(&self.dir)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "openssl {args}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    }
+
+    /// An authority, with a kind of key and what else openssl is told.
+    fn create_ca(&self, name: &str, key: &str, extra_args: &str) {
+        self.openssl(&format!(
+            "req -x509 -days 9 -nodes -subj /CN={name} -newkey {key} -keyout {name}.key -out {name}.crt{extra_args}"
+        ));
+    }
+
+    /// A certificate that an authority signs, with some lines of extensions; without any it is of version 1.
+    fn issue(&self, name: &str, key: &str, issuer: &str, extensions: &str) {
+        // Generating an RSA key is slow, so the certificates of one kind and one issuer share theirs.
+        let shared = format!("{issuer}-{}.shared", key.replace(' ', "_"));
+        let source = if self.path(&shared).exists() {
+            format!("-new -key {shared}")
+        } else {
+            format!("-newkey {key} -keyout {shared}")
+        };
+        self.openssl(&format!("req -nodes -subj /CN={name} {source} -out {name}.csr"));
+        fs::copy(self.path(&shared), self.path(&format!("{name}.key"))).unwrap();
+        let mut sign = format!(
+            "x509 -req -days 9 -in {name}.csr -CA {issuer}.crt -CAkey {issuer}.key -CAcreateserial -out {name}.crt"
+        );
+        if !extensions.is_empty() {
+            fs::write(self.path(&format!("{name}.ext")), extensions).unwrap();
+            write!(sign, " -extfile {name}.ext").unwrap();
+        }
+        self.openssl(&sign);
+    }
+}
+
+const RSA: &str = "rsa:2048";
+const P521: &str = "ec -pkeyopt ec_paramgen_curve:P-521";
+const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
+const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+const CLIENT_AUTH_EXTENSION: &str = "extendedKeyUsage=clientAuth\n";
+
+/// Clients by name: their key, their authority, their extensions, and whether etcd lets them in.
+const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
+    ("plain", RSA, "ca", "", true),
+    ("usual", RSA, "ca", CLIENT_AUTH_EXTENSION, true),
+    ("authority", RSA, "ca", "basicConstraints=CA:TRUE\n", true),
+    (
+        "any-use",
+        RSA,
+        "ca",
+        "extendedKeyUsage=anyExtendedKeyUsage\n",
+        true,
+    ),
+    (
+        "policies",
+        RSA,
+        "ca",
+        "certificatePolicies=critical,1.2.3.4\n",
+        true,
+    ),
+    ("for-servers", RSA, "ca", "extendedKeyUsage=serverAuth\n", false),
+    ("odd-extension", RSA, "ca", "1.2.3.4=critical,ASN1:NULL\n", false),
+    (
+        "long-key",
+        "rsa:4096 -pkeyopt rsa_keygen_primes:4",
+        "long",
+        CLIENT_AUTH_EXTENSION,
+        true,
+    ),
+    ("p521", P521, "p521-ca", CLIENT_AUTH_EXTENSION, true),
+    ("p521-plain", P521, "p521-ca", "", true),
+    ("p384-sha512", P384, "p384-ca", CLIENT_AUTH_EXTENSION, true),
+    ("p256-sha512", P256, "p256-ca", CLIENT_AUTH_EXTENSION, true),
+    ("of-expired", RSA, "expired", CLIENT_AUTH_EXTENSION, false),
+    ("of-expired-plain", RSA, "expired", "", false),
+    ("of-stranger", RSA, "stranger", CLIENT_AUTH_EXTENSION, false),
+    ("of-leaf", RSA, "usual", "", false),
+];
+
+fn create_cas(workdir: &OpensslDir) {
+    workdir.create_ca("ca", RSA, "");
+    // Four primes are found in a tenth of the time of two, and the public key is no different.
+    workdir.create_ca("long", "rsa:5120 -pkeyopt rsa_keygen_primes:4", "");
+    workdir.create_ca("p521-ca", P521, "");
+    workdir.create_ca("p384-ca", P384, " -sha512");
+    workdir.create_ca("p256-ca", P256, " -sha512");
+    workdir.create_ca("stranger", RSA, "");
+    // It was valid for one day, long ago.
+    workdir.openssl("req -nodes -subj /CN=expired -newkey rsa:2048 -keyout expired.key -out expired.csr");
+    fs::write(workdir.path("expired.ext"), "basicConstraints=critical,CA:TRUE\n").unwrap();
+    fs::write(workdir.path("index"), "").unwrap();
+    fs::write(
+        workdir.path("ca.conf"),
+        "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\npolicy=any\ndefault_md=sha256\n\
+         [any]\ncommonName=supplied\n",
+    )
+    .unwrap();
+    workdir.openssl(
+        "ca -batch -notext -config ca.conf -selfsign -in expired.csr -keyfile expired.key -extfile expired.ext \
+         -startdate 20200101000000Z -enddate 20200102000000Z -out expired.crt",
+    );
+    // One that stands in the list itself, and signs nobody.
+    workdir.create_ca("own", RSA, " -addext basicConstraints=critical,CA:FALSE");
+    workdir.create_ca("own-authority", RSA, "");
+}
+
+/// The server's certificate, which all clients know, and what the server trusts.
+fn create_server_files(workdir: &OpensslDir) {
+    workdir.issue("server", P521, "ca", "subjectAltName=IP:127.0.0.1\n");
+    let trusted = [
+        "ca",
+        "long",
+        "p521-ca",
+        "p384-ca",
+        "p256-ca",
+        "expired",
+        "own",
+        "own-authority",
+    ];
+    let bundle: String = trusted
+        .iter()
+        .map(|name| fs::read_to_string(workdir.path(&format!("{name}.crt"))).unwrap())
+        .collect();
+    fs::write(workdir.path("trusted.crt"), bundle).unwrap();
+}
+
+fn is_accepted(workdir: &OpensslDir, name: &str, url: &str) -> bool {
+    let (cert, key) = (
+        workdir.path(&format!("{name}.crt")),
+        workdir.path(&format!("{name}.key")),
+    );
+    let args = [
+        "--cert",
+        cert.to_str().unwrap(),
+        "--key",
+        key.to_str().unwrap(),
+        url,
+    ];
+    let response = curl(&workdir.path("ca.crt"), None, &args);
+    let code = status(&response);
+    assert!(["200", "000"].contains(&code), "{name}: {response:?}");
+    code == "200"
+}
+
+/// Etcd with the same files, which says what is right.
+fn etcd(scratch: &Scratch, workdir: &OpensslDir) -> (Process, String) {
+    let (url, peer) = (
+        format!("https://{}", free_address()),
+        format!("http://{}", free_address()),
+    );
+    let mut command = Command::new("etcd");
+    command.arg("--data-dir").arg(scratch.join("etcd"));
+    command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    command.args(["--listen-peer-urls", &peer, "--client-cert-auth"]);
+    for (flag, file) in [
+        ("--cert-file", "server.crt"),
+        ("--key-file", "server.key"),
+        ("--trusted-ca-file", "trusted.crt"),
+    ] {
+        command.arg(flag).arg(workdir.path(file));
+    }
+    let process = Process::start(&mut command, &scratch.join("etcd.log"));
+    until("etcd", TIMEOUT, || {
+        is_accepted(workdir, "usual", &format!("{url}/version")).then_some(())
+    });
+    (process, url)
+}
+
+#[test]
+fn accepts_the_same_client_certificates_as_etcd() {
+    let scratch = Scratch::new();
+    let workdir = OpensslDir {
+        dir: scratch.path().to_owned(),
+    };
+    create_cas(&workdir);
+    create_server_files(&workdir);
+    for (name, key, issuer, extensions, _) in CLIENTS {
+        workdir.issue(name, key, issuer, extensions);
+    }
+    let args = flags(&[
+        ("cert-file", &workdir.path("server.crt")),
+        ("key-file", &workdir.path("server.key")),
+        ("trusted-ca-file", &workdir.path("trusted.crt")),
+    ]);
+    let args: Vec<String> = args
+        .into_iter()
+        .chain(["--client-cert-auth".to_owned()])
+        .collect();
+    let member = Member::start(&scratch, "m0", &args);
+    let (_etcd, etcd_url) = etcd(&scratch, &workdir);
+    let self_signed = [("own", true), ("own-authority", true)];
+    let expected = CLIENTS
+        .iter()
+        .map(|(name, .., expected)| (*name, *expected))
+        .chain(self_signed);
+    let mut mismatches = String::new();
+    for (name, expected) in expected {
+        let berth_accepts = is_accepted(&workdir, name, &member.url("/version"));
+        let etcd_accepts = is_accepted(&workdir, name, &format!("{etcd_url}/version"));
+        if (berth_accepts, etcd_accepts) != (expected, expected) {
+            writeln!(
+                mismatches,
+                "{name}: expected {expected}, here {berth_accepts}, etcd {etcd_accepts}"
+            )
+            .unwrap();
+        }
+    }
+    assert_eq!(mismatches, "");
+}
+
+/// The commands believe what Go's clients believe.
+#[test]
+fn cli_verifies_server_certificates_like_go() {
+    let scratch = Scratch::new();
+    let workdir = OpensslDir {
+        dir: scratch.path().to_owned(),
+    };
+    create_cas(&workdir);
+    let hosts = "subjectAltName=IP:127.0.0.1,DNS:localhost\n";
+    workdir.create_ca("itself", RSA, " -addext subjectAltName=IP:127.0.0.1");
+    workdir.issue("good", P521, "p521-ca", hosts);
+    workdir.issue("late", RSA, "expired", hosts);
+    workdir.issue("nameless", RSA, "ca", "");
+    for (server, ca, expected) in [
+        ("itself", "itself", ""),
+        ("good", "p521-ca", ""),
+        ("late", "expired", "has expired"),
+        ("nameless", "ca", "certificate"),
+        ("good", "ca", "no trusted authority"),
+    ] {
+        let args = flags(&[
+            ("cert-file", &workdir.path(&format!("{server}.crt"))),
+            ("key-file", &workdir.path(&format!("{server}.key"))),
+        ]);
+        let member = Member::start(&scratch, &format!("{server}-{ca}"), &args);
+        let ca = workdir.path(&format!("{ca}.crt"));
+        let got = set_key_output(&member, &ca);
+        assert!(
+            if expected.is_empty() {
+                got == "1\n"
+            } else {
+                got.contains(expected)
+            },
+            "{server}: {got}"
+        );
+    }
+}
+
+fn set_key_output(member: &Member, ca: &Path) -> String {
+    let ca = ca.display().to_string();
+    let output = berth().run(&["--endpoints", &member.url(""), "--ca-file", &ca, "set", "/a", "1"]);
+    format!("{}{}", output.stdout, output.stderr)
+}

@@ -1,0 +1,99 @@
+//! What is shown, on a phone and on a desk, by day and by night.
+
+use serde_json::json;
+
+use crate::UiFixture;
+
+/// A picture of an empty page has 6,000 bytes at most.
+const MIN_SCREENSHOT_BYTES: usize = 20_000;
+
+pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    browser.open(&format!("{}/ui/", fixture.url()));
+    browser.run("window.loaded = 'once'");
+    browser.wait_text("h2", "No service yet");
+    browser.wait_text(".command", "docker run -d --name web");
+    browser.press("2");
+    browser.wait_text("h2", "No key here");
+    browser.wait_text(
+        ".command",
+        &format!("curl -X PUT {}/v2/keys/message", fixture.url()),
+    );
+}
+
+/// An instance as engines tell of it, and its key if it is found.
+fn register_instance(fixture: &UiFixture, service: &str, name: &str, host: &str, state: &str, reason: &str) {
+    let address = format!("10.0.0.{}:80", name.len());
+    let document = json!({
+        "service": service, "name": name, "id": format!("{name}-id"), "host": host, "engine": format!("https://{host}:2376"), "image": "registry.example/shop/app:1",
+        "tags": ["a"], "attributes": {"region": "eu"}, "ports": [{"port": 80, "protocol": "tcp", "address": address}],
+        "state": state, "reason": reason, "since": "2026-01-01T03:00:00Z",
+    });
+    fixture.put(
+        &format!("/services/_instances/{service}/{name}-id"),
+        &format!("ttl=600&value={document}"),
+    );
+    if state == "healthy" {
+        fixture.put(
+            &format!("/services/{service}/80-tcp.{name}-id"),
+            &format!("ttl=600&value={address}"),
+        );
+    }
+}
+
+pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    register_instance(fixture, "api", "one", "h1", "healthy", "");
+    register_instance(fixture, "api", "second", "h2", "unhealthy", "the check failed");
+    fixture.put("/services/cache/6379-tcp", "value=10.0.0.9:6379");
+    fixture.put("/config/app/flags", "value={\"new\":true}");
+    let services = ("services", ".reason", "the check failed");
+    let key = ("keys/config/app/flags", ".panel h2", "flags");
+    let hosts = ("hosts", ".group h2", "h2");
+    let members = ("members", ".member .badge", "leader");
+    for (width, height, theme, (view, css, text)) in [
+        (390, 844, "dark", services),
+        (390, 844, "light", key),
+        (390, 844, "light", hosts),
+        (1280, 800, "dark", key),
+        (1280, 800, "dark", members),
+        (1280, 800, "light", services),
+    ] {
+        browser.emulate_screen(width, height, theme);
+        fixture.show(view);
+        browser.wait_text(css, text);
+        let screenshot_bytes = browser.screenshot().len();
+        assert!(
+            screenshot_bytes > MIN_SCREENSHOT_BYTES,
+            "{view} at {width}, {theme}: a picture of {screenshot_bytes} bytes"
+        );
+        let overflow = browser.run("return document.documentElement.scrollWidth - innerWidth");
+        assert!(
+            overflow.as_i64().unwrap() <= 0,
+            "{view} is wider than {width} by {overflow}"
+        );
+    }
+    // What comes now needs no large screen, which takes long to draw.
+    browser.emulate_screen(800, 600, "light");
+    // A key that a document tells of is no second instance.
+    browser.wait("document.querySelectorAll('.instance').length === 3");
+    browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
+    browser.wait("document.querySelector('a[href^=\"https://h1:2376/containers/one-id/logs?\"]')");
+}
+
+pub(crate) fn changes_appear_without_a_reload(fixture: &UiFixture) {
+    let browser = &fixture.browser;
+    browser.wait_text("#state", "live");
+    register_instance(fixture, "api", "second", "h2", "healthy", "");
+    browser.wait_text(".group .count", "2 healthy");
+    fixture.request("DELETE", "/v2/keys/services/cache?recursive=true", "");
+    browser.wait("document.querySelectorAll('.instance').length === 2");
+    browser.press("2");
+    fixture.put("/fresh/key", "value=1");
+    browser.wait_text(".row .name", "fresh/");
+    browser.press("/app");
+    browser.wait_text(".found .name", "/config/app/flags");
+    browser.press("\u{e00c}");
+    browser.wait("!document.querySelector('.tree').hidden");
+    assert_eq!(browser.run("return window.loaded"), "once");
+}
